@@ -1,4 +1,5 @@
-//! EDN, the data format of Jepsen's histories (<https://github.com/edn-format/edn>): what histories need of it, read and written.
+//! EDN, the data format of Jepsen's histories (<https://github.com/edn-format/edn>): what histories
+//! need of it, read and written.
 //!
 //! Not a crate's: histories need a small part of the format, and a bound on nesting.
 
@@ -7,7 +8,8 @@ use std::{collections::HashSet, fmt};
 /// Deepest nesting that is read.
 const MAX_DEPTH: usize = 64;
 
-/// A value. Maps and sets keep the order they were read or built in; they are equal only in the same order.
+/// A value. Maps and sets keep the order they were read or built in; they are equal only in the
+/// same order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Edn {
     /// `nil`
@@ -40,7 +42,12 @@ impl Edn {
     /// A set; each value is in it once.
     pub fn set(values: impl IntoIterator<Item = Edn>) -> Edn {
         let mut seen = HashSet::new();
-        Edn::Set(values.into_iter().filter(|v| seen.insert(v.canonical())).collect())
+        Edn::Set(
+            values
+                .into_iter()
+                .filter(|v| seen.insert(v.canonical()))
+                .collect(),
+        )
     }
     /// A text that is the same for equal values.
     fn canonical(&self) -> String {
@@ -49,9 +56,20 @@ impl Edn {
             parts.join(" ")
         };
         match self {
-            Edn::Vector(v) | Edn::List(v) => format!("({})", v.iter().map(Edn::canonical).collect::<Vec<_>>().join(" ")),
+            Edn::Vector(v) | Edn::List(v) => format!(
+                "({})",
+                v.iter().map(Edn::canonical).collect::<Vec<_>>().join(" ")
+            ),
             Edn::Set(v) => format!("#{{{}}}", sorted(v.iter().map(Edn::canonical).collect())),
-            Edn::Map(pairs) => format!("{{{}}}", sorted(pairs.iter().map(|(k, v)| format!("{} {}", k.canonical(), v.canonical())).collect())),
+            Edn::Map(pairs) => format!(
+                "{{{}}}",
+                sorted(
+                    pairs
+                        .iter()
+                        .map(|(k, v)| format!("{} {}", k.canonical(), v.canonical()))
+                        .collect()
+                )
+            ),
             Edn::Tagged(tag, value) => format!("#{tag} {}", value.canonical()),
             other => other.to_string(),
         }
@@ -75,19 +93,34 @@ impl Edn {
     /// Value of a keyword key of a map.
     pub fn get(&self, key: &str) -> Option<&Edn> {
         let Edn::Map(pairs) = self else { return None };
-        pairs.iter().find(|(k, _)| matches!(k, Edn::Keyword(name) if name == key)).map(|(_, v)| v)
+        pairs
+            .iter()
+            .find(|(k, _)| matches!(k, Edn::Keyword(name) if name == key))
+            .map(|(_, v)| v)
     }
     /// A whole number.
     pub fn as_int(&self) -> Option<i64> {
-        if let Edn::Int(n) = self { Some(*n) } else { None }
+        if let Edn::Int(n) = self {
+            Some(*n)
+        } else {
+            None
+        }
     }
     /// A keyword, symbol or text.
     pub fn as_name(&self) -> Option<&str> {
-        if let Edn::Keyword(s) | Edn::Symbol(s) | Edn::Str(s) = self { Some(s) } else { None }
+        if let Edn::Keyword(s) | Edn::Symbol(s) | Edn::Str(s) = self {
+            Some(s)
+        } else {
+            None
+        }
     }
     /// Elements of a vector, list or set.
     pub fn items(&self) -> Option<&[Edn]> {
-        if let Edn::Vector(v) | Edn::List(v) | Edn::Set(v) = self { Some(v) } else { None }
+        if let Edn::Vector(v) | Edn::List(v) | Edn::Set(v) = self {
+            Some(v)
+        } else {
+            None
+        }
     }
 }
 
@@ -106,7 +139,9 @@ impl fmt::Display for Edn {
             Edn::Bool(b) => write!(f, "{b}"),
             Edn::Int(n) => write!(f, "{n}"),
             Edn::Float(x) if x.is_nan() => f.write_str("##NaN"),
-            Edn::Float(x) if x.is_infinite() => f.write_str(if *x > 0.0 { "##Inf" } else { "##-Inf" }),
+            Edn::Float(x) if x.is_infinite() => {
+                f.write_str(if *x > 0.0 { "##Inf" } else { "##-Inf" })
+            }
             Edn::Float(x) => write!(f, "{x:?}"),
             Edn::Str(s) => {
                 f.write_str("\"")?;
@@ -158,15 +193,23 @@ impl std::error::Error for EdnError {}
 
 /// All values of a text, one after another.
 pub fn parse_all(text: &str) -> Result<Vec<Edn>, EdnError> {
-    let mut p = Parser { rest: text, line: 1 };
+    let mut p = Parser {
+        rest: text,
+        line: 1,
+    };
     let mut out = Vec::new();
     while let Some(v) = p.value(0)? {
         out.push(v);
     }
-    if p.rest.is_empty() { Ok(out) } else { Err(p.error("a closing bracket without an opening one")) }
+    if p.rest.is_empty() {
+        Ok(out)
+    } else {
+        Err(p.error("a closing bracket without an opening one"))
+    }
 }
 
-/// The first value that equals one before it, as readers of EDN compare: `[1]` is `(1)`, and the order of sets and maps does not count.
+/// The first value that equals one before it, as readers of EDN compare: `[1]` is `(1)`, and the
+/// order of sets and maps does not count.
 fn repeated<'a>(values: impl IntoIterator<Item = &'a Edn>) -> Option<&'a Edn> {
     let mut seen = HashSet::new();
     values.into_iter().find(|v| !seen.insert(v.canonical()))
@@ -183,7 +226,10 @@ fn is_delimiter(c: char) -> bool {
 
 impl<'a> Parser<'a> {
     fn error(&self, what: impl Into<String>) -> EdnError {
-        EdnError { line: self.line, what: what.into() }
+        EdnError {
+            line: self.line,
+            what: what.into(),
+        }
     }
     fn peek(&self) -> Option<char> {
         self.rest.chars().next()
@@ -221,7 +267,9 @@ impl<'a> Parser<'a> {
             return Err(self.error(format!("nested deeper than {MAX_DEPTH}")));
         }
         self.skip_space();
-        let Some(c) = self.peek() else { return Ok(None) };
+        let Some(c) = self.peek() else {
+            return Ok(None);
+        };
         match c {
             ')' | ']' | '}' => Ok(None),
             '(' => self.items(')', depth).map(|v| Some(Edn::List(v))),
@@ -238,7 +286,10 @@ impl<'a> Parser<'a> {
                     pairs.push((k, v));
                 }
                 if let Some(twice) = repeated(pairs.iter().map(|(k, _)| k)) {
-                    return Err(EdnError { line: start, what: format!("the key {twice} twice in a map") });
+                    return Err(EdnError {
+                        line: start,
+                        what: format!("the key {twice} twice in a map"),
+                    });
                 }
                 Ok(Some(Edn::Map(pairs)))
             }
@@ -247,7 +298,11 @@ impl<'a> Parser<'a> {
             ':' => {
                 self.bump();
                 let name = self.token();
-                if name.is_empty() { Err(self.error("a keyword without a name")) } else { Ok(Some(Edn::keyword(name))) }
+                if name.is_empty() {
+                    Err(self.error("a keyword without a name"))
+                } else {
+                    Ok(Some(Edn::keyword(name)))
+                }
             }
             _ => {
                 let token = self.token();
@@ -265,7 +320,9 @@ impl<'a> Parser<'a> {
         match self.bump() {
             Some(c) if c == close => Ok(out),
             Some(c) => Err(self.error(format!("`{c}` where `{close}` of line {start} is missing"))),
-            None => Err(self.error(format!("the end where `{close}` of line {start} is missing"))),
+            None => Err(self.error(format!(
+                "the end where `{close}` of line {start} is missing"
+            ))),
         }
     }
     fn text(&mut self) -> Result<String, EdnError> {
@@ -293,13 +350,17 @@ impl<'a> Parser<'a> {
                 let start = self.line;
                 let items = self.items('}', depth)?;
                 match repeated(&items) {
-                    Some(twice) => Err(EdnError { line: start, what: format!("{twice} twice in a set") }),
+                    Some(twice) => Err(EdnError {
+                        line: start,
+                        what: format!("{twice} twice in a set"),
+                    }),
                     None => Ok(Some(Edn::Set(items))),
                 }
             }
             Some('_') => {
                 self.bump();
-                self.value(depth + 1)?.ok_or_else(|| self.error("#_ without a value to leave out"))?;
+                self.value(depth + 1)?
+                    .ok_or_else(|| self.error("#_ without a value to leave out"))?;
                 self.value(depth + 1)
             }
             Some('#') => {
@@ -316,7 +377,9 @@ impl<'a> Parser<'a> {
                 if tag.is_empty() {
                     return Err(self.error("# without a tag"));
                 }
-                let value = self.value(depth + 1)?.ok_or_else(|| self.error(format!("#{tag} without a value")))?;
+                let value = self
+                    .value(depth + 1)?
+                    .ok_or_else(|| self.error(format!("#{tag} without a value")))?;
                 Ok(Some(Edn::Tagged(tag, Box::new(value))))
             }
         }
@@ -337,7 +400,11 @@ impl<'a> Parser<'a> {
         if let Ok(n) = token.trim_end_matches('N').parse() {
             return Ok(Edn::Int(n));
         }
-        token.trim_end_matches('M').parse().map(Edn::Float).map_err(|_| self.error(format!("`{token}` is not a number")))
+        token
+            .trim_end_matches('M')
+            .parse()
+            .map(Edn::Float)
+            .map_err(|_| self.error(format!("`{token}` is not a number")))
     }
 }
 
@@ -354,16 +421,38 @@ mod tests {
 
     #[test]
     fn what_jepsen_writes() {
-        let op = one("{:process 3, :type :invoke, :f :cas, :value [1 [nil 2N]], :index 7, :time 12345678901 :error [:net \"re\\\"set\"]}");
+        let op = one(
+            "{:process 3, :type :invoke, :f :cas, :value [1 [nil 2N]], :index 7, :time \
+             12345678901 :error [:net \"re\\\"set\"]}",
+        );
         assert_eq!(op.get("process"), Some(&Edn::Int(3)));
-        assert_eq!(op.get("value"), Some(&Edn::Vector(vec![Edn::Int(1), Edn::Vector(vec![Edn::Nil, Edn::Int(2)])])));
+        assert_eq!(
+            op.get("value"),
+            Some(&Edn::Vector(vec![
+                Edn::Int(1),
+                Edn::Vector(vec![Edn::Nil, Edn::Int(2)])
+            ]))
+        );
         assert_eq!(op.get("time").and_then(Edn::as_int), Some(12_345_678_901));
         assert_eq!(op.get("error").unwrap().to_string(), "[:net \"re\\\"set\"]");
         assert_eq!(op.get("none"), None);
         assert_eq!(one("#{1 2}"), Edn::Set(vec![Edn::Int(1), Edn::Int(2)]));
-        assert_eq!(one("; before\n#_ (gone \"x\") -1.5e3 ; after"), Edn::Float(-1500.0));
-        assert_eq!(one("#inst \"2026-01-01\"").to_string(), "#inst \"2026-01-01\"");
-        assert_eq!(parse_all("a :b/c ()").unwrap(), vec![Edn::Symbol("a".into()), Edn::keyword("b/c"), Edn::List(vec![])]);
+        assert_eq!(
+            one("; before\n#_ (gone \"x\") -1.5e3 ; after"),
+            Edn::Float(-1500.0)
+        );
+        assert_eq!(
+            one("#inst \"2026-01-01\"").to_string(),
+            "#inst \"2026-01-01\""
+        );
+        assert_eq!(
+            parse_all("a :b/c ()").unwrap(),
+            vec![
+                Edn::Symbol("a".into()),
+                Edn::keyword("b/c"),
+                Edn::List(vec![])
+            ]
+        );
         assert_eq!(parse_all(" ,, ; nothing").unwrap(), vec![]);
     }
 
@@ -389,7 +478,12 @@ mod tests {
             assert_eq!(e.line, line, "{text}: {e}");
             assert!(e.what.contains(part), "{text}: {e}");
         }
-        assert!(parse_all(&"[".repeat(100_000)).unwrap_err().what.contains("deeper"));
+        assert!(
+            parse_all(&"[".repeat(100_000))
+                .unwrap_err()
+                .what
+                .contains("deeper")
+        );
     }
 
     fn any_edn() -> impl Strategy<Value = Edn> {
@@ -397,7 +491,9 @@ mod tests {
             Just(Edn::Nil),
             any::<bool>().prop_map(Edn::Bool),
             any::<i64>().prop_map(Edn::Int),
-            any::<f64>().prop_filter("NaN is not equal to itself", |x| !x.is_nan()).prop_map(Edn::Float),
+            any::<f64>()
+                .prop_filter("NaN is not equal to itself", |x| !x.is_nan())
+                .prop_map(Edn::Float),
             any::<String>().prop_map(Edn::Str),
             "[a-z][a-z0-9/?!-]{0,8}".prop_map(Edn::Keyword),
             "[a-z]{4,8}[?!]".prop_map(Edn::Symbol),
@@ -407,11 +503,13 @@ mod tests {
                 prop::collection::vec(inner.clone(), 0..6).prop_map(Edn::Vector),
                 prop::collection::vec(inner.clone(), 0..6).prop_map(Edn::List),
                 prop::collection::vec(inner.clone(), 0..6).prop_map(Edn::set),
-                prop::collection::vec((inner.clone(), inner.clone()), 0..6).prop_map(|mut pairs| {
-                    let mut seen = HashSet::new();
-                    pairs.retain(|(k, _)| seen.insert(k.canonical()));
-                    Edn::Map(pairs)
-                }),
+                prop::collection::vec((inner.clone(), inner.clone()), 0..6).prop_map(
+                    |mut pairs| {
+                        let mut seen = HashSet::new();
+                        pairs.retain(|(k, _)| seen.insert(k.canonical()));
+                        Edn::Map(pairs)
+                    }
+                ),
                 ("[a-z]{1,6}", inner).prop_map(|(t, v)| Edn::Tagged(t, Box::new(v))),
             ]
         })

@@ -32,7 +32,8 @@ impl Type {
     }
 }
 
-/// Who acts. A client process does one thing at a time; after an [`Type::Info`] its number is not used again.
+/// Who acts. A client process does one thing at a time; after an [`Type::Info`] its number is not
+/// used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Process {
     /// A client.
@@ -89,13 +90,21 @@ impl Event {
             ("time", Edn::int(self.time)),
         ];
         let own = own.into_iter().map(|(k, v)| (Edn::keyword(k), v));
-        Edn::Map(own.chain(self.extra.iter().map(|(k, v)| (Edn::keyword(k), v.clone()))).collect())
+        Edn::Map(
+            own.chain(self.extra.iter().map(|(k, v)| (Edn::keyword(k), v.clone())))
+                .collect(),
+        )
     }
     /// Of one map. `position` is its place in the file, the index when it names none.
     pub fn from_edn(map: &Edn, position: u64) -> Result<Event> {
-        let Edn::Map(pairs) = map else { bail!("operation {position} is not a map: {map}") };
+        let Edn::Map(pairs) = map else {
+            bail!("operation {position} is not a map: {map}")
+        };
         let process = match map.get("process") {
-            Some(Edn::Int(n)) => Process::Client(u64::try_from(*n).map_err(|_| anyhow!("operation {position}: a negative process"))?),
+            Some(Edn::Int(n)) => Process::Client(
+                u64::try_from(*n)
+                    .map_err(|_| anyhow!("operation {position}: a negative process"))?,
+            ),
             Some(p) if p.as_name() == Some("nemesis") => Process::Nemesis,
             other => bail!("operation {position}: :process is {other:?}"),
         };
@@ -106,10 +115,22 @@ impl Event {
             Some("info") => Type::Info,
             other => bail!("operation {position}: :type is {other:?}"),
         };
-        let f = map.get("f").and_then(Edn::as_name).with_context(|| format!("operation {position} has no :f"))?.to_owned();
-        let number = |k: &str| map.get(k).and_then(Edn::as_int).and_then(|n| u64::try_from(n).ok());
+        let f = map
+            .get("f")
+            .and_then(Edn::as_name)
+            .with_context(|| format!("operation {position} has no :f"))?
+            .to_owned();
+        let number = |k: &str| {
+            map.get(k)
+                .and_then(Edn::as_int)
+                .and_then(|n| u64::try_from(n).ok())
+        };
         let extra = pairs.iter().filter_map(|(k, v)| match k {
-            Edn::Keyword(k) if !["process", "type", "f", "value", "index", "time"].contains(&k.as_str()) => Some((k.clone(), v.clone())),
+            Edn::Keyword(k)
+                if !["process", "type", "f", "value", "index", "time"].contains(&k.as_str()) =>
+            {
+                Some((k.clone(), v.clone()))
+            }
             _ => None,
         });
         Ok(Event {
@@ -130,7 +151,11 @@ pub fn parse(text: &str) -> Result<Vec<Event>> {
     if let [Edn::Vector(v) | Edn::List(v)] = values.as_mut_slice() {
         values = std::mem::take(v);
     }
-    values.iter().enumerate().map(|(i, v)| Event::from_edn(v, i as u64)).collect()
+    values
+        .iter()
+        .enumerate()
+        .map(|(i, v)| Event::from_edn(v, i as u64))
+        .collect()
 }
 
 /// An operation of a client with its completion.
@@ -149,15 +174,24 @@ impl Op {
     }
     /// Index of its end if it is known to have taken effect.
     pub fn ok_index(&self) -> Option<u64> {
-        self.end.as_ref().filter(|e| e.kind == Type::Ok).map(|e| e.index)
+        self.end
+            .as_ref()
+            .filter(|e| e.kind == Type::Ok)
+            .map(|e| e.index)
     }
     /// The result if it is known to have taken effect.
     pub fn ok_value(&self) -> Option<&Edn> {
-        self.end.as_ref().filter(|e| e.kind == Type::Ok).map(|e| &e.value)
+        self.end
+            .as_ref()
+            .filter(|e| e.kind == Type::Ok)
+            .map(|e| &e.value)
     }
     /// A further key of the end, else of the begin.
     pub fn extra(&self, key: &str) -> Option<&Edn> {
-        self.end.as_ref().and_then(|e| e.extra(key)).or_else(|| self.invoke.extra(key))
+        self.end
+            .as_ref()
+            .and_then(|e| e.extra(key))
+            .or_else(|| self.invoke.extra(key))
     }
     /// Function.
     pub fn f(&self) -> &str {
@@ -168,7 +202,14 @@ impl Op {
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Op { invoke, end } = self;
-        write!(f, "process {} :{} {} [{}", invoke.process, invoke.f, end.as_ref().map_or(&invoke.value, |e| &e.value), invoke.index)?;
+        write!(
+            f,
+            "process {} :{} {} [{}",
+            invoke.process,
+            invoke.f,
+            end.as_ref().map_or(&invoke.value, |e| &e.value),
+            invoke.index
+        )?;
         match end {
             Some(e) => write!(f, "..{} {}]", e.index, e.kind.name()),
             None => f.write_str("..]"),
@@ -176,8 +217,9 @@ impl fmt::Display for Op {
     }
 }
 
-/// Pairs begins with ends, in the order of the begins. The nemesis' events are left out. Errors when a process does two things at a time or
-/// acts on after an indeterminate operation, and when indices do not rise.
+/// Pairs begins with ends, in the order of the begins. The nemesis' events are left out. Errors
+/// when a process does two things at a time or acts on after an indeterminate operation, and when
+/// indices do not rise.
 pub fn operations(events: &[Event]) -> Result<Vec<Op>> {
     let mut ops: Vec<Op> = Vec::new();
     let mut open: BTreeMap<u64, usize> = BTreeMap::new();
@@ -188,20 +230,39 @@ pub fn operations(events: &[Event]) -> Result<Vec<Op>> {
             bail!("index {} does not rise", e.index);
         }
         last = Some(e.index);
-        let Process::Client(process) = e.process else { continue };
+        let Process::Client(process) = e.process else {
+            continue;
+        };
         if gone.contains(&process) {
-            bail!("index {}: process {process} acts on after an indeterminate operation", e.index);
+            bail!(
+                "index {}: process {process} acts on after an indeterminate operation",
+                e.index
+            );
         }
         if e.kind == Type::Invoke {
             if open.insert(process, ops.len()).is_some() {
-                bail!("index {}: process {process} does two things at a time", e.index);
+                bail!(
+                    "index {}: process {process} does two things at a time",
+                    e.index
+                );
             }
-            ops.push(Op { invoke: e.clone(), end: None });
+            ops.push(Op {
+                invoke: e.clone(),
+                end: None,
+            });
             continue;
         }
-        let op = open.remove(&process).and_then(|i| ops.get_mut(i)).with_context(|| format!("index {}: an end without a begin", e.index))?;
+        let op = open
+            .remove(&process)
+            .and_then(|i| ops.get_mut(i))
+            .with_context(|| format!("index {}: an end without a begin", e.index))?;
         if op.invoke.f != e.f {
-            bail!("index {}: :{} ends what began as :{}", e.index, e.f, op.invoke.f);
+            bail!(
+                "index {}: :{} ends what began as :{}",
+                e.index,
+                e.f,
+                op.invoke.f
+            );
         }
         if e.kind == Type::Info {
             gone.insert(process);
@@ -217,9 +278,10 @@ mod tests {
 
     #[test]
     fn events_are_read_as_they_are_written() {
-        let text = "{:process 0, :type :invoke, :f :write, :value [1 2], :index 0, :time 5, :node \"n1\"}\n\
-                    {:process :nemesis, :type :info, :f :kill, :value nil, :index 1, :time 6}\n\
-                    {:process 0, :type :ok, :f :write, :value [1 2], :index 2, :time 7, :revision 9}\n";
+        let text = "{:process 0, :type :invoke, :f :write, :value [1 2], :index 0, :time 5, :node \
+                    \"n1\"}\n{:process :nemesis, :type :info, :f :kill, :value nil, :index 1, \
+                    :time 6}\n{:process 0, :type :ok, :f :write, :value [1 2], :index 2, :time 7, \
+                    :revision 9}\n";
         let events = parse(text).unwrap();
         let written: String = events.iter().map(|e| format!("{}\n", e.to_edn())).collect();
         assert_eq!(written, text);
@@ -233,17 +295,34 @@ mod tests {
 
     #[test]
     fn histories_that_cannot_be() {
-        let e = |p: u64, t: &str, f: &str| format!("{{:process {p} :type :{t} :f :{f} :value nil}}");
+        let e =
+            |p: u64, t: &str, f: &str| format!("{{:process {p} :type :{t} :f :{f} :value nil}}");
         for (lines, part) in [
             (vec![e(0, "ok", "read")], "without a begin"),
-            (vec![e(0, "invoke", "read"), e(0, "invoke", "read")], "two things"),
-            (vec![e(0, "invoke", "read"), e(0, "info", "read"), e(0, "invoke", "read")], "indeterminate"),
-            (vec![e(0, "invoke", "read"), e(0, "ok", "write")], "began as"),
+            (
+                vec![e(0, "invoke", "read"), e(0, "invoke", "read")],
+                "two things",
+            ),
+            (
+                vec![
+                    e(0, "invoke", "read"),
+                    e(0, "info", "read"),
+                    e(0, "invoke", "read"),
+                ],
+                "indeterminate",
+            ),
+            (
+                vec![e(0, "invoke", "read"), e(0, "ok", "write")],
+                "began as",
+            ),
         ] {
-            let error = operations(&parse(&lines.join("\n")).unwrap()).unwrap_err().to_string();
+            let error = operations(&parse(&lines.join("\n")).unwrap())
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(part), "{error}");
         }
-        let same_index = "{:process 0 :type :invoke :f :a :index 4} {:process 1 :type :invoke :f :a :index 4}";
+        let same_index =
+            "{:process 0 :type :invoke :f :a :index 4} {:process 1 :type :invoke :f :a :index 4}";
         assert!(operations(&parse(same_index).unwrap()).is_err());
         assert!(parse("{:process 0 :type :done :f :a}").is_err());
         assert!(parse("{:process 0 :type :ok}").is_err());

@@ -1,4 +1,5 @@
-//! A client that knows whether a request was sent: the difference between *failed* and *nobody knows*.
+//! A client that knows whether a request was sent: the difference between *failed* and *nobody
+//! knows*.
 
 use crate::{bed::sys::NetNs, remote::shell::Shell};
 use anyhow::{Context, Result};
@@ -51,12 +52,21 @@ pub struct Answer {
 impl Answer {
     /// A header that is a number; quotes around it do not count.
     pub fn number(&self, header: &str) -> Option<i64> {
-        self.headers.get(header)?.to_str().ok()?.trim_matches('"').parse().ok()
+        self.headers
+            .get(header)?
+            .to_str()
+            .ok()?
+            .trim_matches('"')
+            .parse()
+            .ok()
     }
     /// Status and the detail of an error, in one line.
     pub fn error(&self) -> String {
         let body: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        let detail = body.get("detail").and_then(serde_json::Value::as_str).unwrap_or("");
+        let detail = body
+            .get("detail")
+            .and_then(serde_json::Value::as_str)
+            .unwrap_or("");
         format!("{} {detail}", self.status.as_u16())
     }
 }
@@ -77,12 +87,22 @@ pub struct Ask {
 impl Ask {
     /// GET.
     pub fn get(path: impl Into<String>) -> Ask {
-        Ask { method: Method::GET, path: path.into(), headers: Vec::new(), body: Bytes::new() }
+        Ask {
+            method: Method::GET,
+            path: path.into(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+        }
     }
     /// With a body.
     pub fn send(method: Method, path: impl Into<String>, body: &serde_json::Value) -> Ask {
         let headers = vec![("content-type", "application/json".to_owned())];
-        Ask { method, path: path.into(), headers, body: Bytes::from(body.to_string()) }
+        Ask {
+            method,
+            path: path.into(),
+            headers,
+            body: Bytes::from(body.to_string()),
+        }
     }
     /// With a further header.
     pub fn with(mut self, header: &'static str, value: impl Into<String>) -> Ask {
@@ -90,7 +110,10 @@ impl Ask {
         self
     }
     fn request(&self, route: &Route) -> Result<Request<Full<Bytes>>> {
-        let mut r = Request::builder().method(&self.method).uri(&self.path).header("host", format!("localhost:{PORT}"));
+        let mut r = Request::builder()
+            .method(&self.method)
+            .uri(&self.path)
+            .header("host", format!("localhost:{PORT}"));
         for (k, v) in &self.headers {
             r = r.header(*k, v);
         }
@@ -105,7 +128,8 @@ impl Ask {
 pub enum Route {
     /// The loopback interface of a network namespace of this machine.
     Namespace(NetNs),
-    /// A relay on the node's machine, through the standard input and output of the operator's command.
+    /// A relay on the node's machine, through the standard input and output of the operator's
+    /// command.
     Relay {
         /// Runs the relay.
         shell: Shell,
@@ -117,8 +141,13 @@ pub enum Route {
 }
 
 /// Speaks HTTP on a stream, and drops `owner` when the connection closes.
-async fn handshake(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, owner: Option<Child>) -> Result<http1::SendRequest<Full<Bytes>>> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.context("handshake")?;
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    owner: Option<Child>,
+) -> Result<http1::SendRequest<Full<Bytes>>> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .context("handshake")?;
     tokio::spawn(async move {
         connection.await.ok();
         drop(owner);
@@ -126,7 +155,8 @@ async fn handshake(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     Ok(sender)
 }
 
-/// One connection to one node, from the node's own host, so that a cut network does not cut off the client. Made anew when it broke.
+/// One connection to one node, from the node's own host, so that a cut network does not cut off the
+/// client. Made anew when it broke.
 pub struct Client {
     route: Arc<Route>,
     sender: Option<http1::SendRequest<Full<Bytes>>>,
@@ -135,7 +165,10 @@ pub struct Client {
 impl Client {
     /// To the node on a host.
     pub fn new(route: Arc<Route>) -> Client {
-        Client { route, sender: None }
+        Client {
+            route,
+            sender: None,
+        }
     }
     async fn connect(&mut self) -> Result<http1::SendRequest<Full<Bytes>>> {
         if let Some(mut sender) = self.sender.take()
@@ -145,9 +178,15 @@ impl Client {
         }
         match &*self.route {
             Route::Namespace(net) => {
-                let socket = net.visit(TcpSocket::new_v4).context("network namespace")?.context("socket")?;
+                let socket = net
+                    .visit(TcpSocket::new_v4)
+                    .context("network namespace")?
+                    .context("socket")?;
                 let to = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
-                let stream = timeout(CONNECT, socket.connect(to)).await.context("connect: timeout")?.context("connect")?;
+                let stream = timeout(CONNECT, socket.connect(to))
+                    .await
+                    .context("connect: timeout")?
+                    .context("connect")?;
                 stream.set_nodelay(true).ok();
                 handshake(stream, None).await
             }
@@ -166,8 +205,16 @@ impl Client {
         let answer = async {
             let response = sender.send_request(request).await?;
             let (parts, body) = response.into_parts();
-            let body = Limited::new(body, MAX_BODY).collect().await.map_err(|e| anyhow::anyhow!("{e}"))?.to_bytes();
-            anyhow::Ok(Answer { status: parts.status, headers: parts.headers, body })
+            let body = Limited::new(body, MAX_BODY)
+                .collect()
+                .await
+                .map_err(|e| anyhow::anyhow!("{e}"))?
+                .to_bytes();
+            anyhow::Ok(Answer {
+                status: parts.status,
+                headers: parts.headers,
+                body,
+            })
         };
         match timeout(limit, answer).await {
             Ok(Ok(answer)) => {
@@ -179,9 +226,15 @@ impl Client {
         }
     }
     /// One request whose answer goes on; errors when its head does not come in time.
-    pub async fn open(&mut self, ask: &Ask, limit: Duration) -> Result<(StatusCode, HeaderMap, Incoming)> {
+    pub async fn open(
+        &mut self,
+        ask: &Ask,
+        limit: Duration,
+    ) -> Result<(StatusCode, HeaderMap, Incoming)> {
         let mut sender = self.connect().await?;
-        let response = timeout(limit, sender.send_request(ask.request(&self.route)?)).await.context("no answer in time")??;
+        let response = timeout(limit, sender.send_request(ask.request(&self.route)?))
+            .await
+            .context("no answer in time")??;
         let (parts, body) = response.into_parts();
         Ok((parts.status, parts.headers, body))
     }

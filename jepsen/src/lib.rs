@@ -1,5 +1,5 @@
-//! Chaos tests of real clusters. A runner injects network, process and disk faults under load, and records a history in Jepsen's format.
-//! Checkers then validate that history.
+//! Chaos tests of real clusters. A runner injects network, process and disk faults under load, and
+//! records a history in Jepsen's format. Checkers then validate that history.
 
 pub mod bed;
 pub mod check;

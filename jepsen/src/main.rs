@@ -29,9 +29,11 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start nodes, break them for a while, check the history. Without root, a power loss only kills a node.
+    /// Start nodes, break them for a while, check the history. Without root, a power loss only
+    /// kills a node.
     Run(RunArgs),
-    /// Break a running cluster of systemd machines through a command such as ssh, and check the history. Never use it on a production cluster.
+    /// Break a running cluster of systemd machines through a command such as ssh, and check the
+    /// history. Never use it on a production cluster.
     #[command(after_help = remote::EXAMPLES)]
     Remote(RemoteArgs),
     /// Check a history that was written before.
@@ -64,7 +66,8 @@ struct RunArgs {
     /// The control plane [default: ikada-cp beside this program].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// A library that is loaded into the nodes before all others, to break them on purpose and see that it is noticed.
+    /// A library that is loaded into the nodes before all others, to break them on purpose and see
+    /// that it is noticed.
     #[arg(long, value_name = "FILE")]
     preload: Option<PathBuf>,
     /// Clients take stale reads for linearizable ones, to see that it is noticed.
@@ -78,7 +81,9 @@ struct RunArgs {
 fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Run(args) => start(args),
-        Command::Remote(args) => remote::run(&args, args.seed.unwrap_or_else(new_seed)).map(|report| show(&report)),
+        Command::Remote(args) => {
+            remote::run(&args, args.seed.unwrap_or_else(new_seed)).map(|report| show(&report))
+        }
         Command::Check { history, checker } => check(&history, &checker),
     };
     match result {
@@ -102,18 +107,41 @@ fn start(args: RunArgs) -> Result<ExitCode> {
     let seed = args.seed.unwrap_or_else(new_seed);
     let program = match args.program {
         Some(p) => p,
-        None => std::env::current_exe().context("own path")?.with_file_name("ikada-cp"),
+        None => std::env::current_exe()
+            .context("own path")?
+            .with_file_name("ikada-cp"),
     };
-    let program = std::fs::canonicalize(&program).with_context(|| format!("{}: run `make build` first", program.display()))?;
+    let program = std::fs::canonicalize(&program)
+        .with_context(|| format!("{}: run `make build` first", program.display()))?;
     std::fs::create_dir_all(&args.out)?;
     let out = std::fs::canonicalize(&args.out)?;
     let time = Duration::from_secs(args.time);
-    let preload = args.preload.map(|p| std::fs::canonicalize(&p).with_context(|| p.display().to_string())).transpose()?;
-    let topology = if args.zones { Topology::with_zones(args.nodes.into()) } else { Topology::alone(args.nodes.into()) };
-    let report = run::run(&Options { time, seed, topology, out, program, preload, stale_reads: args.stale_reads })?;
+    let preload = args
+        .preload
+        .map(|p| std::fs::canonicalize(&p).with_context(|| p.display().to_string()))
+        .transpose()?;
+    let topology = if args.zones {
+        Topology::with_zones(args.nodes.into())
+    } else {
+        Topology::alone(args.nodes.into())
+    };
+    let report = run::run(&Options {
+        time,
+        seed,
+        topology,
+        out,
+        program,
+        preload,
+        stale_reads: args.stale_reads,
+    })?;
     let code = show(&report);
     if !report.interrupted && !report.is_valid() {
-        println!("replay the same plan: make chaos TIME={} SEED={seed} NODES={}{}", args.time, args.nodes, if args.zones { " ZONES=1" } else { "" });
+        println!(
+            "replay the same plan: make chaos TIME={} SEED={seed} NODES={}{}",
+            args.time,
+            args.nodes,
+            if args.zones { " ZONES=1" } else { "" }
+        );
     }
     Ok(code)
 }
@@ -132,17 +160,25 @@ fn show(report: &Report) -> ExitCode {
     if report.is_valid() {
         return ExitCode::SUCCESS;
     }
-    println!("check the history again: ikada-chaos check {}/history.edn", report.dir.display());
+    println!(
+        "check the history again: ikada-chaos check {}/history.edn",
+        report.dir.display()
+    );
     ExitCode::FAILURE
 }
 
 fn check(file: &PathBuf, names: &[String]) -> Result<ExitCode> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
-    let named = |n: &String| Checker::by_name(n).with_context(|| format!("there is no checker {n:?}"));
+    let named =
+        |n: &String| Checker::by_name(n).with_context(|| format!("there is no checker {n:?}"));
     let checkers = names.iter().map(named).collect::<Result<Vec<_>>>()?;
     let findings = judge_all(&history::parse(&text)?, &checkers, Bounds::default())?;
     for f in &findings {
         println!("{:<12} {} ({})", f.checker.name(), f.verdict, f.looked_at);
     }
-    Ok(if findings.iter().all(|f| f.verdict == Verdict::Valid) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if findings.iter().all(|f| f.verdict == Verdict::Valid) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

@@ -1,4 +1,5 @@
-//! What is broken, when, and how it is healed. The plan follows from the seed and is printed before it is carried out.
+//! What is broken, when, and how it is healed. The plan follows from the seed and is printed before
+//! it is carried out.
 
 use crate::{
     rng::Rng,
@@ -78,36 +79,54 @@ impl fmt::Display for Fault {
 impl Fault {
     /// Its text, with the cluster where there are several.
     pub fn at(&self, site: &Site) -> String {
-        if site.name.is_empty() { self.to_string() } else { format!("{}: {self}", site.name) }
+        if site.name.is_empty() {
+            self.to_string()
+        } else {
+            format!("{}: {self}", site.name)
+        }
     }
-    /// Returns the hosts that it names. `leader` is called only if the fault is aimed at the leader.
+    /// Returns the hosts that it names. `leader` is called only if the fault is aimed at the
+    /// leader.
     pub fn hosts(self, site: &Site, leader: impl FnOnce() -> Option<usize>) -> Vec<usize> {
         let target = match self {
-            Fault::Kill(t) | Fault::Pause(t) | Fault::Isolate(t) | Fault::Deaf(t) | Fault::Mute(t) | Fault::PowerLoss(t) => t,
+            Fault::Kill(t)
+            | Fault::Pause(t)
+            | Fault::Isolate(t)
+            | Fault::Deaf(t)
+            | Fault::Mute(t)
+            | Fault::PowerLoss(t) => t,
             Fault::FullDisk(t) | Fault::Clock(t, _) | Fault::Replace(t) => t,
             Fault::Halves(h) | Fault::Bridge(h) => Target::One(h),
         };
         match target {
             Target::One(h) => vec![h],
             Target::Leader if site.hosts.len() > 1 => vec![leader().unwrap_or(site.hosts.start)],
-            Target::Majority(h) => (0..=site.hosts.len() / 2).map(|i| site.after(h, i)).collect(),
+            Target::Majority(h) => (0..=site.hosts.len() / 2)
+                .map(|i| site.after(h, i))
+                .collect(),
             Target::Leader | Target::All => site.hosts.clone().collect(),
         }
     }
-    /// Returns the links (from, to) among `count` hosts that it cuts. `hit` is the result of [`Fault::hosts`].
+    /// Returns the links (from, to) among `count` hosts that it cuts. `hit` is the result of
+    /// [`Fault::hosts`].
     pub fn cuts(self, site: &Site, hit: &[usize], count: usize) -> Vec<(usize, usize)> {
         let n = site.hosts.len();
         // These cuts leave links to other clusters alone: a minority goes on talking to them.
         let inside = |a: usize, b: usize| site.hosts.contains(&a) && site.hosts.contains(&b);
         let is_cut = |a: usize, b: usize| match self {
             Fault::Isolate(_) => hit.contains(&a) != hit.contains(&b),
-            Fault::Halves(h) => inside(a, b) && ((a + n - h) % n < n / 2) != ((b + n - h) % n < n / 2),
+            Fault::Halves(h) => {
+                inside(a, b) && ((a + n - h) % n < n / 2) != ((b + n - h) % n < n / 2)
+            }
             Fault::Bridge(h) => inside(a, b) && a != h && b != h,
             Fault::Deaf(_) => !hit.contains(&a) && hit.contains(&b),
             Fault::Mute(_) => hit.contains(&a) && !hit.contains(&b),
             _ => false,
         };
-        (0..count).flat_map(|a| (0..count).map(move |b| (a, b))).filter(|&(a, b)| a != b && is_cut(a, b)).collect()
+        (0..count)
+            .flat_map(|a| (0..count).map(move |b| (a, b)))
+            .filter(|&(a, b)| a != b && is_cut(a, b))
+            .collect()
     }
     /// Name of its kind, as the history has it.
     pub fn name(&self) -> &'static str {
@@ -137,14 +156,30 @@ pub struct Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults: Vec<String> = self.faults.iter().map(|(site, fault)| fault.at(site)).collect();
-        write!(f, "{} for {:.1} s, then quiet for {:.1} s", faults.join(" and "), self.hold.as_secs_f64(), self.quiet.as_secs_f64())
+        let faults: Vec<String> = self
+            .faults
+            .iter()
+            .map(|(site, fault)| fault.at(site))
+            .collect();
+        write!(
+            f,
+            "{} for {:.1} s, then quiet for {:.1} s",
+            faults.join(" and "),
+            self.hold.as_secs_f64(),
+            self.quiet.as_secs_f64()
+        )
     }
 }
 
 /// Kinds that come first in every plan, so that short runs have them.
 const FIRST: [&str; 5] = ["kill", "power-loss", "partition", "pause", "link"];
-const LATER: [&str; 5] = ["one-way-partition", "full-disk", "clock", "replace", "one-way-link"];
+const LATER: [&str; 5] = [
+    "one-way-partition",
+    "full-disk",
+    "clock",
+    "replace",
+    "one-way-link",
+];
 
 fn host(rng: &mut Rng, site: &Site) -> usize {
     site.hosts.start + rng.index(site.hosts.len())
@@ -161,8 +196,15 @@ fn nodes_needed(kind: &str) -> usize {
 
 /// A fault in one of the clusters that are large enough for it.
 fn placed(kind: &str, rng: &mut Rng, topology: &Topology) -> (Site, Fault) {
-    let sites: Vec<&Site> = topology.sites().filter(|site| site.hosts.len() >= nodes_needed(kind)).collect();
-    let site = if sites.len() > 1 { sites[rng.index(sites.len())] } else { &topology.main };
+    let sites: Vec<&Site> = topology
+        .sites()
+        .filter(|site| site.hosts.len() >= nodes_needed(kind))
+        .collect();
+    let site = if sites.len() > 1 {
+        sites[rng.index(sites.len())]
+    } else {
+        &topology.main
+    };
     (site.clone(), fault(kind, rng, site))
 }
 
@@ -177,7 +219,11 @@ fn target(rng: &mut Rng, site: &Site) -> Target {
 
 /// One node: what cuts off or deafens more than one is the same as cutting off the rest.
 fn single(rng: &mut Rng, site: &Site) -> Target {
-    if rng.chance(60) { Target::Leader } else { Target::One(host(rng, site)) }
+    if rng.chance(60) {
+        Target::Leader
+    } else {
+        Target::One(host(rng, site))
+    }
 }
 
 fn fault(kind: &str, rng: &mut Rng, site: &Site) -> Fault {
@@ -235,20 +281,38 @@ pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, impossible: &[&st
         let Some(kind) = bag.pop() else { break };
         let mut faults = vec![placed(kind, &mut rng, topology)];
         // Now and then two things break at once, in the first round never.
-        if rounds > 1 && kind != "replace" && rng.chance(if topology.zones.is_empty() { 25 } else { 60 }) {
-            let others: Vec<&str> = FIRST.into_iter().chain(LATER).filter(possible).filter(|k| *k != kind && *k != "replace").collect();
+        if rounds > 1
+            && kind != "replace"
+            && rng.chance(if topology.zones.is_empty() { 25 } else { 60 })
+        {
+            let others: Vec<&str> = FIRST
+                .into_iter()
+                .chain(LATER)
+                .filter(possible)
+                .filter(|k| *k != kind && *k != "replace")
+                .collect();
             if let Some(other) = others.get(rng.index(others.len())) {
                 faults.push(placed(other, &mut rng, topology));
             }
         }
         // In short plans steps are short, so that all of the first kinds come to pass.
-        let longest = if time < Duration::from_secs(90) { 3500 } else { 8000 };
-        // A link outlives a short cut by TCP alone. In long plans the first cuts last until both ends have given it up.
+        let longest = if time < Duration::from_secs(90) {
+            3500
+        } else {
+            8000
+        };
+        // A link outlives a short cut by TCP alone. In long plans the first cuts last until both
+        // ends have given it up.
         let outlasts = rounds == 1 && kind.ends_with("link") && time >= Duration::from_secs(90);
-        let hold = Duration::from_millis(rng.between(1500, longest) + if outlasts { 12_000 } else { 0 });
+        let hold =
+            Duration::from_millis(rng.between(1500, longest) + if outlasts { 12_000 } else { 0 });
         let quiet = Duration::from_millis(rng.between(1500, longest.min(5000)));
         left = left.saturating_sub(hold + quiet);
-        steps.push(Step { faults, hold, quiet });
+        steps.push(Step {
+            faults,
+            hold,
+            quiet,
+        });
     }
     steps
 }
@@ -260,17 +324,30 @@ mod tests {
     #[test]
     fn a_plan_follows_from_its_seed_and_has_everything() {
         let text = |seed, nodes, seconds| {
-            plan(Rng::new(seed), &Topology::alone(nodes), Duration::from_secs(seconds), &[]).iter().map(ToString::to_string).collect::<Vec<_>>()
+            plan(
+                Rng::new(seed),
+                &Topology::alone(nodes),
+                Duration::from_secs(seconds),
+                &[],
+            )
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
         };
         assert_eq!(text(5, 3, 300), text(5, 3, 300));
         assert_ne!(text(5, 3, 300), text(6, 3, 300));
         let kinds = |nodes, seconds: u64| {
             let mut all: Vec<_> = (0..20)
                 .map(|seed| {
-                    let mut kinds: Vec<_> = plan(Rng::new(seed), &Topology::alone(nodes), Duration::from_secs(seconds), &[])
-                        .iter()
-                        .flat_map(|s| s.faults.iter().map(|(_, fault)| fault.name()))
-                        .collect();
+                    let mut kinds: Vec<_> = plan(
+                        Rng::new(seed),
+                        &Topology::alone(nodes),
+                        Duration::from_secs(seconds),
+                        &[],
+                    )
+                    .iter()
+                    .flat_map(|s| s.faults.iter().map(|(_, fault)| fault.name()))
+                    .collect();
                     kinds.sort_unstable();
                     kinds.dedup();
                     kinds
@@ -280,14 +357,55 @@ mod tests {
             all
         };
         for k in kinds(3, 300) {
-            assert_eq!(k, ["clock", "full-disk", "kill", "one-way-partition", "partition", "pause", "power-loss", "replace"]);
+            assert_eq!(
+                k,
+                [
+                    "clock",
+                    "full-disk",
+                    "kill",
+                    "one-way-partition",
+                    "partition",
+                    "pause",
+                    "power-loss",
+                    "replace"
+                ]
+            );
         }
         for k in kinds(3, 35) {
-            assert!(FIRST.iter().filter(|f| **f != "link").all(|f| k.contains(f)), "{k:?}");
+            assert!(
+                FIRST
+                    .iter()
+                    .filter(|f| **f != "link")
+                    .all(|f| k.contains(f)),
+                "{k:?}"
+            );
         }
-        let limited = plan(Rng::new(1), &Topology::alone(3), Duration::from_secs(600), &["power-loss", "clock"]);
-        assert!(limited.iter().flat_map(|step| &step.faults).all(|(_, fault)| !matches!(fault, Fault::PowerLoss(_) | Fault::Clock(..))));
-        assert!(kinds(1, 300).iter().flatten().all(|k| !k.contains("partition")));
-        assert!(plan(Rng::new(1), &Topology::alone(3), Duration::from_secs(3), &[]).is_empty());
+        let limited = plan(
+            Rng::new(1),
+            &Topology::alone(3),
+            Duration::from_secs(600),
+            &["power-loss", "clock"],
+        );
+        assert!(
+            limited
+                .iter()
+                .flat_map(|step| &step.faults)
+                .all(|(_, fault)| !matches!(fault, Fault::PowerLoss(_) | Fault::Clock(..)))
+        );
+        assert!(
+            kinds(1, 300)
+                .iter()
+                .flatten()
+                .all(|k| !k.contains("partition"))
+        );
+        assert!(
+            plan(
+                Rng::new(1),
+                &Topology::alone(3),
+                Duration::from_secs(3),
+                &[]
+            )
+            .is_empty()
+        );
     }
 }

@@ -47,7 +47,10 @@ impl Recorder {
         let file = File::create(file).with_context(|| file.display().to_string())?;
         Ok(Recorder {
             begun: Instant::now(),
-            inner: Mutex::new(Inner { events: Vec::new(), file: BufWriter::new(file) }),
+            inner: Mutex::new(Inner {
+                events: Vec::new(),
+                file: BufWriter::new(file),
+            }),
             next_process: AtomicU64::new(0),
             counts: Default::default(),
         })
@@ -70,7 +73,15 @@ impl Recorder {
         }
         let mut inner = self.inner();
         let time = u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let event = Event { process, kind, f: f.to_owned(), value, index: inner.events.len() as u64, time, extra };
+        let event = Event {
+            process,
+            kind,
+            f: f.to_owned(),
+            value,
+            index: inner.events.len() as u64,
+            time,
+            extra,
+        };
         // A history that cannot be written is noticed at the end.
         writeln!(inner.file, "{}", event.to_edn()).ok();
         inner.events.push(event);
@@ -87,7 +98,8 @@ impl Recorder {
     }
 }
 
-/// A client of the history: it does one thing at a time, and goes on under another number after what nobody knows the outcome of.
+/// A client of the history: it does one thing at a time, and goes on under another number after
+/// what nobody knows the outcome of.
 pub struct Actor<'a> {
     recorder: &'a Recorder,
     process: u64,
@@ -97,16 +109,22 @@ pub struct Actor<'a> {
 impl<'a> Actor<'a> {
     /// A new process.
     pub fn new(recorder: &'a Recorder, workload: &'static str) -> Actor<'a> {
-        Actor { recorder, process: recorder.process(), workload }
+        Actor {
+            recorder,
+            process: recorder.process(),
+            workload,
+        }
     }
     /// The begin of an operation.
     pub fn invoke(&self, f: &str, value: Edn) {
         let extra = vec![("workload".to_owned(), Edn::keyword(self.workload))];
-        self.recorder.add(Process::Client(self.process), Type::Invoke, f, value, extra);
+        self.recorder
+            .add(Process::Client(self.process), Type::Invoke, f, value, extra);
     }
     /// Its end.
     pub fn end(&mut self, kind: Type, f: &str, value: Edn, extra: Extra) {
-        self.recorder.add(Process::Client(self.process), kind, f, value, extra);
+        self.recorder
+            .add(Process::Client(self.process), kind, f, value, extra);
         if kind == Type::Info {
             self.process = self.recorder.process();
         }

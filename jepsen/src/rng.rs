@@ -1,6 +1,7 @@
 //! Randomness of a run: everything follows from the seed that was printed.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): the same numbers for the same seed on every machine and in every version.
+/// SplitMix64 (Steele, Lea, Flood 2014): the same numbers for the same seed on every machine and in
+/// every version.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
@@ -9,7 +10,8 @@ impl Rng {
     pub fn new(seed: u64) -> Rng {
         Rng(seed)
     }
-    /// A generator of its own for a part of the run, so that parts do not disturb each other's numbers.
+    /// A generator of its own for a part of the run, so that parts do not disturb each other's
+    /// numbers.
     pub fn fork(&self, part: u64) -> Rng {
         let mut r = Rng(self.0 ^ part.wrapping_mul(0xd6e8_feb8_6659_fd93));
         r.next_u64();
@@ -55,7 +57,11 @@ mod tests {
     #[test]
     fn a_seed_is_a_sequence() {
         let mut r = Rng::new(0);
-        assert_eq!([r.next_u64(), r.next_u64()], [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4], "reference values of SplitMix64");
+        assert_eq!(
+            [r.next_u64(), r.next_u64()],
+            [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4],
+            "reference values of SplitMix64"
+        );
         let numbers = |mut r: Rng| (0..50).map(|_| r.between(3, 9)).collect::<Vec<_>>();
         let root = Rng::new(7);
         assert_eq!(numbers(root.fork(1)), numbers(Rng::new(7).fork(1)));

@@ -48,7 +48,8 @@ pub trait Testbed {
     fn heal(&mut self) -> Result<()>;
     /// Notes nodes that exited by themselves. It is called many times a second.
     fn look_after(&mut self);
-    /// Waits until every node accepts a write and all nodes vote. Returns the time that the writes took.
+    /// Waits until every node accepts a write and all nodes vote. Returns the time that the writes
+    /// took.
     fn recover(&mut self) -> Result<Duration>;
 }
 
@@ -78,7 +79,9 @@ impl Report {
             };
             text.push_str(&format!("{name:<12} {word:<8} {looked_at}\n"));
             match verdict {
-                Verdict::Invalid(findings) => findings.iter().for_each(|f| text.push_str(&format!("    {f}\n"))),
+                Verdict::Invalid(findings) => findings
+                    .iter()
+                    .for_each(|f| text.push_str(&format!("    {f}\n"))),
                 Verdict::Unknown(why) => text.push_str(&format!("    {why}\n")),
                 Verdict::Valid => {}
             }
@@ -90,7 +93,10 @@ impl Report {
 /// Makes the directory of a run, and puts away what runs left behind that were killed.
 pub(crate) fn directory(out: &Path, seed: u64) -> Result<(PathBuf, File)> {
     fs::create_dir_all(out).with_context(|| out.display().to_string())?;
-    let mut runs: Vec<PathBuf> = fs::read_dir(out)?.filter_map(|e| Some(e.ok()?.path())).filter(|p| p.is_dir()).collect();
+    let mut runs: Vec<PathBuf> = fs::read_dir(out)?
+        .filter_map(|e| Some(e.ok()?.path()))
+        .filter(|p| p.is_dir())
+        .collect();
     runs.sort_by_key(|p| fs::metadata(p).and_then(|m| m.modified()).ok());
     let old = runs.len().saturating_sub(KEPT);
     for (i, run) in runs.iter().enumerate() {
@@ -99,11 +105,16 @@ pub(crate) fn directory(out: &Path, seed: u64) -> Result<(PathBuf, File)> {
         if over && i < old {
             fs::remove_dir_all(run).ok();
         } else if over {
-            let images = fs::read_dir(run)?.filter_map(|e| Some(e.ok()?.path())).filter(|p| p.extension() == Some("img".as_ref()));
+            let images = fs::read_dir(run)?
+                .filter_map(|e| Some(e.ok()?.path()))
+                .filter(|p| p.extension() == Some("img".as_ref()));
             images.for_each(|image| drop(fs::remove_file(image)));
         }
     }
-    let n = (0..).map(|n| out.join(format!("seed-{seed}-{n}"))).find(|p| !p.exists()).context("no name for the run")?;
+    let n = (0..)
+        .map(|n| out.join(format!("seed-{seed}-{n}")))
+        .find(|p| !p.exists())
+        .context("no name for the run")?;
     fs::create_dir(&n)?;
     let lock = File::create(n.join("lock"))?;
     lock.lock().context("lock")?;
@@ -115,7 +126,11 @@ pub(crate) fn watch_signals(runtime: &Runtime) -> Arc<AtomicBool> {
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = interrupted.clone();
     runtime.spawn(async move {
-        let Ok(mut term) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()) else { return };
+        let Ok(mut term) =
+            tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
+        else {
+            return;
+        };
         tokio::select! {
             _ = tokio::signal::ctrl_c() => {}
             _ = term.recv() => {}
@@ -135,74 +150,178 @@ pub(crate) fn watch_signals(runtime: &Runtime) -> Arc<AtomicBool> {
 /// Runs.
 pub fn run(options: &Options) -> Result<Report> {
     let (dir, _lock) = directory(&options.out, options.seed)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("runtime")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("runtime")?;
     let interrupted = watch_signals(&runtime);
     let nodes = options.topology.hosts();
     let net = Net::build(nodes)?;
-    let routes = (0..nodes).map(|h| Ok(Route::Namespace(bed::sys::NetNs::open(&bed::net::namespace(h))?))).collect::<Result<Vec<_>>>()?;
+    let routes = (0..nodes)
+        .map(|h| {
+            Ok(Route::Namespace(bed::sys::NetNs::open(
+                &bed::net::namespace(h),
+            )?))
+        })
+        .collect::<Result<Vec<_>>>()?;
     let rng = Rng::new(options.seed);
-    let shared = Shared::new(&dir.join("history.edn"), options.topology.clone(), routes, rng.fork(1), options.stale_reads)?;
+    let shared = Shared::new(
+        &dir.join("history.edn"),
+        options.topology.clone(),
+        routes,
+        rng.fork(1),
+        options.stale_reads,
+    )?;
     let mut cluster = Cluster::new(net, &dir, options, shared.clone(), runtime.handle().clone())?;
-    let impossible: &[&str] = if cluster.has_fake_clocks() { &[] } else { &["clock"] };
+    let impossible: &[&str] = if cluster.has_fake_clocks() {
+        &[]
+    } else {
+        &["clock"]
+    };
     let plan = nemesis::plan(rng.fork(2), &options.topology, options.time, impossible);
     let plan_text = announce(&plan, options.seed, &dir);
     let begun = Instant::now();
     let formed = cluster.form();
     let mut rows = Vec::new();
     if let Err(e) = formed {
-        rows.push(("formation".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "the cluster never came up".to_owned()));
+        rows.push((
+            "formation".to_owned(),
+            Verdict::Invalid(vec![format!("{e:#}")]),
+            "the cluster never came up".to_owned(),
+        ));
     } else {
-        println!("{:6.1} s  {} node(s) serve", begun.elapsed().as_secs_f64(), nodes);
-        if let Err(e) = broken(&mut cluster, &shared, &runtime, &plan, &interrupted, &mut rows) {
-            rows.push(("runner".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "the plan could not be carried out".to_owned()));
+        println!(
+            "{:6.1} s  {} node(s) serve",
+            begun.elapsed().as_secs_f64(),
+            nodes
+        );
+        if let Err(e) = broken(
+            &mut cluster,
+            &shared,
+            &runtime,
+            &plan,
+            &interrupted,
+            &mut rows,
+        ) {
+            rows.push((
+                "runner".to_owned(),
+                Verdict::Invalid(vec![format!("{e:#}")]),
+                "the plan could not be carried out".to_owned(),
+            ));
         }
         shared.stop.store(true, Ordering::Relaxed);
         shared.watched.store(true, Ordering::Relaxed);
-        if !options.topology.zones.is_empty() && rows.iter().all(|(_, verdict, _)| *verdict == Verdict::Valid) {
+        if !options.topology.zones.is_empty()
+            && rows
+                .iter()
+                .all(|(_, verdict, _)| *verdict == Verdict::Valid)
+        {
             rows.push(restored(&mut cluster, &dir, options, &interrupted));
         }
-        let is_sound = rows.iter().all(|(_, verdict, _)| *verdict == Verdict::Valid) && !interrupted.load(Ordering::Relaxed);
+        let is_sound = rows
+            .iter()
+            .all(|(_, verdict, _)| *verdict == Verdict::Valid)
+            && !interrupted.load(Ordering::Relaxed);
         if options.topology.main.hosts.len() >= 3 && is_sound {
-            rows.push(match cluster.outlive_majority(options.seed, &options.program) {
-                Ok(looked_at) => ("succession".to_owned(), Verdict::Valid, looked_at.to_owned()),
-                Err(e) => ("succession".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "old nodes after a recovery".to_owned()),
-            });
+            rows.push(
+                match cluster.outlive_majority(options.seed, &options.program) {
+                    Ok(looked_at) => (
+                        "succession".to_owned(),
+                        Verdict::Valid,
+                        looked_at.to_owned(),
+                    ),
+                    Err(e) => (
+                        "succession".to_owned(),
+                        Verdict::Invalid(vec![format!("{e:#}")]),
+                        "old nodes after a recovery".to_owned(),
+                    ),
+                },
+            );
         }
     }
     cluster.look_after();
     let mut findings = std::mem::take(&mut cluster.deaths);
     findings.extend(cluster.panics());
     let starts: i64 = shared.boots.iter().map(|b| b.load(Ordering::Relaxed)).sum();
-    rows.push(("nodes".to_owned(), Verdict::of(findings), format!("{starts} processes, their exits and panics")));
+    rows.push((
+        "nodes".to_owned(),
+        Verdict::of(findings),
+        format!("{starts} processes, their exits and panics"),
+    ));
     cluster.remove();
-    conclude(&shared, rows, &dir, &plan_text, interrupted.load(Ordering::Relaxed))
+    conclude(
+        &shared,
+        rows,
+        &dir,
+        &plan_text,
+        interrupted.load(Ordering::Relaxed),
+    )
 }
 
 /// Prints the plan, and returns the text.
 pub(crate) fn announce(plan: &[Step], seed: u64, dir: &Path) -> String {
-    let steps: String = plan.iter().enumerate().map(|(i, s)| format!("  {:>2}. {s}\n", i + 1)).collect();
+    let steps: String = plan
+        .iter()
+        .enumerate()
+        .map(|(i, s)| format!("  {:>2}. {s}\n", i + 1))
+        .collect();
     let text = format!("seed {seed}, {} steps:\n{steps}", plan.len());
     print!("{}, {text}", dir.display());
     text
 }
 
 /// Checks the history, and writes the summary.
-pub(crate) fn conclude(shared: &Shared, mut rows: Vec<Row>, dir: &Path, plan_text: &str, interrupted: bool) -> Result<Report> {
+pub(crate) fn conclude(
+    shared: &Shared,
+    mut rows: Vec<Row>,
+    dir: &Path,
+    plan_text: &str,
+    interrupted: bool,
+) -> Result<Report> {
     let odd = std::mem::take(&mut *shared.odd.lock().unwrap_or_else(PoisonError::into_inner));
     let [begun_ops, ok, fail, info] = shared.recorder.counts();
-    rows.push(("answers".to_owned(), Verdict::of(odd), format!("{begun_ops} operations: {ok} ok, {fail} failed, {info} indeterminate")));
+    rows.push((
+        "answers".to_owned(),
+        Verdict::of(odd),
+        format!("{begun_ops} operations: {ok} ok, {fail} failed, {info} indeterminate"),
+    ));
     if begun_ops > 0 {
         let events = shared.recorder.events()?;
-        println!("{:6.1} s  checking {} events", shared.recorder.seconds(), events.len());
-        let judged = judge_all(&events, &[], Bounds { time: Duration::from_secs(60), ..Bounds::default() })?;
-        rows.splice(0..0, judged.into_iter().map(|f| (f.checker.name().to_owned(), f.verdict, f.looked_at)));
+        println!(
+            "{:6.1} s  checking {} events",
+            shared.recorder.seconds(),
+            events.len()
+        );
+        let judged = judge_all(
+            &events,
+            &[],
+            Bounds {
+                time: Duration::from_secs(60),
+                ..Bounds::default()
+            },
+        )?;
+        rows.splice(
+            0..0,
+            judged
+                .into_iter()
+                .map(|f| (f.checker.name().to_owned(), f.verdict, f.looked_at)),
+        );
     }
-    let report = Report { rows, dir: dir.to_owned(), interrupted };
-    fs::write(dir.join("summary.txt"), format!("{plan_text}\n{}", report.table()))?;
+    let report = Report {
+        rows,
+        dir: dir.to_owned(),
+        interrupted,
+    };
+    fs::write(
+        dir.join("summary.txt"),
+        format!("{plan_text}\n{}", report.table()),
+    )?;
     Ok(report)
 }
 
-/// Clients work while the plan is carried out; then everything is healed, and the last reads are made.
+/// Clients work while the plan is carried out; then everything is healed, and the last reads are
+/// made.
 pub(crate) fn broken(
     cluster: &mut dyn Testbed,
     shared: &Arc<Shared>,
@@ -214,7 +333,10 @@ pub(crate) fn broken(
     let nodes = shared.topology.main.hosts.len();
     let clients = start_clients(shared, runtime, nodes);
     let (watchers, views) = start_watchers(shared, runtime, nodes);
-    let mut progress = Progress { last: Instant::now(), shared: shared.clone() };
+    let mut progress = Progress {
+        last: Instant::now(),
+        shared: shared.clone(),
+    };
     let wait = |cluster: &mut dyn Testbed, time: Duration, progress: &mut Progress| {
         let end = Instant::now() + time;
         while Instant::now() < end && !interrupted.load(Ordering::Relaxed) {
@@ -236,11 +358,15 @@ pub(crate) fn broken(
         cluster.heal()?;
         progress.say("healed");
         wait(cluster, step.quiet, &mut progress);
-        // A later fault or write would revive a link that has stalled. Not after each step: faults must also hit links that are catching up.
+        // A later fault or write would revive a link that has stalled. Not after each step: faults
+        // must also hit links that are catching up.
         if !shared.topology.zones.is_empty() && n % 2 == 1 {
             let begun = Instant::now();
             runtime.block_on(sync::last_reads(shared));
-            progress.say(&format!("waited {:.1} s for sync", begun.elapsed().as_secs_f64()));
+            progress.say(&format!(
+                "waited {:.1} s for sync",
+                begun.elapsed().as_secs_f64()
+            ));
         }
     }
     cluster.heal()?;
@@ -253,10 +379,19 @@ pub(crate) fn broken(
     });
     let whole = recovered.is_ok();
     match recovered {
-        Ok(time) => {
-            rows.push(("recovery".to_owned(), Verdict::Valid, format!("a write on each node {:.2} s after the last fault", time.as_secs_f64())))
-        }
-        Err(e) => rows.push(("recovery".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "a write on each node".to_owned())),
+        Ok(time) => rows.push((
+            "recovery".to_owned(),
+            Verdict::Valid,
+            format!(
+                "a write on each node {:.2} s after the last fault",
+                time.as_secs_f64()
+            ),
+        )),
+        Err(e) => rows.push((
+            "recovery".to_owned(),
+            Verdict::Invalid(vec![format!("{e:#}")]),
+            "a write on each node".to_owned(),
+        )),
     }
     let read = runtime.block_on(async {
         let mut read = 0;
@@ -270,7 +405,11 @@ pub(crate) fn broken(
         runtime.block_on(sync::last_reads(shared));
         progress.say("last reads of what was synced");
     }
-    let lists = if whole { runtime.block_on(last_lists(shared, nodes, &views)) } else { Vec::new() };
+    let lists = if whole {
+        runtime.block_on(last_lists(shared, nodes, &views))
+    } else {
+        Vec::new()
+    };
     shared.watched.store(true, Ordering::Relaxed);
     runtime.block_on(async {
         for watcher in watchers {
@@ -280,7 +419,12 @@ pub(crate) fn broken(
     for (watcher, list) in (0..).zip(lists) {
         let mut actor = Actor::new(&shared.recorder, "watch");
         actor.invoke("watch-last", Edn::Nil);
-        actor.end(Type::Ok, "watch-last", list, vec![("watcher".to_owned(), Edn::Int(watcher))]);
+        actor.end(
+            Type::Ok,
+            "watch-last",
+            list,
+            vec![("watcher".to_owned(), Edn::Int(watcher))],
+        );
     }
     if whole {
         rows.push(runtime.block_on(agreement(shared)));
@@ -291,17 +435,27 @@ pub(crate) fn broken(
 /// Sets either side back, until one restore goes wrong.
 fn restored(cluster: &mut Cluster, dir: &Path, options: &Options, interrupted: &AtomicBool) -> Row {
     let (mut restores, mut count) = (Restores::new(cluster, dir, &options.program), 0);
-    let mut rounds = restores::rounds(options.seed, options.time).into_iter().take_while(|_| !interrupted.load(Ordering::Relaxed));
+    let mut rounds = restores::rounds(options.seed, options.time)
+        .into_iter()
+        .take_while(|_| !interrupted.load(Ordering::Relaxed));
     let finding = rounds.find_map(|round| {
         let (begun, result) = (Instant::now(), restores.run(round));
         println!("{round}: {:.1} s", begun.elapsed().as_secs_f64());
         count += 1;
         result.err().map(|e| format!("{round}: {e:#}"))
     });
-    ("restores".to_owned(), Verdict::of(finding.into_iter().collect()), format!("{count} restores from backups and stale disks"))
+    (
+        "restores".to_owned(),
+        Verdict::of(finding.into_iter().collect()),
+        format!("{count} restores from backups and stale disks"),
+    )
 }
 
-fn start_clients(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> Vec<tokio::task::JoinHandle<()>> {
+fn start_clients(
+    shared: &Arc<Shared>,
+    runtime: &Runtime,
+    nodes: usize,
+) -> Vec<tokio::task::JoinHandle<()>> {
     let (keys, values) = (Arc::new(AtomicI64::new(1)), Arc::new(AtomicI64::new(1)));
     let elements = Arc::new(AtomicI64::new(1));
     let mut clients = Vec::new();
@@ -314,7 +468,10 @@ fn start_clients(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> Vec<t
         let group = Arc::new(register::Group::new(keys.clone(), values.clone()));
         for i in 0..PER_GROUP {
             let (shared, group, rng) = (shared.clone(), group.clone(), rng());
-            clients.push(runtime.spawn(async move { register::client(&shared, &group, i % nodes, rng).await }));
+            clients.push(
+                runtime
+                    .spawn(async move { register::client(&shared, &group, i % nodes, rng).await }),
+            );
         }
     }
     for host in 0..nodes {
@@ -334,7 +491,11 @@ fn start_clients(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> Vec<t
     clients
 }
 
-fn start_watchers(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> (Vec<tokio::task::JoinHandle<()>>, Vec<watch::View>) {
+fn start_watchers(
+    shared: &Arc<Shared>,
+    runtime: &Runtime,
+    nodes: usize,
+) -> (Vec<tokio::task::JoinHandle<()>>, Vec<watch::View>) {
     let mut watchers = Vec::new();
     let mut views = Vec::new();
     for host in 0..nodes.max(2) {
@@ -342,7 +503,11 @@ fn start_watchers(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> (Vec
         views.push(view.clone());
         let (shared, rng) = (shared.clone(), shared.rng.fork(1000 + host as u64));
         let number = i64::try_from(host).unwrap_or(0);
-        watchers.push(runtime.spawn(async move { watch::watcher(&shared, number, host % nodes, view, rng).await }));
+        watchers.push(
+            runtime.spawn(
+                async move { watch::watcher(&shared, number, host % nodes, view, rng).await },
+            ),
+        );
     }
     (watchers, views)
 }
@@ -355,11 +520,21 @@ async fn last_lists(shared: &Shared, nodes: usize, views: &[watch::View]) -> Vec
         turn += 1;
         let mut connections = Connections::new(shared, turn % nodes);
         if let Ok((items, revision)) = set::list_at(&mut connections, None, set::MESH).await {
-            let named = |i: &serde_json::Value| Some((i["name"].as_str()?.to_owned(), number_of(i)?));
-            let state: watch::State = items.iter().filter(|i| set::is_element(i)).filter_map(named).collect();
-            let alike = views.iter().all(|v| *v.lock().unwrap_or_else(PoisonError::into_inner) == state);
+            let named =
+                |i: &serde_json::Value| Some((i["name"].as_str()?.to_owned(), number_of(i)?));
+            let state: watch::State = items
+                .iter()
+                .filter(|i| set::is_element(i))
+                .filter_map(named)
+                .collect();
+            let alike = views
+                .iter()
+                .all(|v| *v.lock().unwrap_or_else(PoisonError::into_inner) == state);
             if alike || Instant::now() > end {
-                return views.iter().map(|_| watch::list_value(revision, &state)).collect();
+                return views
+                    .iter()
+                    .map(|_| watch::list_value(revision, &state))
+                    .collect();
             }
         } else if Instant::now() > end {
             return Vec::new();
@@ -372,7 +547,13 @@ async fn last_lists(shared: &Shared, nodes: usize, views: &[watch::View]) -> Vec
 async fn agreement(shared: &Shared) -> Row {
     let nodes = shared.topology.hosts();
     // Names, labels and times are a cluster's own.
-    let content = |item: &serde_json::Value| if shared.topology.zones.is_empty() { item.to_string() } else { item["spec"].to_string() };
+    let content = |item: &serde_json::Value| {
+        if shared.topology.zones.is_empty() {
+            item.to_string()
+        } else {
+            item["spec"].to_string()
+        }
+    };
     let end = Instant::now() + Duration::from_secs(30);
     loop {
         let mut states = Vec::new();
@@ -382,7 +563,12 @@ async fn agreement(shared: &Shared) -> Row {
             let mut state: BTreeMap<String, String> = BTreeMap::new();
             for mesh in [register::MESH, set::MESH] {
                 match set::list(&mut connections, Some("stale"), mesh).await {
-                    Ok(items) => state.extend(items.iter().map(|i| (format!("{mesh}/{}", display_name(i).unwrap_or_default()), content(i)))),
+                    Ok(items) => state.extend(items.iter().map(|i| {
+                        (
+                            format!("{mesh}/{}", display_name(i).unwrap_or_default()),
+                            content(i),
+                        )
+                    })),
                     Err(e) => error = Some(format!("{}: {e}", bed::net::name(host))),
                 }
             }
@@ -398,10 +584,24 @@ async fn agreement(shared: &Shared) -> Row {
             let finding = error.unwrap_or_else(|| {
                 let host = different.unwrap_or(0);
                 let other = states.get(host).cloned().unwrap_or_default();
-                let name = first.keys().chain(other.keys()).find(|k| first.get(*k) != other.get(*k)).cloned().unwrap_or_default();
-                format!("{name}: {:?} on n1, {:?} on {}", first.get(&name), other.get(&name), bed::net::name(host))
+                let name = first
+                    .keys()
+                    .chain(other.keys())
+                    .find(|k| first.get(*k) != other.get(*k))
+                    .cloned()
+                    .unwrap_or_default();
+                format!(
+                    "{name}: {:?} on n1, {:?} on {}",
+                    first.get(&name),
+                    other.get(&name),
+                    bed::net::name(host)
+                )
             });
-            return ("agreement".to_owned(), Verdict::Invalid(vec![finding]), looked_at);
+            return (
+                "agreement".to_owned(),
+                Verdict::Invalid(vec![finding]),
+                looked_at,
+            );
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -416,7 +616,10 @@ struct Progress {
 impl Progress {
     fn say(&mut self, what: &str) {
         let [_, ok, fail, info] = self.shared.recorder.counts();
-        println!("{:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}", self.shared.recorder.seconds());
+        println!(
+            "{:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}",
+            self.shared.recorder.seconds()
+        );
         self.last = Instant::now();
     }
     fn show(&mut self) {

@@ -30,12 +30,33 @@ pub struct Topology {
 impl Topology {
     /// One standalone cluster.
     pub fn alone(nodes: usize) -> Topology {
-        Topology { main: Site { name: "", hosts: 0..nodes }, zones: Vec::new() }
+        Topology {
+            main: Site {
+                name: "",
+                hosts: 0..nodes,
+            },
+            zones: Vec::new(),
+        }
     }
     /// A global and a zone of so many nodes each, and a zone of one.
     pub fn with_zones(nodes: usize) -> Topology {
-        let zones = vec![Site { name: "east", hosts: nodes..2 * nodes }, Site { name: "west", hosts: 2 * nodes..2 * nodes + 1 }];
-        Topology { main: Site { name: "global", hosts: 0..nodes }, zones }
+        let zones = vec![
+            Site {
+                name: "east",
+                hosts: nodes..2 * nodes,
+            },
+            Site {
+                name: "west",
+                hosts: 2 * nodes..2 * nodes + 1,
+            },
+        ];
+        Topology {
+            main: Site {
+                name: "global",
+                hosts: 0..nodes,
+            },
+            zones,
+        }
     }
     /// All clusters, the main one first.
     pub fn sites(&self) -> impl Iterator<Item = &Site> {
@@ -43,7 +64,10 @@ impl Topology {
     }
     /// The cluster that a host belongs to.
     pub fn site_of(&self, host: usize) -> &Site {
-        self.zones.iter().find(|zone| zone.hosts.contains(&host)).unwrap_or(&self.main)
+        self.zones
+            .iter()
+            .find(|zone| zone.hosts.contains(&host))
+            .unwrap_or(&self.main)
     }
     /// How many hosts there are.
     pub fn hosts(&self) -> usize {

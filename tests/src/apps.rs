@@ -29,7 +29,9 @@ pub struct App {
 impl App {
     /// Starts an application on a free port.
     pub async fn start(name: &str) -> Result<App> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot listen")?;
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .context("cannot listen")?;
         let port = listener.local_addr()?.port();
         let requests = Arc::new(AtomicU64::new(0));
         let status = Arc::new(AtomicU16::new(200));
@@ -40,7 +42,12 @@ impl App {
                 tokio::spawn(async move { connection(stream, &name, &counter, &answer).await });
             }
         });
-        Ok(App { port, requests, status, task })
+        Ok(App {
+            port,
+            requests,
+            status,
+            task,
+        })
     }
     /// Answers with this status from now on.
     pub fn answer_with(&self, status: u16) {
@@ -75,7 +82,11 @@ async fn connection(mut stream: TcpStream, name: &str, counter: &AtomicU64, stat
         counter.fetch_add(1, Ordering::Relaxed);
         let body = format!("{name}\n{}", String::from_utf8_lossy(&head));
         let status = status.load(Ordering::Relaxed);
-        let response = format!("HTTP/1.1 {status} OK\r\ncontent-type: text/plain\r\nx-app: {name}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let response = format!(
+            "HTTP/1.1 {status} OK\r\ncontent-type: text/plain\r\nx-app: {name}\r\ncontent-length: \
+             {}\r\n\r\n{body}",
+            body.len()
+        );
         if stream.write_all(response.as_bytes()).await.is_err() {
             return;
         }
@@ -101,8 +112,12 @@ pub async fn get(port: u16, path: &str) -> Result<Answer> {
 /// The same with further headers.
 pub async fn get_with(port: u16, path: &str, headers: &[(&str, &str)]) -> Result<Answer> {
     // Making one reads all CAs of the machine.
-    static CLIENT: LazyLock<reqwest::Result<reqwest::Client>> =
-        LazyLock::new(|| reqwest::Client::builder().timeout(Duration::from_secs(5)).pool_max_idle_per_host(0).build());
+    static CLIENT: LazyLock<reqwest::Result<reqwest::Client>> = LazyLock::new(|| {
+        reqwest::Client::builder()
+            .timeout(Duration::from_secs(5))
+            .pool_max_idle_per_host(0)
+            .build()
+    });
     let client = CLIENT.as_ref()?;
     let mut request = client.get(format!("http://127.0.0.1:{port}{path}"));
     for (k, v) in headers {
@@ -110,6 +125,15 @@ pub async fn get_with(port: u16, path: &str, headers: &[(&str, &str)]) -> Result
     }
     let response = request.send().await?;
     let status = response.status().as_u16();
-    let app = response.headers().get("x-app").and_then(|v| v.to_str().ok()).unwrap_or("").to_owned();
-    Ok(Answer { status, app, body: response.text().await? })
+    let app = response
+        .headers()
+        .get("x-app")
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or("")
+        .to_owned();
+    Ok(Answer {
+        status,
+        app,
+        body: response.text().await?,
+    })
 }

@@ -1,5 +1,5 @@
-//! A receiver of telemetry that others wrote: Datadog's `ddapm-test-agent` takes OTLP over gRPC and HTTP and Datadog's traces, decodes them, and
-//! shows what it has as JSON.
+//! A receiver of telemetry that others wrote: Datadog's `ddapm-test-agent` takes OTLP over gRPC and
+//! HTTP and Datadog's traces, decodes them, and shows what it has as JSON.
 
 use crate::{
     apps,
@@ -25,40 +25,78 @@ pub struct Collector {
 }
 
 fn search<'v>(value: &'v Value, wanted: &impl Fn(&Value) -> bool) -> Option<&'v Value> {
-    let mut children = value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(|fields| fields.values()));
-    Some(value).filter(|value| wanted(value)).or_else(|| children.find_map(|child| search(child, wanted)))
+    let mut children = value.as_array().into_iter().flatten().chain(
+        value
+            .as_object()
+            .into_iter()
+            .flat_map(|fields| fields.values()),
+    );
+    Some(value)
+        .filter(|value| wanted(value))
+        .or_else(|| children.find_map(|child| search(child, wanted)))
 }
 
 impl Collector {
     /// Starts `IKADA_COLLECTOR`, or else the collector that `make test` installed.
     pub fn start(dir: &Path) -> Result<Collector> {
         init();
-        let program = std::env::var_os("IKADA_COLLECTOR").map_or_else(|| workspace().join(".venv/bin/ddapm-test-agent"), PathBuf::from);
-        ensure!(program.is_file(), "there is no collector at {}: run `make test-tools`", program.display());
+        let program = std::env::var_os("IKADA_COLLECTOR").map_or_else(
+            || workspace().join(".venv/bin/ddapm-test-agent"),
+            PathBuf::from,
+        );
+        ensure!(
+            program.is_file(),
+            "there is no collector at {}: run `make test-tools`",
+            program.display()
+        );
         let (grpc, http, datadog) = (free_port()?, free_port()?, free_port()?);
         let mut command = Command::new(program);
-        command.args(format!("--host 127.0.0.1 --port {datadog} --otlp-grpc-port {grpc} --otlp-http-port {http} --log-level WARNING").split(' '));
+        command.args(
+            format!(
+                "--host 127.0.0.1 --port {datadog} --otlp-grpc-port {grpc} --otlp-http-port \
+                 {http} --log-level WARNING"
+            )
+            .split(' '),
+        );
         // With somebody's keys in its environment it would pass things on.
         command.env_clear().env("HOME", dir).current_dir(dir);
-        Ok(Collector { grpc, http, datadog, _process: Process::start("collector", &mut command, &dir.join("collector.log"))? })
+        Ok(Collector {
+            grpc,
+            http,
+            datadog,
+            _process: Process::start("collector", &mut command, &dir.join("collector.log"))?,
+        })
     }
 
     /// All OTLP `traces`, `logs` or `metrics` that it has received.
     pub async fn received(&self, signal: &str) -> Result<Value> {
-        Ok(serde_json::from_str(&apps::get(self.http, &format!("/test/session/{signal}")).await?.body)?)
+        Ok(serde_json::from_str(
+            &apps::get(self.http, &format!("/test/session/{signal}"))
+                .await?
+                .body,
+        )?)
     }
 
-    /// Waits for a part that is `wanted` in the `traces`, `logs`, `metrics` or `requests` of OTLP, or in the traces of `datadog`.
+    /// Waits for a part that is `wanted` in the `traces`, `logs`, `metrics` or `requests` of OTLP,
+    /// or in the traces of `datadog`.
     pub async fn finds(&self, signal: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
-        let (port, path) =
-            if signal == "datadog" { (self.datadog, "/test/traces".to_owned()) } else { (self.http, format!("/test/session/{signal}")) };
+        let (port, path) = if signal == "datadog" {
+            (self.datadog, "/test/traces".to_owned())
+        } else {
+            (self.http, format!("/test/session/{signal}"))
+        };
         let start = Instant::now();
         loop {
-            let text = apps::get(port, &path).await.map_or_else(|e| e.to_string(), |answer| answer.body);
+            let text = apps::get(port, &path)
+                .await
+                .map_or_else(|e| e.to_string(), |answer| answer.body);
             if let Some(found) = search(&serde_json::from_str(&text).unwrap_or_default(), &wanted) {
                 return Ok(found.clone());
             }
-            ensure!(start.elapsed() < Duration::from_secs(60), "it is not among the collector's {signal}: {text:.3000}");
+            ensure!(
+                start.elapsed() < Duration::from_secs(60),
+                "it is not among the collector's {signal}: {text:.3000}"
+            );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }

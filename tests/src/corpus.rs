@@ -13,7 +13,9 @@ use std::{
 const MAX_FILE: u64 = 16 << 20;
 
 fn read(path: &Path) -> Result<String> {
-    let size = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.len();
+    let size = fs::metadata(path)
+        .with_context(|| format!("cannot read {}", path.display()))?
+        .len();
     if size > MAX_FILE {
         bail!("{} has {size} bytes, more than {MAX_FILE}", path.display());
     }
@@ -34,7 +36,10 @@ impl Case {
     pub fn load(dir: &Path) -> Result<Case> {
         let file = dir.join("case.yaml");
         let spec = yaml::parse(&read(&file)?).with_context(|| file.display().to_string())?;
-        Ok(Case { dir: dir.to_owned(), spec })
+        Ok(Case {
+            dir: dir.to_owned(),
+            spec,
+        })
     }
     /// A field of `case.yaml`, "" when unset.
     pub fn field(&self, name: &str) -> &str {
@@ -42,7 +47,11 @@ impl Case {
     }
     /// `params.<name>`, "" when unset.
     pub fn param(&self, name: &str) -> &str {
-        self.spec.get("params").and_then(|p| p.get(name)).and_then(Value::as_str).unwrap_or("")
+        self.spec
+            .get("params")
+            .and_then(|p| p.get(name))
+            .and_then(Value::as_str)
+            .unwrap_or("")
     }
     /// Text of the file that a field names.
     pub fn text(&self, field: &str) -> Result<String> {
@@ -54,13 +63,20 @@ impl Case {
     }
     /// Documents of the file that a field names; empty ones are left out.
     pub fn documents(&self, field: &str) -> Result<Vec<Value>> {
-        let docs = yaml::parse_documents(&self.text(field)?).with_context(|| format!("{}/{}", self.dir.display(), self.field(field)))?;
-        Ok(docs.into_iter().filter(|d| d.as_object().is_none_or(|o| !o.is_empty())).collect())
+        let docs = yaml::parse_documents(&self.text(field)?)
+            .with_context(|| format!("{}/{}", self.dir.display(), self.field(field)))?;
+        Ok(docs
+            .into_iter()
+            .filter(|d| d.as_object().is_none_or(|o| !o.is_empty()))
+            .collect())
     }
     /// Resources of the file that a field names, in order and verbatim.
     pub fn resources(&self, field: &str) -> Result<Vec<Resource>> {
         let docs = self.documents(field)?;
-        docs.iter().map(|d| from_value_verbatim(d).map_err(anyhow::Error::msg)).collect::<Result<_>>().context(self.field("id").to_owned())
+        docs.iter()
+            .map(|d| from_value_verbatim(d).map_err(anyhow::Error::msg))
+            .collect::<Result<_>>()
+            .context(self.field("id").to_owned())
     }
 }
 
@@ -78,8 +94,17 @@ pub fn written(world: &World, resources: &[Resource]) -> Result<World> {
         put.status = (!r.status.is_empty()).then(|| r.status.clone());
         Op::Put(put)
     };
-    let command = Command { id: u128::from(index).to_be_bytes(), ops: resources.iter().map(put).collect() };
-    let (world, _, outcome) = world.apply(EntryMeta { index, time: Default::default() }, &command);
+    let command = Command {
+        id: u128::from(index).to_be_bytes(),
+        ops: resources.iter().map(put).collect(),
+    };
+    let (world, _, outcome) = world.apply(
+        EntryMeta {
+            index,
+            time: Default::default(),
+        },
+        &command,
+    );
     outcome.map_err(|e| anyhow::anyhow!("{}: {:?}", e.key, e.reason))?;
     Ok(world)
 }

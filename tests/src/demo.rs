@@ -10,7 +10,12 @@ pub const CLOSED_API: &[(&str, &str)] = &[("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACC
 
 /// Runs a demo with a temporary directory and the path of Envoy.
 pub async fn main(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCode {
-    report(run(demo, |signal| bail!("{signal}; all processes of the demo are stopped")).await)
+    report(
+        run(demo, |signal| {
+            bail!("{signal}; all processes of the demo are stopped")
+        })
+        .await,
+    )
 }
 
 /// Runs a demo for which Ctrl-C is the usual end.
@@ -27,10 +32,16 @@ fn report(result: Result<()>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn run(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>, on_signal: fn(&str) -> Result<()>) -> Result<()> {
+async fn run(
+    demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>,
+    on_signal: fn(&str) -> Result<()>,
+) -> Result<()> {
     process::init();
     let envoy = process::find_envoy()?;
-    let dir = tempfile::Builder::new().prefix("ikada-demo-").tempdir().context("cannot make a temporary directory")?;
+    let dir = tempfile::Builder::new()
+        .prefix("ikada-demo-")
+        .tempdir()
+        .context("cannot make a temporary directory")?;
     let mut term = signal(SignalKind::terminate())?;
     // The processes end when this function returns.
     let result = tokio::select! {

@@ -1,4 +1,5 @@
-//! Code that the end-to-end tests and the demos share: it starts real programs and reads the conformance corpus.
+//! Code that the end-to-end tests and the demos share: it starts real programs and reads the
+//! conformance corpus.
 
 pub mod apps;
 pub mod collector;

@@ -17,7 +17,9 @@ use std::{
 
 /// Once per process: the TLS provider that HTTP clients use.
 pub fn init() {
-    rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+    rustls::crypto::aws_lc_rs::default_provider()
+        .install_default()
+        .ok();
 }
 
 /// A child process with its output in a file. Dropping it ends it.
@@ -30,9 +32,22 @@ pub struct Process {
 impl Process {
     /// Starts a program; its output is appended to `log`.
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Result<Process> {
-        let out = File::options().create(true).append(true).open(log).with_context(|| format!("log {}", log.display()))?;
-        let child = command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn().with_context(|| format!("cannot start {name}"))?;
-        Ok(Process { name: name.to_owned(), child, log: log.to_path_buf() })
+        let out = File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .with_context(|| format!("log {}", log.display()))?;
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(out.try_clone()?)
+            .stderr(out)
+            .spawn()
+            .with_context(|| format!("cannot start {name}"))?;
+        Ok(Process {
+            name: name.to_owned(),
+            child,
+            log: log.to_path_buf(),
+        })
     }
     /// Its process id.
     pub fn id(&self) -> u32 {
@@ -59,7 +74,11 @@ impl Process {
                 return Ok(status);
             }
             if Instant::now() > end {
-                bail!("{} did not end within {limit:?}; its log:\n{}", self.name, self.output());
+                bail!(
+                    "{} did not end within {limit:?}; its log:\n{}",
+                    self.name,
+                    self.output()
+                );
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -90,9 +109,13 @@ impl Drop for Process {
     }
 }
 
-/// Sleeps between two polls of a wait that began at `start`. The pause grows with the wait, because each poll takes CPU time from the programs.
+/// Sleeps between two polls of a wait that began at `start`. The pause grows with the wait, because
+/// each poll takes CPU time from the programs.
 pub async fn pause(start: Instant) {
-    tokio::time::sleep((start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(50))).await;
+    tokio::time::sleep(
+        (start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(50)),
+    )
+    .await;
 }
 
 /// Waits until `check` answers true. Errors name `what`.
@@ -141,33 +164,61 @@ impl ControlPlane {
     }
     /// Starts it and does not wait.
     pub fn launch(dir: &Path, env: &[(&str, &str)], args: &[&str]) -> Result<ControlPlane> {
-        let (http, dp_port, diagnostics_port, peer_port) = (free_port()?, free_port()?, free_port()?, free_port()?);
+        let (http, dp_port, diagnostics_port, peer_port) =
+            (free_port()?, free_port()?, free_port()?, free_port()?);
         let mads_port = free_port()?;
         let mut all: Vec<(String, String)> = vec![
             ("KUMA_API_SERVER_HTTP_PORT".into(), http.to_string()),
             ("KUMA_API_SERVER_HTTPS_ENABLED".into(), "false".into()),
             ("KUMA_DP_SERVER_PORT".into(), dp_port.to_string()),
-            ("KUMA_DIAGNOSTICS_SERVER_PORT".into(), diagnostics_port.to_string()),
-            ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT".into(), mads_port.to_string()),
+            (
+                "KUMA_DIAGNOSTICS_SERVER_PORT".into(),
+                diagnostics_port.to_string(),
+            ),
+            (
+                "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT".into(),
+                mads_port.to_string(),
+            ),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT".into(), "0".into()),
             ("IKADA_RAFT_LISTEN".into(), format!("127.0.0.1:{peer_port}")),
             ("IKADA_RAFT_NEW_CLUSTER".into(), "true".into()),
-            ("IKADA_DATA_DIR".into(), dir.join("data").display().to_string()),
+            (
+                "IKADA_DATA_DIR".into(),
+                dir.join("data").display().to_string(),
+            ),
         ];
         all.extend(env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
         let args: Vec<String> = args.iter().map(|a| (*a).to_owned()).collect();
         let process = Self::spawn(dir, &all, &args)?;
         let api = Api::new(http)?;
-        Ok(ControlPlane { process, api, dp_port, diagnostics_port, mads_port, peer_port, dir: dir.to_path_buf(), env: all, args })
+        Ok(ControlPlane {
+            process,
+            api,
+            dp_port,
+            diagnostics_port,
+            mads_port,
+            peer_port,
+            dir: dir.to_path_buf(),
+            env: all,
+            args,
+        })
     }
     fn spawn(dir: &Path, env: &[(String, String)], args: &[String]) -> Result<Process> {
         let mut command = Command::new(program("ikada-cp")?);
-        command.arg("run").args(args).envs(env.iter().map(|(k, v)| (k, v)));
+        command
+            .arg("run")
+            .args(args)
+            .envs(env.iter().map(|(k, v)| (k, v)));
         Process::start("ikada-cp", &mut command, &dir.join("cp.log"))
     }
     /// Status and text of `/ready`; an error when nobody listens.
     pub async fn readiness(&self) -> Result<(u16, String)> {
-        let response = self.api.http.get(format!("http://127.0.0.1:{}/ready", self.diagnostics_port)).send().await?;
+        let response = self
+            .api
+            .http
+            .get(format!("http://127.0.0.1:{}/ready", self.diagnostics_port))
+            .send()
+            .await?;
         Ok((response.status().as_u16(), response.text().await?))
     }
     /// Waits until it serves.
@@ -175,11 +226,21 @@ impl ControlPlane {
         let start = Instant::now();
         let url = format!("http://127.0.0.1:{}/ready", self.diagnostics_port);
         loop {
-            if self.api.http.get(&url).send().await.is_ok_and(|r| r.status().is_success()) {
+            if self
+                .api
+                .http
+                .get(&url)
+                .send()
+                .await
+                .is_ok_and(|r| r.status().is_success())
+            {
                 return Ok(());
             }
             if !self.process.is_running() || start.elapsed() > Duration::from_secs(30) {
-                bail!("the control plane does not serve:\n{}", self.process.output());
+                bail!(
+                    "the control plane does not serve:\n{}",
+                    self.process.output()
+                );
             }
             pause(start).await;
         }
@@ -202,22 +263,39 @@ impl ControlPlane {
     pub fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
-    /// Milliseconds from the commit of a revision until each connected proxy had acknowledged what it changed for it.
+    /// Milliseconds from the commit of a revision until each connected proxy had acknowledged what
+    /// it changed for it.
     pub async fn propagation(&self, revision: u64) -> Result<Value> {
         self.propagation_within(revision, "50s").await
     }
     /// The same report, for which the node waits at most this long.
     pub async fn propagation_within(&self, revision: u64, wait: &str) -> Result<Value> {
-        let url = format!("http://127.0.0.1:{}/propagation?revision={revision}&wait={wait}", self.diagnostics_port);
-        Ok(self.api.http.get(url).timeout(Duration::from_secs(60)).send().await?.json().await?)
+        let url = format!(
+            "http://127.0.0.1:{}/propagation?revision={revision}&wait={wait}",
+            self.diagnostics_port
+        );
+        Ok(self
+            .api
+            .http
+            .get(url)
+            .timeout(Duration::from_secs(60))
+            .send()
+            .await?
+            .json()
+            .await?)
     }
-    /// The slowest proxy of [`ControlPlane::propagation`]; an error when some proxy has not acknowledged.
+    /// The slowest proxy of [`ControlPlane::propagation`]; an error when some proxy has not
+    /// acknowledged.
     pub async fn propagation_ms(&self, revision: u64) -> Result<f64> {
         let report = self.propagation(revision).await?;
         if report["synced"] != true {
             bail!("not acknowledged by all proxies: {report}");
         }
-        let times = report["proxies"].as_array().into_iter().flatten().filter_map(|p| p["ms"].as_f64());
+        let times = report["proxies"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|p| p["ms"].as_f64());
         Ok(times.fold(0.0, f64::max))
     }
 }
@@ -253,26 +331,53 @@ impl ApiAnswer {
 /// Path of a resource in REST form.
 pub fn path_of(resource: &Value) -> Result<String> {
     let text = |k: &str| resource.get(k).and_then(Value::as_str);
-    let kind = text("type").and_then(ikada_model::Kind::by_name).ok_or_else(|| anyhow!("unknown type in {resource}"))?;
+    let kind = text("type")
+        .and_then(ikada_model::Kind::by_name)
+        .ok_or_else(|| anyhow!("unknown type in {resource}"))?;
     let name = text("name").context("no name")?;
     let path = kind.descriptor().path;
-    Ok(if kind.is_mesh_scoped() { format!("/meshes/{}/{path}/{name}", text("mesh").unwrap_or("default")) } else { format!("/{path}/{name}") })
+    Ok(if kind.is_mesh_scoped() {
+        format!(
+            "/meshes/{}/{path}/{name}",
+            text("mesh").unwrap_or("default")
+        )
+    } else {
+        format!("/{path}/{name}")
+    })
 }
 
 impl Api {
     /// For a port of this machine.
     pub fn new(port: u16) -> Result<Api> {
         init();
-        Ok(Api { port, http: reqwest::Client::builder().timeout(Duration::from_secs(30)).build()? })
+        Ok(Api {
+            port,
+            http: reqwest::Client::builder()
+                .timeout(Duration::from_secs(30))
+                .build()?,
+        })
     }
     /// One request; `body` is sent as JSON.
-    pub async fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<ApiAnswer> {
+    pub async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<ApiAnswer> {
         self.request_with(method, path, body, &[]).await
     }
     /// The same with headers.
-    pub async fn request_with(&self, method: &str, path: &str, body: Option<&Value>, headers: &[(&str, &str)]) -> Result<ApiAnswer> {
+    pub async fn request_with(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        headers: &[(&str, &str)],
+    ) -> Result<ApiAnswer> {
         let method: reqwest::Method = method.parse()?;
-        let mut request = self.http.request(method, format!("http://127.0.0.1:{}{path}", self.port));
+        let mut request = self
+            .http
+            .request(method, format!("http://127.0.0.1:{}{path}", self.port));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -280,9 +385,24 @@ impl Api {
             request = request.json(body);
         }
         let response = request.send().await?;
-        let header = |k: &str| response.headers().get(k).and_then(|v| v.to_str().ok()).unwrap_or("").to_owned();
-        let (revision, content_type) = (header("ikada-revision").parse().unwrap_or(0), header("content-type"));
-        Ok(ApiAnswer { status: response.status().as_u16(), revision, content_type, text: response.text().await? })
+        let header = |k: &str| {
+            response
+                .headers()
+                .get(k)
+                .and_then(|v| v.to_str().ok())
+                .unwrap_or("")
+                .to_owned()
+        };
+        let (revision, content_type) = (
+            header("ikada-revision").parse().unwrap_or(0),
+            header("content-type"),
+        );
+        Ok(ApiAnswer {
+            status: response.status().as_u16(),
+            revision,
+            content_type,
+            text: response.text().await?,
+        })
     }
     /// GET.
     pub async fn get(&self, path: &str) -> Result<ApiAnswer> {
@@ -290,9 +410,16 @@ impl Api {
     }
     /// PUT of a resource; errors unless it is accepted. Gives the revision of the write.
     pub async fn apply(&self, resource: &Value) -> Result<u64> {
-        let answer = self.request("PUT", &path_of(resource)?, Some(resource)).await?;
+        let answer = self
+            .request("PUT", &path_of(resource)?, Some(resource))
+            .await?;
         if !matches!(answer.status, 200 | 201) {
-            bail!("PUT {}: {} {}", path_of(resource)?, answer.status, answer.text);
+            bail!(
+                "PUT {}: {} {}",
+                path_of(resource)?,
+                answer.status,
+                answer.text
+            );
         }
         Ok(answer.revision)
     }
@@ -309,7 +436,9 @@ impl Api {
     /// A token for a dataplane.
     pub async fn dataplane_token(&self, mesh: &str, name: &str) -> Result<String> {
         let body = serde_json::json!({"mesh": mesh, "name": name, "validFor": "24h"});
-        let answer = self.request("POST", "/tokens/dataplane", Some(&body)).await?;
+        let answer = self
+            .request("POST", "/tokens/dataplane", Some(&body))
+            .await?;
         if answer.status != 200 {
             bail!("POST /tokens/dataplane: {} {}", answer.status, answer.text);
         }
@@ -327,26 +456,58 @@ pub struct Dataplane {
 
 impl Dataplane {
     /// Starts `ikada-dp run` for a dataplane given as YAML. Its token is for this name only.
-    pub async fn start(cp: &ControlPlane, envoy: &Path, dir: &Path, mesh: &str, name: &str, yaml: &str) -> Result<Dataplane> {
+    pub async fn start(
+        cp: &ControlPlane,
+        envoy: &Path,
+        dir: &Path,
+        mesh: &str,
+        name: &str,
+        yaml: &str,
+    ) -> Result<Dataplane> {
         let token = cp.api.dataplane_token(mesh, name).await?;
         Self::start_with_token(cp, envoy, dir, name, yaml, &token).await
     }
     /// The same with a given token.
-    pub async fn start_with_token(cp: &ControlPlane, envoy: &Path, dir: &Path, name: &str, yaml: &str, token_text: &str) -> Result<Dataplane> {
+    pub async fn start_with_token(
+        cp: &ControlPlane,
+        envoy: &Path,
+        dir: &Path,
+        name: &str,
+        yaml: &str,
+        token_text: &str,
+    ) -> Result<Dataplane> {
         Self::start_on_nodes(&[cp], envoy, dir, name, yaml, token_text).await
     }
     /// The same for a proxy that knows several nodes of a cluster.
-    pub async fn start_on_nodes(nodes: &[&ControlPlane], envoy: &Path, dir: &Path, name: &str, yaml: &str, token_text: &str) -> Result<Dataplane> {
-        let addresses: Vec<String> = nodes.iter().map(|cp| format!("https://localhost:{}", cp.dp_port)).collect();
+    pub async fn start_on_nodes(
+        nodes: &[&ControlPlane],
+        envoy: &Path,
+        dir: &Path,
+        name: &str,
+        yaml: &str,
+        token_text: &str,
+    ) -> Result<Dataplane> {
+        let addresses: Vec<String> = nodes
+            .iter()
+            .map(|cp| format!("https://localhost:{}", cp.dp_port))
+            .collect();
         let workdir = dir.join(name);
         fs::create_dir_all(&workdir)?;
-        let (resource, token) = (dir.join(format!("{name}.yaml")), dir.join(format!("{name}.token")));
+        let (resource, token) = (
+            dir.join(format!("{name}.yaml")),
+            dir.join(format!("{name}.token")),
+        );
         fs::write(&resource, yaml)?;
         fs::write(&token, token_text)?;
         let mut command = Command::new(program("ikada-dp")?);
         command
             .arg("run")
-            .args(["--cp-address", &addresses.join(","), "--skip-verify", "--dns-enabled=false"])
+            .args([
+                "--cp-address",
+                &addresses.join(","),
+                "--skip-verify",
+                "--dns-enabled=false",
+            ])
             .args(["--concurrency", "1", "--drain-time", "1s"])
             .arg("--dataplane-file")
             .arg(&resource)
@@ -357,7 +518,11 @@ impl Dataplane {
             .arg("--work-dir")
             .arg(&workdir)
             .env("KUMA_READINESS_PORT", free_port()?.to_string());
-        let process = Process::start(&format!("ikada-dp {name}"), &mut command, &dir.join(format!("{name}.log")))?;
+        let process = Process::start(
+            &format!("ikada-dp {name}"),
+            &mut command,
+            &dir.join(format!("{name}.log")),
+        )?;
         Ok(Dataplane { process, workdir })
     }
 }

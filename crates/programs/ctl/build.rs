@@ -2,8 +2,18 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let is = |name: &str, value: &str| std::env::var(format!("CARGO_CFG_TARGET_{name}")).is_ok_and(|found| found == value);
+    let is = |name: &str, value: &str| {
+        std::env::var(format!("CARGO_CFG_TARGET_{name}")).is_ok_and(|found| found == value)
+    };
     if is("OS", "windows") {
-        println!("cargo::rustc-link-arg-bins={}{}", if is("ENV", "msvc") { "/STACK:" } else { "-Wl,--stack," }, 8 << 20);
+        println!(
+            "cargo::rustc-link-arg-bins={}{}",
+            if is("ENV", "msvc") {
+                "/STACK:"
+            } else {
+                "-Wl,--stack,"
+            },
+            8 << 20
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! A disk for each node: an ext4 file system in a file, so that its power can be cut and its space can end. Without root it is a tmpfs.
+//! A disk for each node: an ext4 file system in a file, so that its power can be cut and its space
+//! can end. Without root it is a tmpfs.
 
 use super::{has, is_real_root, run, sys};
 use anyhow::{Context, Result};
@@ -22,23 +23,50 @@ pub struct Disk {
 }
 
 fn has_free_loop_device() -> bool {
-    Command::new("losetup").arg("-f").output().is_ok_and(|out| Path::new(String::from_utf8_lossy(&out.stdout).trim()).exists())
+    Command::new("losetup")
+        .arg("-f")
+        .output()
+        .is_ok_and(|out| Path::new(String::from_utf8_lossy(&out.stdout).trim()).exists())
 }
 
 impl Disk {
     /// Makes and mounts one: `dir/NAME.img` on `dir/NAME`.
     pub fn create(dir: &Path, name: &str) -> Result<Disk> {
         let in_memory = !(is_real_root() && has("mkfs.ext4") && has_free_loop_device());
-        let disk = Disk { image: dir.join(format!("{name}.img")), mount: dir.join(name), in_memory };
+        let disk = Disk {
+            image: dir.join(format!("{name}.img")),
+            mount: dir.join(name),
+            in_memory,
+        };
         fs::create_dir_all(&disk.mount)?;
         if disk.in_memory {
-            println!("{name}: SKIPPED: a power loss only kills the node, because losing unsynced writes takes root, mkfs.ext4 and a loop device");
-            run("mount", ["-ttmpfs".as_ref(), format!("-osize={SIZE}").as_ref(), name.as_ref(), disk.mount.as_os_str()])?;
+            println!(
+                "{name}: SKIPPED: a power loss only kills the node, because losing unsynced \
+                 writes takes root, mkfs.ext4 and a loop device"
+            );
+            run(
+                "mount",
+                [
+                    "-ttmpfs".as_ref(),
+                    format!("-osize={SIZE}").as_ref(),
+                    name.as_ref(),
+                    disk.mount.as_os_str(),
+                ],
+            )?;
             return Ok(disk);
         }
         fs::File::create(&disk.image)?.set_len(SIZE)?;
         // Nothing is set aside for root, which the nodes are: full is full.
-        run("mkfs.ext4", ["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), disk.image.as_os_str()])?;
+        run(
+            "mkfs.ext4",
+            [
+                "-q".as_ref(),
+                "-F".as_ref(),
+                "-m".as_ref(),
+                "0".as_ref(),
+                disk.image.as_os_str(),
+            ],
+        )?;
         disk.mount()?;
         Ok(disk)
     }
@@ -47,11 +75,24 @@ impl Disk {
         &self.mount
     }
     fn mount(&self) -> Result<()> {
-        run("mount", ["-o".as_ref(), "loop".as_ref(), self.image.as_os_str(), self.mount.as_os_str()])
+        run(
+            "mount",
+            [
+                "-o".as_ref(),
+                "loop".as_ref(),
+                self.image.as_os_str(),
+                self.mount.as_os_str(),
+            ],
+        )
     }
-    /// The power goes: unsynced writes are lost. The processes that use the disk have to be stopped before, and killed after.
+    /// The power goes: unsynced writes are lost. The processes that use the disk have to be stopped
+    /// before, and killed after.
     pub fn cut_power(&self) -> Result<()> {
-        if self.in_memory { Ok(()) } else { sys::shut_down_ext4(&self.mount) }
+        if self.in_memory {
+            Ok(())
+        } else {
+            sys::shut_down_ext4(&self.mount)
+        }
     }
     /// The power is back: mounts what is left, the journal is replayed.
     pub fn power_on(&self) -> Result<()> {
@@ -76,7 +117,11 @@ impl Disk {
         self.mount()
     }
     fn attached(&self) -> Result<bool> {
-        let out = Command::new("losetup").arg("-j").arg(&self.image).output().context("losetup")?;
+        let out = Command::new("losetup")
+            .arg("-j")
+            .arg(&self.image)
+            .output()
+            .context("losetup")?;
         Ok(!out.stdout.trim_ascii().is_empty())
     }
     /// Takes all space that is left.
@@ -87,9 +132,13 @@ impl Disk {
         if file.exists() {
             return Ok(());
         }
-        // Nearly all of it at once, and the rest, which the file system divides up as it likes, until it says that there is no more.
+        // Nearly all of it at once, and the rest, which the file system divides up as it likes,
+        // until it says that there is no more.
         let size = free.saturating_sub(4 << 20).max(4096).to_string();
-        run("fallocate", ["-l".as_ref(), size.as_ref(), file.as_os_str()])?;
+        run(
+            "fallocate",
+            ["-l".as_ref(), size.as_ref(), file.as_os_str()],
+        )?;
         let mut rest = fs::File::options().append(true).open(&file)?;
         loop {
             match rest.write_all(&[0; 4096]) {
@@ -111,7 +160,11 @@ impl Disk {
         for entry in fs::read_dir(&self.mount)? {
             let path = entry?.path();
             if path.file_name() != Some("lost+found".as_ref()) {
-                if path.is_dir() { fs::remove_dir_all(&path)? } else { fs::remove_file(&path)? }
+                if path.is_dir() {
+                    fs::remove_dir_all(&path)?
+                } else {
+                    fs::remove_file(&path)?
+                }
             }
         }
         Ok(())

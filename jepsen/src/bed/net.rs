@@ -1,4 +1,5 @@
-//! Hosts `n1`, `n2`, … and a switch `sw`, all in network namespaces. The hosts notice nothing of a cut but silence.
+//! Hosts `n1`, `n2`, … and a switch `sw`, all in network namespaces. The hosts notice nothing of a
+//! cut but silence.
 
 use super::{run, sys::NetNs};
 use anyhow::{Context, Result};
@@ -42,25 +43,41 @@ impl Net {
             let (n, a) = (name(host), address(host));
             ip(&format!("netns add {n}"))?;
             ip(&format!("-n {n} link set lo up"))?;
-            ip(&format!("-n sw link add sw-{n} type veth peer name eth0 netns {n}"))?;
+            ip(&format!(
+                "-n sw link add sw-{n} type veth peer name eth0 netns {n}"
+            ))?;
             ip(&format!("-n sw link set sw-{n} master br0 up"))?;
             ip(&format!("-n {n} addr add {a}/24 dev eth0"))?;
             ip(&format!("-n {n} link set eth0 up"))?;
         }
-        let hosts = (0..hosts).map(|h| NetNs::open(&namespace(h))).collect::<Result<_>>()?;
-        Ok(Net { hosts, cuts: BTreeSet::new() })
+        let hosts = (0..hosts)
+            .map(|h| NetNs::open(&namespace(h)))
+            .collect::<Result<_>>()?;
+        Ok(Net {
+            hosts,
+            cuts: BTreeSet::new(),
+        })
     }
     /// Namespace of a host.
     pub fn host(&self, host: usize) -> Result<&NetNs> {
         self.hosts.get(host).context("no such host")
     }
-    /// Cuts exactly these links (from, to), each in one direction. The sender addresses its frames to nobody, so no firewall is needed.
+    /// Cuts exactly these links (from, to), each in one direction. The sender addresses its frames
+    /// to nobody, so no firewall is needed.
     pub fn cut(&mut self, cuts: &BTreeSet<(usize, usize)>) -> Result<()> {
         for &(from, to) in cuts.difference(&self.cuts) {
-            ip(&format!("-n {} neighbour replace {} lladdr {NOWHERE} nud permanent dev eth0", name(from), address(to)))?;
+            ip(&format!(
+                "-n {} neighbour replace {} lladdr {NOWHERE} nud permanent dev eth0",
+                name(from),
+                address(to)
+            ))?;
         }
         for &(from, to) in self.cuts.difference(cuts) {
-            ip(&format!("-n {} neighbour delete {} dev eth0", name(from), address(to)))?;
+            ip(&format!(
+                "-n {} neighbour delete {} dev eth0",
+                name(from),
+                address(to)
+            ))?;
         }
         self.cuts.clone_from(cuts);
         Ok(())

@@ -12,8 +12,13 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
 };
 
-/// Small, so that runs of a minute have snapshots, followers that need one, and disks that end. The runner's own environment wins.
-const SMALL: [(&str, &str); 3] = [("IKADA_RAFT_SNAPSHOT_EVERY", "1000"), ("IKADA_RAFT_KEEP_ENTRIES", "200"), ("IKADA_RAFT_SEGMENT_BYTES", "131072")];
+/// Small, so that runs of a minute have snapshots, followers that need one, and disks that end. The
+/// runner's own environment wins.
+const SMALL: [(&str, &str); 3] = [
+    ("IKADA_RAFT_SNAPSHOT_EVERY", "1000"),
+    ("IKADA_RAFT_KEEP_ENTRIES", "200"),
+    ("IKADA_RAFT_SEGMENT_BYTES", "131072"),
+];
 
 /// How a node joins the cluster at its first start.
 #[derive(Clone, Debug)]
@@ -47,7 +52,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that was not started yet. `run` is the directory of the run, `preload` a library that breaks the node on purpose.
+    /// A node that was not started yet. `run` is the directory of the run, `preload` a library that
+    /// breaks the node on purpose.
     pub fn new(host: usize, run: &Path, program: &Path, preload: Option<&Path>) -> Result<Node> {
         let name = net::name(host);
         let clock = run.join(format!("{name}.clock"));
@@ -80,27 +86,46 @@ impl Node {
         let out = File::options().create(true).append(true).open(&self.log)?;
         let name = self.name();
         let mut c = Command::new("nsenter");
-        c.arg(format!("--net={}", net::namespace(self.host).display())).arg("--").arg(&self.program);
-        c.args(["run", "--data-dir"]).arg(self.disk.path().join("data"));
+        c.arg(format!("--net={}", net::namespace(self.host).display()))
+            .arg("--")
+            .arg(&self.program);
+        c.args(["run", "--data-dir"])
+            .arg(self.disk.path().join("data"));
         if let Some(join) = &self.join {
             c.args(["--join", &join.address, "--join-token", &join.token]);
         }
         c.env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
             .env("IKADA_RAFT_NAME", &name)
-            .env("IKADA_RAFT_ADVERTISE", format!("{}:5690", net::address(self.host)));
-        for (setting, value) in SMALL.iter().filter(|(setting, _)| std::env::var_os(setting).is_none()) {
+            .env(
+                "IKADA_RAFT_ADVERTISE",
+                format!("{}:5690", net::address(self.host)),
+            );
+        for (setting, value) in SMALL
+            .iter()
+            .filter(|(setting, _)| std::env::var_os(setting).is_none())
+        {
             c.env(setting, value);
         }
         c.envs(self.settings.iter().cloned());
         if self.fake_clock {
-            c.env("FAKETIME_TIMESTAMP_FILE", &self.clock).env("FAKETIME_CACHE_DURATION", "1").env("DONT_FAKE_MONOTONIC", "1");
+            c.env("FAKETIME_TIMESTAMP_FILE", &self.clock)
+                .env("FAKETIME_CACHE_DURATION", "1")
+                .env("DONT_FAKE_MONOTONIC", "1");
         }
         let clock = self.fake_clock.then(|| PathBuf::from(FAKETIME));
         let libraries: Vec<PathBuf> = self.preload.clone().into_iter().chain(clock).collect();
         if !libraries.is_empty() {
-            c.env("LD_PRELOAD", std::env::join_paths(libraries).context("LD_PRELOAD")?);
+            c.env(
+                "LD_PRELOAD",
+                std::env::join_paths(libraries).context("LD_PRELOAD")?,
+            );
         }
-        let child = c.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn().context("nsenter")?;
+        let child = c
+            .stdin(Stdio::null())
+            .stdout(out.try_clone()?)
+            .stderr(out)
+            .spawn()
+            .context("nsenter")?;
         self.child = Some(child);
         self.boot += 1;
         self.wanted = true;
@@ -108,8 +133,11 @@ impl Node {
     }
     /// Sends a signal, when it runs.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let Some(child) = &self.child else { return Ok(()) };
-        kill(Pid::from_raw(i32::try_from(child.id())?), signal).with_context(|| format!("{}: {signal}", self.name()))
+        let Some(child) = &self.child else {
+            return Ok(());
+        };
+        kill(Pid::from_raw(i32::try_from(child.id())?), signal)
+            .with_context(|| format!("{}: {signal}", self.name()))
     }
     /// SIGKILL, and waits for its end.
     pub fn kill(&mut self) {
@@ -148,6 +176,9 @@ impl Node {
         let text = fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
-        lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join("\n")
+        lines
+            .get(lines.len().saturating_sub(count)..)
+            .unwrap_or_default()
+            .join("\n")
     }
 }

@@ -1,8 +1,9 @@
-//! Linearizability after Wing, Gong and Lowe: is there an order of the operations that respects real time and that the model allows?
+//! Linearizability after Wing, Gong and Lowe: is there an order of the operations that respects
+//! real time and that the model allows?
 //!
-//! The search takes operations one after another that may come first, and goes back when the end of one is reached that was not taken. A
-//! configuration (set of taken operations, state) that was seen before is not searched again ("Testing for Linearizability", G. Lowe,
-//! 2017).
+//! The search takes operations one after another that may come first, and goes back when the end of
+//! one is reached that was not taken. A configuration (set of taken operations, state) that was
+//! seen before is not searched again ("Testing for Linearizability", G. Lowe, 2017).
 
 use std::{
     collections::HashSet,
@@ -36,8 +37,8 @@ pub struct Interval<C> {
 pub enum Search {
     /// There is an order.
     Linearizable,
-    /// There is none. At best `placed` operations have a place; then none of the orders found lets `stuck` (position in the input) answer
-    /// as it did.
+    /// There is none. At best `placed` operations have a place; then none of the orders found lets
+    /// `stuck` (position in the input) answer as it did.
     Impossible {
         /// Operations with a place in the longest order found.
         placed: usize,
@@ -60,13 +61,17 @@ pub struct Bounds {
 impl Default for Bounds {
     /// 30 s, two million configurations (some hundred MiB for the longest histories).
     fn default() -> Self {
-        Bounds { time: Duration::from_secs(30), configurations: 2_000_000 }
+        Bounds {
+            time: Duration::from_secs(30),
+            configurations: 2_000_000,
+        }
     }
 }
 
 const NONE: usize = usize::MAX;
 
-/// Begins and ends in the order of time as a doubly linked list, from which taken operations are lifted out.
+/// Begins and ends in the order of time as a doubly linked list, from which taken operations are
+/// lifted out.
 struct Entries {
     /// (operation, whether it is its begin).
     of: Vec<(usize, bool)>,
@@ -128,7 +133,12 @@ impl Entries {
 }
 
 /// Looks for an order of `ops` from the state `initial`.
-pub fn search<M: Model>(model: &M, initial: M::State, ops: &[Interval<M::Call>], bounds: Bounds) -> Search {
+pub fn search<M: Model>(
+    model: &M,
+    initial: M::State,
+    ops: &[Interval<M::Call>],
+    bounds: Bounds,
+) -> Search {
     let begun = Instant::now();
     let mut entries = Entries::new(ops);
     let mut missing = ops.iter().filter(|o| o.end.is_some()).count();
@@ -171,7 +181,9 @@ pub fn search<M: Model>(model: &M, initial: M::State, ops: &[Interval<M::Call>],
         if stack.len() >= placed {
             (placed, stuck) = (stack.len(), op);
         }
-        let Some((entry, before)) = stack.pop() else { return Search::Impossible { placed, stuck } };
+        let Some((entry, before)) = stack.pop() else {
+            return Search::Impossible { placed, stuck };
+        };
         let (op, _) = entries.of[entry];
         let end = entries.end_of[op];
         if end != NONE {
@@ -201,31 +213,88 @@ mod tests {
     }
 
     fn ops(of: &[(i64, u64, Option<u64>)]) -> Vec<Interval<i64>> {
-        of.iter().map(|&(call, start, end)| Interval { call, start, end }).collect()
+        of.iter()
+            .map(|&(call, start, end)| Interval { call, start, end })
+            .collect()
     }
 
     #[test]
     fn order_in_time_is_respected() {
         let go = |v: &[(i64, u64, Option<u64>)]| search(&Counter, 0, &ops(v), Bounds::default());
         assert_eq!(go(&[]), Search::Linearizable);
-        assert_eq!(go(&[(0, 0, Some(1)), (1, 2, Some(3))]), Search::Linearizable);
-        assert_eq!(go(&[(1, 0, Some(2)), (0, 1, Some(3))]), Search::Linearizable, "they overlap");
-        assert_eq!(go(&[(1, 0, Some(1)), (0, 2, Some(3))]), Search::Impossible { placed: 0, stuck: 0 });
-        assert_eq!(go(&[(0, 0, Some(1)), (0, 2, Some(3))]), Search::Impossible { placed: 1, stuck: 1 });
-        assert_eq!(go(&[(0, 0, None), (1, 2, Some(3))]), Search::Linearizable, "the open one took effect");
-        assert_eq!(go(&[(0, 0, None), (0, 2, Some(3))]), Search::Linearizable, "the open one did not");
-        assert_eq!(go(&[(1, 0, Some(1)), (0, 2, None)]), Search::Impossible { placed: 0, stuck: 0 });
+        assert_eq!(
+            go(&[(0, 0, Some(1)), (1, 2, Some(3))]),
+            Search::Linearizable
+        );
+        assert_eq!(
+            go(&[(1, 0, Some(2)), (0, 1, Some(3))]),
+            Search::Linearizable,
+            "they overlap"
+        );
+        assert_eq!(
+            go(&[(1, 0, Some(1)), (0, 2, Some(3))]),
+            Search::Impossible {
+                placed: 0,
+                stuck: 0
+            }
+        );
+        assert_eq!(
+            go(&[(0, 0, Some(1)), (0, 2, Some(3))]),
+            Search::Impossible {
+                placed: 1,
+                stuck: 1
+            }
+        );
+        assert_eq!(
+            go(&[(0, 0, None), (1, 2, Some(3))]),
+            Search::Linearizable,
+            "the open one took effect"
+        );
+        assert_eq!(
+            go(&[(0, 0, None), (0, 2, Some(3))]),
+            Search::Linearizable,
+            "the open one did not"
+        );
+        assert_eq!(
+            go(&[(1, 0, Some(1)), (0, 2, None)]),
+            Search::Impossible {
+                placed: 0,
+                stuck: 0
+            }
+        );
     }
 
     #[test]
     fn a_hopeless_search_ends() {
-        let mut all: Vec<_> = (0..40).map(|i| Interval { call: i % 3, start: i as u64, end: Some(1000 + i as u64) }).collect();
-        all.push(Interval { call: 99, start: 500, end: Some(5000) });
+        let mut all: Vec<_> = (0..40)
+            .map(|i| Interval {
+                call: i % 3,
+                start: i as u64,
+                end: Some(1000 + i as u64),
+            })
+            .collect();
+        all.push(Interval {
+            call: 99,
+            start: 500,
+            end: Some(5000),
+        });
         let wide = Wide;
-        let tight = Bounds { time: Duration::from_secs(60), configurations: 10_000 };
-        assert_eq!(search(&wide, 0, &all, tight), Search::GaveUp("too many configurations"));
-        let short = Bounds { time: Duration::ZERO, configurations: usize::MAX };
-        assert_eq!(search(&wide, 0, &all, short), Search::GaveUp("the time for it is over"));
+        let tight = Bounds {
+            time: Duration::from_secs(60),
+            configurations: 10_000,
+        };
+        assert_eq!(
+            search(&wide, 0, &all, tight),
+            Search::GaveUp("too many configurations")
+        );
+        let short = Bounds {
+            time: Duration::ZERO,
+            configurations: usize::MAX,
+        };
+        assert_eq!(
+            search(&wide, 0, &all, short),
+            Search::GaveUp("the time for it is over")
+        );
     }
 
     /// Takes anything but 99, and remembers the order.
@@ -234,7 +303,11 @@ mod tests {
         type Call = i64;
         type State = u64;
         fn step(&self, state: &u64, call: &i64) -> Option<u64> {
-            (*call != 99).then(|| state.wrapping_mul(31).wrapping_add(u64::try_from(*call).unwrap() + 1))
+            (*call != 99).then(|| {
+                state
+                    .wrapping_mul(31)
+                    .wrapping_add(u64::try_from(*call).unwrap() + 1)
+            })
         }
     }
 }

@@ -1,14 +1,20 @@
-//! What revisions promise, over all keys and nodes: the order that the log claims is the order that clients saw.
+//! What revisions promise, over all keys and nodes: the order that the log claims is the order that
+//! clients saw.
 //!
-//! Ends of operations carry `:revision` (of a write: the index of its log entry; of a read: the state that it was read from), reads of one
-//! key
-//! also `:version` (the index of the entry that wrote the value), both also `:node` and `:boot` (which start of that node answered).
+//! Ends of operations carry `:revision` (of a write: the index of its log entry; of a read: the
+//! state that it was read from), reads of one key
+//! also `:version` (the index of the entry that wrote the value), both also `:node` and `:boot`
+//! (which start of that node answered).
 //!
-//! - A write has an index of its own, above everything that was answered before it began: also above what linearizable reads showed.
+//! - A write has an index of its own, above everything that was answered before it began: also
+//!   above what linearizable reads showed.
 //! - A linearizable read shows a state that is not older than anything answered before it began.
-//! - Any read, also a local or stale one, shows the newest acknowledged write of the state that it claims to show.
-//! - A value is written once, however often the request was repeated: two versions of one value are two effects.
-//! - A node that answered does not go back afterwards, until it starts anew; it shows what was written through it.
+//! - Any read, also a local or stale one, shows the newest acknowledged write of the state that it
+//!   claims to show.
+//! - A value is written once, however often the request was repeated: two versions of one value are
+//!   two effects.
+//! - A node that answered does not go back afterwards, until it starts anew; it shows what was
+//!   written through it.
 
 use super::Verdict;
 use crate::{edn::Edn, history::Op};
@@ -47,8 +53,14 @@ fn number(op: &Op, key: &str) -> Option<i64> {
 
 /// `[key, value after]` of an answered operation on a register.
 fn keyed(op: &Op) -> Option<(i64, Option<i64>)> {
-    let [k, v] = op.ok_value()?.items()? else { return None };
-    let v = if op.f() == "cas" { v.items()?.get(1)? } else { v };
+    let [k, v] = op.ok_value()?.items()? else {
+        return None;
+    };
+    let v = if op.f() == "cas" {
+        v.items()?.get(1)?
+    } else {
+        v
+    };
     Some((k.as_int()?, v.as_int()))
 }
 
@@ -66,8 +78,10 @@ impl Floor {
 
 /// Checks the answered operations of all workloads that carry revisions.
 pub fn check<'a>(ops: impl IntoIterator<Item = &'a Op>) -> (Verdict, Summary) {
-    let known: Vec<(&Op, What, i64, u64)> =
-        ops.into_iter().filter_map(|op| Some((op, what(op.f())?, number(op, "revision")?, op.ok_index()?))).collect();
+    let known: Vec<(&Op, What, i64, u64)> = ops
+        .into_iter()
+        .filter_map(|op| Some((op, what(op.f())?, number(op, "revision")?, op.ok_index()?)))
+        .collect();
     let mut findings = Vec::new();
     let mut summary = Summary::default();
     let mut by_revision: BTreeMap<i64, &Op> = BTreeMap::new();
@@ -83,7 +97,9 @@ pub fn check<'a>(ops: impl IntoIterator<Item = &'a Op>) -> (Verdict, Summary) {
             continue;
         }
         if let Some(other) = by_revision.insert(*revision, op) {
-            findings.push(format!("revision {revision} was given to two writes: {other} and {op}"));
+            findings.push(format!(
+                "revision {revision} was given to two writes: {other} and {op}"
+            ));
         }
         if let Some((k, v)) = keyed(op) {
             written.entry(k).or_default().insert(*revision, v);
@@ -101,23 +117,38 @@ pub fn check<'a>(ops: impl IntoIterator<Item = &'a Op>) -> (Verdict, Summary) {
     let mut at_begin: Vec<(Floor, Floor)> = vec![(Floor::default(), Floor::default()); known.len()];
     for (_, i, begin) in moments {
         let (op, w, revision, _) = &known[i];
-        let node = op.extra("node").and_then(Edn::as_name).zip(number(op, "boot")).map(|(n, b)| (n.to_owned(), b));
+        let node = op
+            .extra("node")
+            .and_then(Edn::as_name)
+            .zip(number(op, "boot"))
+            .map(|(n, b)| (n.to_owned(), b));
         if begin {
-            let node_floor = node.and_then(|n| of_node.get(&n).cloned()).unwrap_or_default();
+            let node_floor = node
+                .and_then(|n| of_node.get(&n).cloned())
+                .unwrap_or_default();
             at_begin[i] = (answered.clone(), node_floor);
             continue;
         }
         let (floor, node_floor) = std::mem::take(&mut at_begin[i]);
         match w {
             What::Write if *revision <= floor.0 => {
-                findings.push(format!("{op} has revision {revision}, but {} was answered before with {}", floor.1, floor.0));
+                findings.push(format!(
+                    "{op} has revision {revision}, but {} was answered before with {}",
+                    floor.1, floor.0
+                ));
             }
             What::Read if *revision < floor.0 => {
-                findings.push(format!("{op} shows revision {revision}, but {} was answered before with {}", floor.1, floor.0));
+                findings.push(format!(
+                    "{op} shows revision {revision}, but {} was answered before with {}",
+                    floor.1, floor.0
+                ));
             }
             What::Weak if *revision < node_floor.0 => {
                 let Floor(before, by) = &node_floor;
-                findings.push(format!("{op} shows revision {revision} on a node that before answered {before} for {by}"));
+                findings.push(format!(
+                    "{op} shows revision {revision} on a node that before answered {before} for \
+                     {by}"
+                ));
             }
             _ => {}
         }
@@ -133,11 +164,18 @@ pub fn check<'a>(ops: impl IntoIterator<Item = &'a Op>) -> (Verdict, Summary) {
     let mut versions: BTreeMap<(i64, i64), (i64, &Op)> = BTreeMap::new();
     for (op, w, revision, _) in &known {
         let Some((k, v)) = keyed(op) else { continue };
-        let version = if *w == What::Write { Some(*revision) } else { number(op, "version") };
+        let version = if *w == What::Write {
+            Some(*revision)
+        } else {
+            number(op, "version")
+        };
         if let (Some(v), Some(version)) = (v, version) {
             let (first, by) = *versions.entry((k, v)).or_insert((version, op));
             if first != version {
-                findings.push(format!("value {v} of key {k} was written twice: version {first} for {by}, version {version} for {op}"));
+                findings.push(format!(
+                    "value {v} of key {k} was written twice: version {first} for {by}, version \
+                     {version} for {op}"
+                ));
             }
         }
         if *w == What::Write {
@@ -145,13 +183,20 @@ pub fn check<'a>(ops: impl IntoIterator<Item = &'a Op>) -> (Verdict, Summary) {
         }
         let version = version.unwrap_or(0);
         if version > *revision {
-            findings.push(format!("{op} shows version {version} in the older state {revision}"));
+            findings.push(format!(
+                "{op} shows version {version} in the older state {revision}"
+            ));
         }
-        let newest = written.get(&k).and_then(|all| all.range(..=*revision).next_back());
+        let newest = written
+            .get(&k)
+            .and_then(|all| all.range(..=*revision).next_back());
         if let Some((at, value)) = newest
             && *at > version
         {
-            findings.push(format!("{op} shows version {version} in state {revision}, where {value:?} was written at {at}"));
+            findings.push(format!(
+                "{op} shows version {version} in state {revision}, where {value:?} was written at \
+                 {at}"
+            ));
         }
     }
     (Verdict::of(findings), summary)

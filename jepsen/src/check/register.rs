@@ -60,7 +60,10 @@ fn pair(v: &Edn) -> Result<(&Edn, &Edn)> {
 
 /// Key of an operation's value `[k v]`.
 pub fn key(op: &Op) -> Result<i64> {
-    pair(&op.invoke.value)?.0.as_int().with_context(|| format!("{op}: the key is no number"))
+    pair(&op.invoke.value)?
+        .0
+        .as_int()
+        .with_context(|| format!("{op}: the key is no number"))
 }
 
 /// The call that an operation made, with the value of its end when that is known.
@@ -77,11 +80,11 @@ pub fn call(op: &Op) -> Result<Call> {
     })
 }
 
-/// Operations of one register as a linearizability search takes them. Failed operations and reads without answer say nothing. An
-/// indeterminate
-/// write whose value nobody saw is left out: it may never have happened, and where it did, an order without it is as good, since between it
-/// and the next write of the order there is nothing that looked. One whose value somebody saw took effect before that answer, if nothing
-/// else
+/// Operations of one register as a linearizability search takes them. Failed operations and reads
+/// without answer say nothing. An indeterminate
+/// write whose value nobody saw is left out: it may never have happened, and where it did, an order
+/// without it is as good, since between it and the next write of the order there is nothing that
+/// looked. One whose value somebody saw took effect before that answer, if nothing else
 /// wrote this value: that is its end.
 pub fn intervals(ops: &[&Op]) -> Result<Vec<(usize, Interval<Call>)>> {
     let mut all = Vec::new();
@@ -90,7 +93,14 @@ pub fn intervals(ops: &[&Op]) -> Result<Vec<(usize, Interval<Call>)>> {
         match op.outcome() {
             Type::Fail => continue,
             Type::Info if matches!(call, Call::Read(_)) => continue,
-            _ => all.push((i, Interval { call, start: op.invoke.index, end: op.ok_index() })),
+            _ => all.push((
+                i,
+                Interval {
+                    call,
+                    start: op.invoke.index,
+                    end: op.ok_index(),
+                },
+            )),
         }
     }
     loop {
@@ -117,7 +127,10 @@ pub fn intervals(ops: &[&Op]) -> Result<Vec<(usize, Interval<Call>)>> {
             *writers.entry(v).or_default() += 1;
         }
         if let (Call::Read(Some(v)) | Call::Cas(Some(v), _), Some(end)) = (o.call, o.end) {
-            first_seen.entry(v).and_modify(|e| *e = end.min(*e)).or_insert(end);
+            first_seen
+                .entry(v)
+                .and_modify(|e| *e = end.min(*e))
+                .or_insert(end);
         }
     }
     for (_, o) in &mut all {
@@ -146,25 +159,38 @@ pub fn check(ops: &[Op], bounds: Bounds) -> Result<(Verdict, Summary)> {
         by_key.entry(key(op)?).or_default().push(op);
     }
     let begun = Instant::now();
-    let mut summary = Summary { keys: by_key.len(), operations: 0 };
+    let mut summary = Summary {
+        keys: by_key.len(),
+        operations: 0,
+    };
     let mut verdict = Verdict::Valid;
     for (key, ops) in &by_key {
         let with_place = intervals(ops)?;
         let calls: Vec<_> = with_place.iter().map(|(_, i)| i.clone()).collect();
-        let left = Bounds { time: bounds.time.saturating_sub(begun.elapsed()), ..bounds };
+        let left = Bounds {
+            time: bounds.time.saturating_sub(begun.elapsed()),
+            ..bounds
+        };
         let of_key = match linear::search(&Register, None, &calls, left) {
             Search::Linearizable => {
                 summary.operations += calls.len();
                 Verdict::Valid
             }
             Search::Impossible { placed, stuck } => {
-                let name = with_place.get(stuck).and_then(|(i, _)| ops.get(*i)).map(ToString::to_string).unwrap_or_default();
+                let name = with_place
+                    .get(stuck)
+                    .and_then(|(i, _)| ops.get(*i))
+                    .map(ToString::to_string)
+                    .unwrap_or_default();
                 Verdict::Invalid(vec![format!(
-                    "key {key} is not linearizable: {placed} of {} operations have a place, then none is left for {name}",
+                    "key {key} is not linearizable: {placed} of {} operations have a place, then \
+                     none is left for {name}",
                     calls.len()
                 )])
             }
-            Search::GaveUp(why) => Verdict::Unknown(format!("key {key} with {} operations: {why}", calls.len())),
+            Search::GaveUp(why) => {
+                Verdict::Unknown(format!("key {key} with {} operations: {why}", calls.len()))
+            }
         };
         verdict = verdict.and(of_key);
     }

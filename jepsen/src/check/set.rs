@@ -1,7 +1,7 @@
 //! A set that only grows: what was acknowledged is there, and nothing else (Jepsen's `set-full`).
 //!
-//! `:add n`; `:read #{…}` is linearizable: it has every element that was known before it began. `:read-local` and `:read-stale` may miss
-//! elements, but contain only what somebody tried to add.
+//! `:add n`; `:read #{…}` is linearizable: it has every element that was known before it began.
+//! `:read-local` and `:read-stale` may miss elements, but contain only what somebody tried to add.
 
 use super::Verdict;
 use crate::{
@@ -39,8 +39,20 @@ pub fn check(ops: &[Op]) -> Result<(Verdict, Summary)> {
     let mut reads = Vec::new();
     for op in ops {
         if op.f() == "add" {
-            let n = op.invoke.value.as_int().with_context(|| format!("{op}: no number"))?;
-            elements.insert(n, Element { begun: op.invoke.index, outcome: op.outcome(), known: op.ok_index(), seen: false });
+            let n = op
+                .invoke
+                .value
+                .as_int()
+                .with_context(|| format!("{op}: no number"))?;
+            elements.insert(
+                n,
+                Element {
+                    begun: op.invoke.index,
+                    outcome: op.outcome(),
+                    known: op.ok_index(),
+                    seen: false,
+                },
+            );
         } else if let (Some(value), Some(end)) = (op.ok_value(), op.ok_index()) {
             let items = value.items().with_context(|| format!("{op}: no set"))?;
             let items: BTreeSet<i64> = items.iter().filter_map(Edn::as_int).collect();
@@ -51,10 +63,21 @@ pub fn check(ops: &[Op]) -> Result<(Verdict, Summary)> {
     for (op, items, end) in &reads {
         for n in items {
             match elements.get_mut(n) {
-                None => findings.push(format!("{n} was never added, but shown by process {} :{} [{end}]", op.invoke.process, op.f())),
-                Some(e) if e.begun > *end => findings.push(format!("{n} was shown [{end}] before its addition began [{}]", e.begun)),
+                None => findings.push(format!(
+                    "{n} was never added, but shown by process {} :{} [{end}]",
+                    op.invoke.process,
+                    op.f()
+                )),
+                Some(e) if e.begun > *end => findings.push(format!(
+                    "{n} was shown [{end}] before its addition began [{}]",
+                    e.begun
+                )),
                 Some(e) if e.outcome == Type::Fail => {
-                    findings.push(format!("{n} was refused for certain, but shown by process {} :{} [{end}]", op.invoke.process, op.f()));
+                    findings.push(format!(
+                        "{n} was refused for certain, but shown by process {} :{} [{end}]",
+                        op.invoke.process,
+                        op.f()
+                    ));
                 }
                 Some(e) => {
                     if op.f() == "read" {
@@ -69,21 +92,37 @@ pub fn check(ops: &[Op]) -> Result<(Verdict, Summary)> {
     let last = linearizable.iter().max_by_key(|(op, ..)| op.invoke.index);
     for (n, e) in &elements {
         let Some(known) = e.known else { continue };
-        let missing = linearizable.iter().find(|(op, items, _)| op.invoke.index > known && !items.contains(n));
+        let missing = linearizable
+            .iter()
+            .find(|(op, items, _)| op.invoke.index > known && !items.contains(n));
         let Some((op, ..)) = missing else { continue };
         let gone = last.is_some_and(|(_, items, _)| !items.contains(n));
-        findings.push(format!("{n}, known since {known}, is {} at {}", if gone { "lost" } else { "missing for a while" }, op.invoke.index));
+        findings.push(format!(
+            "{n}, known since {known}, is {} at {}",
+            if gone { "lost" } else { "missing for a while" },
+            op.invoke.index
+        ));
     }
     let summary = Summary {
         attempts: elements.len(),
         acknowledged: elements.values().filter(|e| e.outcome == Type::Ok).count(),
-        recovered: elements.values().filter(|e| e.outcome == Type::Info && e.seen).count(),
+        recovered: elements
+            .values()
+            .filter(|e| e.outcome == Type::Info && e.seen)
+            .count(),
         reads: linearizable.len(),
     };
-    let acknowledged_until = ops.iter().filter(|o| o.f() == "add").filter_map(Op::ok_index).max();
-    let complete = last.is_some_and(|(op, ..)| acknowledged_until.is_none_or(|a| op.invoke.index > a));
+    let acknowledged_until = ops
+        .iter()
+        .filter(|o| o.f() == "add")
+        .filter_map(Op::ok_index)
+        .max();
+    let complete =
+        last.is_some_and(|(op, ..)| acknowledged_until.is_none_or(|a| op.invoke.index > a));
     let verdict = match Verdict::of(findings) {
-        Verdict::Valid if !complete => Verdict::Unknown("no linearizable read after the last addition was answered".into()),
+        Verdict::Valid if !complete => {
+            Verdict::Unknown("no linearizable read after the last addition was answered".into())
+        }
         v => v,
     };
     Ok((verdict, summary))

@@ -1,6 +1,8 @@
-//! Sets the global or a zone back to a backup or to stale disks. That loses acknowledged writes, so it runs after the other workloads have ended.
+//! Sets the global or a zone back to a backup or to stale disks. That loses acknowledged writes, so
+//! it runs after the other workloads have ended.
 //!
-//! It checks that no zone goes back to an older policy without an operator's decision, and that nothing stays held without a real loss.
+//! It checks that no zone goes back to an older policy without an operator's decision, and that
+//! nothing stays held without a real loss.
 
 use super::{Cluster, READY};
 use crate::{
@@ -57,21 +59,41 @@ impl fmt::Display for Round {
             Victim::GlobalWithoutLoss => "the global, losing no policy,",
             Victim::Zone => "a zone",
         };
-        write!(f, "{who} comes back from {}", if self.1 == Image::Backup { "a backup" } else { "stale disks" })
+        write!(
+            f,
+            "{who} comes back from {}",
+            if self.1 == Image::Backup {
+                "a backup"
+            } else {
+                "stale disks"
+            }
+        )
     }
 }
 
 /// All six restores, or in a short run one of each side, as the seed chooses.
 pub fn rounds(seed: u64, time: Duration) -> Vec<Round> {
-    let images = if seed.is_multiple_of(2) { [Image::Backup, Image::StaleDisks] } else { [Image::StaleDisks, Image::Backup] };
+    let images = if seed.is_multiple_of(2) {
+        [Image::Backup, Image::StaleDisks]
+    } else {
+        [Image::StaleDisks, Image::Backup]
+    };
     if time < Duration::from_secs(90) {
-        let global = if seed % 3 == 2 { Victim::GlobalWithoutLoss } else { Victim::GlobalWithLoss };
+        let global = if seed % 3 == 2 {
+            Victim::GlobalWithoutLoss
+        } else {
+            Victim::GlobalWithLoss
+        };
         return vec![Round(global, images[0]), Round(Victim::Zone, images[1])];
     }
-    [Victim::GlobalWithLoss, Victim::Zone, Victim::GlobalWithoutLoss]
-        .into_iter()
-        .flat_map(|victim| images.map(|image| Round(victim, image)))
-        .collect()
+    [
+        Victim::GlobalWithLoss,
+        Victim::Zone,
+        Victim::GlobalWithoutLoss,
+    ]
+    .into_iter()
+    .flat_map(|victim| images.map(|image| Round(victim, image)))
+    .collect()
 }
 
 /// Carries out rounds on a healed cluster.
@@ -94,26 +116,54 @@ fn is_success(answer: &Answer) -> bool {
 impl<'a> Restores<'a> {
     /// `dir`: of the run. `ikadactl` has to be beside `program`.
     pub fn new(cluster: &'a mut Cluster, dir: &'a Path, program: &Path) -> Self {
-        let (global, zones) = (cluster.shared.topology.main.clone(), cluster.shared.topology.zones.clone());
-        Restores { cluster, dir, ctl: program.with_file_name("ikadactl"), global, zones, number: 0, floors: BTreeMap::new() }
+        let (global, zones) = (
+            cluster.shared.topology.main.clone(),
+            cluster.shared.topology.zones.clone(),
+        );
+        Restores {
+            cluster,
+            dir,
+            ctl: program.with_file_name("ikadactl"),
+            global,
+            zones,
+            number: 0,
+            floors: BTreeMap::new(),
+        }
     }
 
     fn read(&self, site: &Site, path: &str) -> Option<Value> {
-        serde_json::from_slice(&self.cluster.ask(site.hosts.start, &Ask::get(path)).ok().filter(is_success)?.body).ok()
+        serde_json::from_slice(
+            &self
+                .cluster
+                .ask(site.hosts.start, &Ask::get(path))
+                .ok()
+                .filter(is_success)?
+                .body,
+        )
+        .ok()
     }
 
     /// The resource of this check in a list; `Null` if the list has none.
     fn find(&self, site: &Site, kind: &str) -> Option<Value> {
         let list = self.read(site, &format!("/meshes/{MESH}/{kind}"))?;
-        Some(list["items"].as_array()?.iter().find(|item| display_name(item) == Some(NAME)).cloned().unwrap_or_default())
+        Some(
+            list["items"]
+                .as_array()?
+                .iter()
+                .find(|item| display_name(item) == Some(NAME))
+                .cloned()
+                .unwrap_or_default(),
+        )
     }
 
     fn policy(&self, zone: &Site) -> Option<i64> {
-        self.find(zone, "meshcircuitbreakers").map(|policy| number_of(&policy).unwrap_or(0))
+        self.find(zone, "meshcircuitbreakers")
+            .map(|policy| number_of(&policy).unwrap_or(0))
     }
 
     fn held(&self, zone: &Site) -> Option<Value> {
-        self.read(zone, "/zone").map(|mut status| status["zoneInsight"]["sync"]["held"].take())
+        self.read(zone, "/zone")
+            .map(|mut status| status["zoneInsight"]["sync"]["held"].take())
     }
 
     /// Waits for something, and meanwhile watches that no zone goes back.
@@ -122,15 +172,27 @@ impl<'a> Restores<'a> {
         loop {
             let is_reached = is_reached(self);
             for zone in &self.zones {
-                let Some(shown) = self.policy(zone) else { continue };
+                let Some(shown) = self.policy(zone) else {
+                    continue;
+                };
                 let before = self.floors.insert(zone.name, shown).unwrap_or(0);
-                ensure!(shown >= before, "{} went back from policy {before} to {shown} without an operator's decision", zone.name);
+                ensure!(
+                    shown >= before,
+                    "{} went back from policy {before} to {shown} without an operator's decision",
+                    zone.name
+                );
             }
             if is_reached {
                 return Ok(());
             }
             if Instant::now() > end {
-                bail!("after {READY:?} it is not true that {what}; held: {:?}", self.zones.iter().map(|zone| self.held(zone)).collect::<Vec<_>>());
+                bail!(
+                    "after {READY:?} it is not true that {what}; held: {:?}",
+                    self.zones
+                        .iter()
+                        .map(|zone| self.held(zone))
+                        .collect::<Vec<_>>()
+                );
             }
             self.cluster.look_after();
             std::thread::sleep(Duration::from_millis(50));
@@ -145,23 +207,51 @@ impl<'a> Restores<'a> {
     fn sync_policy(&mut self) -> Result<()> {
         self.number += 1;
         self.write(self.global.hosts.start, &put(MESH, NAME, self.number))?;
-        self.wait("all zones have the latest policy", |r| r.zones.iter().all(|zone| r.policy(zone) == Some(r.number)))?;
+        self.wait("all zones have the latest policy", |r| {
+            r.zones.iter().all(|zone| r.policy(zone) == Some(r.number))
+        })?;
         let is_free = |r: &Self, zone: &Site| {
             let on_global = r.read(&r.global, &format!("/zone-insights/{}", zone.name));
-            r.held(zone) == Some(Value::Null) && on_global.is_some_and(|insight| insight["sync"]["held"].is_null())
+            r.held(zone) == Some(Value::Null)
+                && on_global.is_some_and(|insight| insight["sync"]["held"].is_null())
         };
-        self.wait("nothing is held", |r| r.zones.iter().all(|zone| is_free(r, zone)))
+        self.wait("nothing is held", |r| {
+            r.zones.iter().all(|zone| is_free(r, zone))
+        })
     }
 
     /// A new service of the first zone reaches the last one.
     fn sync_service(&mut self) -> Result<()> {
-        let (first, last) = self.zones.first().cloned().zip(self.zones.last().cloned()).context("there are no zones")?;
+        let (first, last) = self
+            .zones
+            .first()
+            .cloned()
+            .zip(self.zones.last().cloned())
+            .context("there are no zones")?;
         self.number += 1;
         let number = self.number.to_string();
-        let spec = json!({"selector": {"dataplaneTags": {"number": number}}, "ports": [{"port": 80}]});
-        let body = json!({"type": "MeshService", "mesh": MESH, "name": NAME, "labels": {"kuma.io/origin": "zone"}, "spec": spec});
-        self.write(first.hosts.start, &Ask::send(Method::PUT, format!("/meshes/{MESH}/meshservices/{NAME}"), &body))?;
-        let has_it = |r: &Self| r.find(&last, "meshservices").is_some_and(|service| service["spec"]["selector"]["dataplaneTags"]["number"] == number);
+        let spec =
+            json!({"selector": {"dataplaneTags": {"number": number}}, "ports": [{"port": 80}]});
+        let body = json!({
+            "type": "MeshService",
+            "mesh": MESH,
+            "name": NAME,
+            "labels": {"kuma.io/origin": "zone"},
+            "spec": spec,
+        });
+        self.write(
+            first.hosts.start,
+            &Ask::send(
+                Method::PUT,
+                format!("/meshes/{MESH}/meshservices/{NAME}"),
+                &body,
+            ),
+        )?;
+        let has_it = |r: &Self| {
+            r.find(&last, "meshservices").is_some_and(|service| {
+                service["spec"]["selector"]["dataplaneTags"]["number"] == number
+            })
+        };
         self.wait("the service of one zone has reached the other", has_it)
     }
 
@@ -171,15 +261,35 @@ impl<'a> Restores<'a> {
 
     fn take(&mut self, site: &Site, image: Image) -> Result<()> {
         if image == Image::Backup {
-            let backup = self.cluster.until(site.hosts.start, READY, &Ask::get("/cluster/snapshot"), is_success)?;
-            return std::fs::write(self.image_path(site.hosts.start), backup.body).context("the backup");
+            let backup = self.cluster.until(
+                site.hosts.start,
+                READY,
+                &Ask::get("/cluster/snapshot"),
+                is_success,
+            )?;
+            return std::fs::write(self.image_path(site.hosts.start), backup.body)
+                .context("the backup");
         }
         let nodes = &self.cluster.nodes[site.hosts.clone()];
-        nodes.iter().try_for_each(|node| node.signal(Signal::SIGSTOP))?;
+        nodes
+            .iter()
+            .try_for_each(|node| node.signal(Signal::SIGSTOP))?;
         // A thread stops only when its system call has ended.
         std::thread::sleep(Duration::from_millis(200));
-        let copied = nodes.iter().try_for_each(|node| bed::run("cp", [Path::new("-a"), &node.disk.path().join("data"), &self.image_path(node.host)]));
-        nodes.iter().try_for_each(|node| node.signal(Signal::SIGCONT)).and(copied)
+        let copied = nodes.iter().try_for_each(|node| {
+            bed::run(
+                "cp",
+                [
+                    Path::new("-a"),
+                    &node.disk.path().join("data"),
+                    &self.image_path(node.host),
+                ],
+            )
+        });
+        nodes
+            .iter()
+            .try_for_each(|node| node.signal(Signal::SIGCONT))
+            .and(copied)
     }
 
     fn set_back(&mut self, site: &Site, image: Image) -> Result<()> {
@@ -195,20 +305,39 @@ impl<'a> Restores<'a> {
                 self.cluster.start(host)?;
             }
         } else {
-            let [backup, data] = [self.image_path(first), data(self, first)].map(|path| path.display().to_string());
-            let args = ["--no-config", "cluster", "snapshot", "restore", &backup, "--data-dir", &data, "--name", &net::name(first)];
+            let [backup, data] =
+                [self.image_path(first), data(self, first)].map(|path| path.display().to_string());
+            let args = [
+                "--no-config",
+                "cluster",
+                "snapshot",
+                "restore",
+                &backup,
+                "--data-dir",
+                &data,
+                "--name",
+                &net::name(first),
+            ];
             bed::run(&self.ctl.display().to_string(), args)?;
             std::fs::remove_file(backup)?;
             self.cluster.nodes[first].join = None;
             self.cluster.start(first)?;
-            site.hosts.clone().skip(1).try_for_each(|host| self.cluster.join(host, first))?;
+            site.hosts
+                .clone()
+                .skip(1)
+                .try_for_each(|host| self.cluster.join(host, first))?;
         }
         self.cluster.whole(site)
     }
 
     /// Errors with what was wrong.
     pub fn run(&mut self, Round(victim, image): Round) -> Result<()> {
-        let site = if victim == Victim::Zone { self.zones.first().context("there are no zones")? } else { &self.global }.clone();
+        let site = if victim == Victim::Zone {
+            self.zones.first().context("there are no zones")?
+        } else {
+            &self.global
+        }
+        .clone();
         self.sync_policy()?;
         let in_image = self.number;
         self.take(&site, image)?;
@@ -218,18 +347,28 @@ impl<'a> Restores<'a> {
         self.sync_service()?;
         // Zones reconnect only after the restored global has gone on writing.
         let global = self.global.hosts.clone();
-        self.cluster.cut(|a, b| victim != Victim::Zone && global.contains(&a) != global.contains(&b))?;
+        self.cluster
+            .cut(|a, b| victim != Victim::Zone && global.contains(&a) != global.contains(&b))?;
         self.set_back(&site, image)?;
         if victim == Victim::Zone {
             self.floors.insert(site.name, in_image);
         }
-        (0..BURST).try_for_each(|n| self.write(global.start, &put(MESH, "burst", self.number * BURST + n)))?;
+        (0..BURST).try_for_each(|n| {
+            self.write(global.start, &put(MESH, "burst", self.number * BURST + n))
+        })?;
         self.cluster.heal()?;
         self.sync_service()?;
         if victim == Victim::GlobalWithLoss {
-            self.wait("all zones are frozen", |r| r.zones.iter().all(|zone| r.held(zone).is_some_and(|held| held["frozen"] == true)))?;
+            self.wait("all zones are frozen", |r| {
+                r.zones
+                    .iter()
+                    .all(|zone| r.held(zone).is_some_and(|held| held["frozen"] == true))
+            })?;
             for zone in self.zones.clone() {
-                self.write(zone.hosts.start, &Ask::send(Method::POST, "/zone/confirm", &json!({})))?;
+                self.write(
+                    zone.hosts.start,
+                    &Ask::send(Method::POST, "/zone/confirm", &json!({})),
+                )?;
                 self.floors.remove(zone.name);
                 self.wait_for_decision(&zone, in_image)?;
             }
@@ -241,9 +380,16 @@ impl<'a> Restores<'a> {
     fn wait_for_decision(&mut self, zone: &Site, policy: i64) -> Result<()> {
         let has_it = |answer: &Answer| {
             let list: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-            list["items"].as_array().into_iter().flatten().any(|item| display_name(item) == Some(NAME) && number_of(item) == Some(policy))
+            list["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|item| display_name(item) == Some(NAME) && number_of(item) == Some(policy))
         };
         let list = Ask::get(format!("/meshes/{MESH}/meshcircuitbreakers"));
-        self.cluster.until(zone.hosts.start, READY, &list, has_it).context("the zone does not take the state that was confirmed").map(drop)
+        self.cluster
+            .until(zone.hosts.start, READY, &list, has_it)
+            .context("the zone does not take the state that was confirmed")
+            .map(drop)
     }
 }

@@ -33,8 +33,8 @@ command -v nft > /dev/null || fail "nft is missing; install nftables"
 systemctl --quiet is-active ikada-cp || fail "the unit ikada-cp is not active""#;
 
 /// Ends every fault on a machine.
-const HEAL: &str =
-    "nft delete table inet ikada_chaos 2> /dev/null; systemctl kill --signal CONT ikada-cp 2> /dev/null; systemctl start --no-block ikada-cp";
+const HEAL: &str = "nft delete table inet ikada_chaos 2> /dev/null; systemctl kill --signal CONT \
+                    ikada-cp 2> /dev/null; systemctl start --no-block ikada-cp";
 const DISARM: &str = "systemctl stop ikada-chaos-heal.timer 2> /dev/null || true";
 /// A machine heals itself this long after a fault, in case the runner is gone.
 const SELF_HEAL_SECONDS: u32 = 300;
@@ -87,53 +87,123 @@ fn json(answer: &Answer) -> Value {
 
 /// Adds up the counters in a listing of nft.
 fn packets(listing: &str) -> u64 {
-    listing.split("counter packets ").skip(1).filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum()
+    listing
+        .split("counter packets ")
+        .skip(1)
+        .filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok())
+        .sum()
 }
 
-/// Returns the nft commands with which `to` drops what `from` sends on Raft's connections. Other traffic, such as ssh, passes.
+/// Returns the nft commands with which `to` drops what `from` sends on Raft's connections. Other
+/// traffic, such as ssh, passes.
 fn cut_rules(from: &Machine, to: &Machine) -> String {
-    let mut rules = "add table inet ikada_chaos\nadd chain inet ikada_chaos input { type filter hook input priority -10; }\n".to_owned();
+    let mut rules = "add table inet ikada_chaos\nadd chain inet ikada_chaos input { type filter \
+                     hook input priority -10; }\n"
+        .to_owned();
     for address in &from.addresses {
         let family = if address.is_ipv4() { "ip" } else { "ip6" };
         for (field, port) in [("dport", to.peer_port), ("sport", from.peer_port)] {
-            rules += &format!("add rule inet ikada_chaos input {family} saddr {address} tcp {field} {port} counter drop\n");
+            rules += &format!(
+                "add rule inet ikada_chaos input {family} saddr {address} tcp {field} {port} \
+                 counter drop\n"
+            );
         }
     }
     rules
 }
 
 impl Machines {
-    /// Finds each machine's member. Fails unless the machines are exactly one healthy cluster that has none of our meshes.
-    pub fn find(args: &RemoteArgs, shells: Vec<Shell>, shared: Arc<Shared>, runtime: Handle) -> Result<Machines> {
-        let mut found = Machines { all: Vec::new(), args: args.clone(), shared, runtime, voters: 0, findings: Vec::new(), dropped: None };
+    /// Finds each machine's member. Fails unless the machines are exactly one healthy cluster that
+    /// has none of our meshes.
+    pub fn find(
+        args: &RemoteArgs,
+        shells: Vec<Shell>,
+        shared: Arc<Shared>,
+        runtime: Handle,
+    ) -> Result<Machines> {
+        let mut found = Machines {
+            all: Vec::new(),
+            args: args.clone(),
+            shared,
+            runtime,
+            voters: 0,
+            findings: Vec::new(),
+            dropped: None,
+        };
         let (count, mut cluster) = (shells.len(), None);
         for (host, shell) in shells.into_iter().enumerate() {
             let node = shell.node.clone();
             let answer = found.ask(host, &Ask::get("/cluster"))?;
-            ensure!(is_success(&answer), "{node}: GET /cluster: {}", answer.error());
+            ensure!(
+                is_success(&answer),
+                "{node}: GET /cluster: {}",
+                answer.error()
+            );
             let status = json(&answer);
-            ensure!(*cluster.get_or_insert_with(|| status["cluster"].clone()) == status["cluster"], "{node} belongs to another cluster");
-            ensure!(status["health"]["healthy"] == true, "the cluster is not healthy: {}", status["health"]["summary"]);
-            let members = status["members"].as_array().context("GET /cluster lists no members")?;
-            ensure!(members.len() == count, "the cluster has {} members, and {count} are named. Name all of them", members.len());
-            let member = status["node"].as_u64().context("GET /cluster names no node")?;
-            ensure!(found.all.iter().all(|other| other.member != member), "{node} is named twice");
-            let address = members.iter().find(|m| m["id"] == member).and_then(|m| m["address"].as_str());
-            let (name, port) = address.and_then(|address| address.rsplit_once(':')).with_context(|| format!("{node} has no peer address"))?;
-            // A packet's source is the advertised address, or behind NAT or a tunnel one of the machine's own.
-            let list = format!("getent ahosts {} || true; hostname -I", quote(name.trim_matches(['[', ']'])));
+            ensure!(
+                *cluster.get_or_insert_with(|| status["cluster"].clone()) == status["cluster"],
+                "{node} belongs to another cluster"
+            );
+            ensure!(
+                status["health"]["healthy"] == true,
+                "the cluster is not healthy: {}",
+                status["health"]["summary"]
+            );
+            let members = status["members"]
+                .as_array()
+                .context("GET /cluster lists no members")?;
+            ensure!(
+                members.len() == count,
+                "the cluster has {} members, and {count} are named. Name all of them",
+                members.len()
+            );
+            let member = status["node"]
+                .as_u64()
+                .context("GET /cluster names no node")?;
+            ensure!(
+                found.all.iter().all(|other| other.member != member),
+                "{node} is named twice"
+            );
+            let address = members
+                .iter()
+                .find(|m| m["id"] == member)
+                .and_then(|m| m["address"].as_str());
+            let (name, port) = address
+                .and_then(|address| address.rsplit_once(':'))
+                .with_context(|| format!("{node} has no peer address"))?;
+            // A packet's source is the advertised address, or behind NAT or a tunnel one of the
+            // machine's own.
+            let list = format!(
+                "getent ahosts {} || true; hostname -I",
+                quote(name.trim_matches(['[', ']']))
+            );
             let listed = found.runtime.block_on(shell.run(&list))?;
-            let mut addresses: Vec<IpAddr> = listed.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+            let mut addresses: Vec<IpAddr> = listed
+                .split_whitespace()
+                .filter_map(|word| word.parse().ok())
+                .collect();
             addresses.sort_unstable();
             addresses.dedup();
             let began = found.runtime.block_on(shell.run("date +%s"))?.parse()?;
             found.voters = status["health"]["voters"].as_u64().unwrap_or(0);
-            found.all.push(Machine { shell, state: State::Healthy, member, addresses, peer_port: port.parse()?, restarts: 0, began });
+            found.all.push(Machine {
+                shell,
+                state: State::Healthy,
+                member,
+                addresses,
+                peer_port: port.parse()?,
+                restarts: 0,
+                began,
+            });
             found.all[host].restarts = found.restarts(host)?;
         }
         for mesh in MESHES {
             let is_absent = found.ask(0, &Ask::get(format!("/meshes/{mesh}")))?.status == 404;
-            ensure!(is_absent, "the mesh {mesh} exists. If no other run is using it, run `ikadactl delete mesh {mesh}`");
+            ensure!(
+                is_absent,
+                "the mesh {mesh} exists. If no other run is using it, run `ikadactl delete mesh \
+                 {mesh}`"
+            );
         }
         Ok(found)
     }
@@ -141,37 +211,78 @@ impl Machines {
     pub fn create_meshes(&self) -> Result<()> {
         for mesh in MESHES {
             let answer = self.ask(0, &put_mesh(mesh))?;
-            ensure!(is_success(&answer), "cannot create the mesh {mesh}: {}", answer.error());
+            ensure!(
+                is_success(&answer),
+                "cannot create the mesh {mesh}: {}",
+                answer.error()
+            );
         }
         Ok(())
     }
     /// Saves the nodes' logs, deletes the meshes, and returns what was seen on the machines.
     pub fn finish(mut self, dir: &Path) -> Vec<Row> {
         for host in 0..self.all.len() {
-            if let Err(error) = self.note_restarts(host).and_then(|()| self.save_log(host, dir)) {
+            if let Err(error) = self
+                .note_restarts(host)
+                .and_then(|()| self.save_log(host, dir))
+            {
                 self.findings.push(format!("{error:#}"));
             }
         }
         let delete = |mesh: &&str| {
-            let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/meshes/{mesh}")) };
-            self.until(0, &ask, |answer| is_success(answer) || answer.status == 404).err().map(|error| format!("{error:#}"))
+            let ask = Ask {
+                method: Method::DELETE,
+                ..Ask::get(format!("/meshes/{mesh}"))
+            };
+            self.until(0, &ask, |answer| is_success(answer) || answer.status == 404)
+                .err()
+                .map(|error| format!("{error:#}"))
         };
         let left = MESHES.iter().filter_map(delete).collect();
         let mut rows = vec![
-            ("nodes".to_owned(), Verdict::of(self.findings), "their restarts and panics".to_owned()),
-            ("cleanup".to_owned(), Verdict::of(left), format!("the meshes {}", MESHES.join(" and "))),
+            (
+                "nodes".to_owned(),
+                Verdict::of(self.findings),
+                "their restarts and panics".to_owned(),
+            ),
+            (
+                "cleanup".to_owned(),
+                Verdict::of(left),
+                format!("the meshes {}", MESHES.join(" and ")),
+            ),
         ];
         if let Some(dropped) = self.dropped {
-            let verdict = if dropped > 0 { Verdict::Valid } else { Verdict::Unknown("the nodes' packets come from other addresses".to_owned()) };
-            rows.push(("partitions".to_owned(), verdict, format!("{dropped} dropped packets")));
+            let verdict = if dropped > 0 {
+                Verdict::Valid
+            } else {
+                Verdict::Unknown("the nodes' packets come from other addresses".to_owned())
+            };
+            rows.push((
+                "partitions".to_owned(),
+                verdict,
+                format!("{dropped} dropped packets"),
+            ));
         }
         rows
     }
     fn save_log(&mut self, host: usize, dir: &Path) -> Result<()> {
-        let log = self.run(host, &format!("journalctl --unit ikada-cp --since @{} --output short-iso-precise", self.all[host].began))?;
+        let log = self.run(
+            host,
+            &format!(
+                "journalctl --unit ikada-cp --since @{} --output short-iso-precise",
+                self.all[host].began
+            ),
+        )?;
         let node = &self.all[host].shell.node;
-        self.findings.extend(log.lines().filter(|line| line.contains("panicked at")).map(|line| format!("{node}: {line}")));
-        Ok(std::fs::write(dir.join(format!("{}.log", net::name(host))), log)?)
+        self.findings.extend(
+            log.lines()
+                .filter(|line| line.contains("panicked at"))
+                .map(|line| format!("{node}: {line}")),
+        );
+        Ok(std::fs::write(
+            dir.join(format!("{}.log", net::name(host))),
+            log,
+        )?)
     }
     fn run(&self, host: usize, script: &str) -> Result<String> {
         self.runtime.block_on(self.all[host].shell.run(script))
@@ -186,24 +297,40 @@ impl Machines {
     fn until(&self, host: usize, ask: &Ask, good: impl Fn(&Answer) -> bool) -> Result<()> {
         retry(|| {
             let answer = self.ask(host, ask)?;
-            ensure!(good(&answer), "{}: {} {}: {}", self.all[host].shell.node, ask.method, ask.path, answer.error());
+            ensure!(
+                good(&answer),
+                "{}: {} {}: {}",
+                self.all[host].shell.node,
+                ask.method,
+                ask.path,
+                answer.error()
+            );
             Ok(())
         })
     }
     fn leader(&self) -> Option<usize> {
-        let mut healthy = (0..self.all.len()).filter(|&host| self.all[host].state == State::Healthy);
-        let leader = healthy.find_map(|host| json(&self.ask(host, &Ask::get("/cluster")).ok()?)["leader"].as_u64())?;
+        let mut healthy =
+            (0..self.all.len()).filter(|&host| self.all[host].state == State::Healthy);
+        let leader = healthy.find_map(|host| {
+            json(&self.ask(host, &Ask::get("/cluster")).ok()?)["leader"].as_u64()
+        })?;
         self.all.iter().position(|machine| machine.member == leader)
     }
     fn restarts(&self, host: usize) -> Result<u64> {
-        self.run(host, "systemctl show --property NRestarts --value ikada-cp")?.parse().context("systemctl shows no number of restarts")
+        self.run(host, "systemctl show --property NRestarts --value ikada-cp")?
+            .parse()
+            .context("systemctl shows no number of restarts")
     }
     /// Reports a node that systemd had to restart. A node that we stop is started by us.
     fn note_restarts(&mut self, host: usize) -> Result<()> {
         let now = self.restarts(host)?;
         let machine = &mut self.all[host];
         if now > std::mem::replace(&mut machine.restarts, now) {
-            self.findings.push(format!("{} exited by itself within the first {:.0} s", machine.shell.node, self.shared.recorder.seconds()));
+            self.findings.push(format!(
+                "{} exited by itself within the first {:.0} s",
+                machine.shell.node,
+                self.shared.recorder.seconds()
+            ));
         }
         Ok(())
     }
@@ -212,11 +339,27 @@ impl Machines {
         if self.all[host].state == State::Healthy {
             self.all[host].state = State::Disturbed;
         }
-        let timer = format!("--unit ikada-chaos-heal --on-active {SELF_HEAL_SECONDS} --timer-property AccuracySec=1");
-        self.run(host, &format!("{DISARM}\nsystemd-run --quiet --collect {timer} bash -c {}\n{script}", quote(HEAL))).map(drop)
+        let timer = format!(
+            "--unit ikada-chaos-heal --on-active {SELF_HEAL_SECONDS} --timer-property \
+             AccuracySec=1"
+        );
+        self.run(
+            host,
+            &format!(
+                "{DISARM}\nsystemd-run --quiet --collect {timer} bash -c {}\n{script}",
+                quote(HEAL)
+            ),
+        )
+        .map(drop)
     }
     fn power(&self, host: usize, template: Option<&str>) -> Result<()> {
-        self.runtime.block_on(self.all[host].shell.run_locally(template.context("no command switches the power")?)).map(drop)
+        self.runtime
+            .block_on(
+                self.all[host]
+                    .shell
+                    .run_locally(template.context("no command switches the power")?),
+            )
+            .map(drop)
     }
     fn inject(&mut self, host: usize, fault: Fault) -> Result<()> {
         match (fault, self.all[host].state) {
@@ -226,7 +369,10 @@ impl Machines {
                 self.note_restarts(host)?;
                 self.all[host].state = State::Killed;
                 // The stop cancels systemd's own restart.
-                self.disturb(host, "systemctl kill --signal KILL ikada-cp; systemctl stop ikada-cp")
+                self.disturb(
+                    host,
+                    "systemctl kill --signal KILL ikada-cp; systemctl stop ikada-cp",
+                )
             }
             (Fault::PowerLoss(_), state) => {
                 if state != State::Killed {
@@ -244,8 +390,14 @@ impl Machines {
             self.shared.boots[host].fetch_add(1, Ordering::Relaxed);
             self.all[host].restarts = 0;
         }
-        let reset = if state == State::Killed { "systemctl reset-failed ikada-cp" } else { "" };
-        let script = format!("set +e\nnft list table inet ikada_chaos 2> /dev/null\n{DISARM}\n{reset}\n{HEAL}");
+        let reset = if state == State::Killed {
+            "systemctl reset-failed ikada-cp"
+        } else {
+            ""
+        };
+        let script = format!(
+            "set +e\nnft list table inet ikada_chaos 2> /dev/null\n{DISARM}\n{reset}\n{HEAL}"
+        );
         let listing = retry(|| self.run(host, &script))?;
         self.dropped = self.dropped.map(|before| before + packets(&listing));
         self.all[host].state = State::Healthy;
@@ -266,20 +418,48 @@ fn retry<T>(attempt: impl Fn() -> Result<T>) -> Result<T> {
 impl Testbed for Machines {
     fn apply(&mut self, site: &Site, fault: Fault) -> Result<String> {
         let hosts = fault.hosts(site, || self.leader());
-        let names = hosts.iter().map(|&host| Edn::text(net::name(host))).collect();
-        self.shared.recorder.add(Process::Nemesis, Type::Info, fault.name(), Edn::Vector(names), Vec::new());
-        if matches!(fault, Fault::Isolate(_) | Fault::Halves(_) | Fault::Bridge(_) | Fault::Deaf(_) | Fault::Mute(_)) {
+        let names = hosts
+            .iter()
+            .map(|&host| Edn::text(net::name(host)))
+            .collect();
+        self.shared.recorder.add(
+            Process::Nemesis,
+            Type::Info,
+            fault.name(),
+            Edn::Vector(names),
+            Vec::new(),
+        );
+        if matches!(
+            fault,
+            Fault::Isolate(_)
+                | Fault::Halves(_)
+                | Fault::Bridge(_)
+                | Fault::Deaf(_)
+                | Fault::Mute(_)
+        ) {
             for (from, to) in fault.cuts(site, &hosts, self.all.len()) {
                 if self.all[to].state != State::PoweredOff {
-                    let script = format!("nft -f - <<< {}", quote(&cut_rules(&self.all[from], &self.all[to])));
+                    let script = format!(
+                        "nft -f - <<< {}",
+                        quote(&cut_rules(&self.all[from], &self.all[to]))
+                    );
                     self.disturb(to, &script)?;
                     self.dropped.get_or_insert(0);
                 }
             }
         } else {
-            hosts.iter().try_for_each(|&host| self.inject(host, fault))?;
+            hosts
+                .iter()
+                .try_for_each(|&host| self.inject(host, fault))?;
         }
-        Ok(format!("{fault} ({})", hosts.iter().map(|&host| self.all[host].shell.node.as_str()).collect::<Vec<_>>().join(", ")))
+        Ok(format!(
+            "{fault} ({})",
+            hosts
+                .iter()
+                .map(|&host| self.all[host].shell.node.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
+        ))
     }
     fn heal(&mut self) -> Result<()> {
         // One machine that cannot be reached must not leave the others broken.
@@ -293,7 +473,9 @@ impl Testbed for Machines {
                 results.push(self.repair(host));
             }
         }
-        self.shared.recorder.add(Process::Nemesis, Type::Info, "heal", Edn::Nil, Vec::new());
+        self.shared
+            .recorder
+            .add(Process::Nemesis, Type::Info, "heal", Edn::Nil, Vec::new());
         results.into_iter().collect()
     }
     /// systemd counts the restarts, and we read its count before each kill and at the end.
@@ -301,10 +483,16 @@ impl Testbed for Machines {
     fn recover(&mut self) -> Result<Duration> {
         let begun = Instant::now();
         for host in 0..self.all.len() {
-            self.until(host, &put(register::MESH, &format!("probe-{}", net::name(host)), 1), is_success)?;
+            self.until(
+                host,
+                &put(register::MESH, &format!("probe-{}", net::name(host)), 1),
+                is_success,
+            )?;
         }
         let took = begun.elapsed();
-        self.until(0, &Ask::get("/cluster"), |answer| json(answer)["health"]["reachableVoters"] == self.voters)?;
+        self.until(0, &Ask::get("/cluster"), |answer| {
+            json(answer)["health"]["reachableVoters"] == self.voters
+        })?;
         Ok(took)
     }
 }

@@ -1,4 +1,5 @@
-//! Chaos on a cluster that already runs under systemd. Everything goes through one command that the operator supplies, such as ssh.
+//! Chaos on a cluster that already runs under systemd. Everything goes through one command that the
+//! operator supplies, such as ssh.
 
 mod machines;
 pub mod shell;
@@ -31,7 +32,8 @@ pub struct RemoteArgs {
     /// The machines of all members of one cluster, which is a standalone zone or a global.
     #[arg(required = true, value_name = "NODE", value_parser = node_name)]
     pub nodes: Vec<String>,
-    /// Run scripts as root on a machine with this command. {node} stands for the machine, and the script is added as the last argument.
+    /// Run scripts as root on a machine with this command. {node} stands for the machine, and the
+    /// script is added as the last argument.
     #[arg(long, value_parser = template)]
     pub command: String,
     /// Cut a machine's power with this local command. Without it the plan has no power losses.
@@ -58,12 +60,23 @@ pub struct RemoteArgs {
 }
 
 fn node_name(text: &str) -> Result<String, &'static str> {
-    let is_plain = text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || ".-_:".contains(c));
-    if is_plain { Ok(text.to_owned()) } else { Err("it must be a host name or an address") }
+    let is_plain = text.starts_with(char::is_alphanumeric)
+        && text
+            .chars()
+            .all(|c| c.is_alphanumeric() || ".-_:".contains(c));
+    if is_plain {
+        Ok(text.to_owned())
+    } else {
+        Err("it must be a host name or an address")
+    }
 }
 
 fn template(text: &str) -> Result<String, String> {
-    if text.contains(PLACEHOLDER) { Ok(text.to_owned()) } else { Err(format!("it must contain {PLACEHOLDER}")) }
+    if text.contains(PLACEHOLDER) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("it must contain {PLACEHOLDER}"))
+    }
 }
 
 /// Checks that each machine has what the faults need, and creates a token that outlasts the run.
@@ -72,27 +85,70 @@ async fn routes(args: &RemoteArgs, shells: &[Shell]) -> Result<Vec<Route>> {
         shell.run(machines::PREREQUISITES).await?;
     }
     let hours = args.time / 1200 + 1;
-    let generate = format!("ikadactl generate user-token --name ikada-chaos --group mesh-system:admin --valid-for {hours}h");
-    let token = shells.first().context("no node is named")?.run(&generate).await.context("cannot generate a user token")?;
-    ensure!(!token.contains(char::is_whitespace), "the command prints text of its own, such as a banner; it must print only the script's output");
-    Ok(shells.iter().map(|shell| Route::Relay { shell: shell.clone(), port: args.api_port, token: token.clone() }).collect())
+    let generate = format!(
+        "ikadactl generate user-token --name ikada-chaos --group mesh-system:admin --valid-for \
+         {hours}h"
+    );
+    let token = shells
+        .first()
+        .context("no node is named")?
+        .run(&generate)
+        .await
+        .context("cannot generate a user token")?;
+    ensure!(
+        !token.contains(char::is_whitespace),
+        "the command prints text of its own, such as a banner; it must print only the script's \
+         output"
+    );
+    Ok(shells
+        .iter()
+        .map(|shell| Route::Relay {
+            shell: shell.clone(),
+            port: args.api_port,
+            token: token.clone(),
+        })
+        .collect())
 }
 
 /// Runs the plan of `seed`, heals the cluster, and deletes what the clients wrote.
 pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("runtime")?;
-    let shells: Vec<Shell> = args.nodes.iter().map(|node| Shell::new(&args.command, node)).collect();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("runtime")?;
+    let shells: Vec<Shell> = args
+        .nodes
+        .iter()
+        .map(|node| Shell::new(&args.command, node))
+        .collect();
     let routes = runtime.block_on(routes(args, &shells))?;
     let (dir, _lock) = run::directory(&args.out, seed)?;
     let (rng, topology) = (Rng::new(seed), Topology::alone(shells.len()));
-    let shared = Shared::new(&dir.join("history.edn"), topology.clone(), routes, rng.fork(1), false)?;
+    let shared = Shared::new(
+        &dir.join("history.edn"),
+        topology.clone(),
+        routes,
+        rng.fork(1),
+        false,
+    )?;
     let mut machines = Machines::find(args, shells, shared.clone(), runtime.handle().clone())?;
 
     // These faults would harm what else runs on the machines, or destroy a node's data.
     let mut impossible = vec!["full-disk", "clock", "replace"];
     impossible.extend(args.power_off.is_none().then_some("power-loss"));
-    let plan = nemesis::plan(rng.fork(2), &topology, Duration::from_secs(args.time), &impossible);
-    let names: String = args.nodes.iter().zip(1..).map(|(node, number)| format!("n{number} is {node}\n")).collect();
+    let plan = nemesis::plan(
+        rng.fork(2),
+        &topology,
+        Duration::from_secs(args.time),
+        &impossible,
+    );
+    let names: String = args
+        .nodes
+        .iter()
+        .zip(1..)
+        .map(|(node, number)| format!("n{number} is {node}\n"))
+        .collect();
     let plan_text = run::announce(&plan, seed, &dir) + &names;
     print!("{names}");
     if !args.yes {
@@ -101,13 +157,36 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
 
     let interrupted = run::watch_signals(&runtime);
     let mut rows = Vec::new();
-    if let Err(error) = machines.create_meshes().and_then(|()| run::broken(&mut machines, &shared, &runtime, &plan, &interrupted, &mut rows)) {
+    if let Err(error) = machines.create_meshes().and_then(|()| {
+        run::broken(
+            &mut machines,
+            &shared,
+            &runtime,
+            &plan,
+            &interrupted,
+            &mut rows,
+        )
+    }) {
         let healed = machines.heal().and_then(|()| machines.recover());
-        let findings = [Some(error), healed.err()].into_iter().flatten().map(|error| format!("{error:#}")).collect();
-        rows.push(("runner".to_owned(), Verdict::Invalid(findings), "the plan could not be carried out".to_owned()));
+        let findings = [Some(error), healed.err()]
+            .into_iter()
+            .flatten()
+            .map(|error| format!("{error:#}"))
+            .collect();
+        rows.push((
+            "runner".to_owned(),
+            Verdict::Invalid(findings),
+            "the plan could not be carried out".to_owned(),
+        ));
     }
     shared.stop.store(true, Ordering::Relaxed);
     shared.watched.store(true, Ordering::Relaxed);
     rows.extend(machines.finish(&dir));
-    run::conclude(&shared, rows, &dir, &plan_text, interrupted.load(Ordering::Relaxed))
+    run::conclude(
+        &shared,
+        rows,
+        &dir,
+        &plan_text,
+        interrupted.load(Ordering::Relaxed),
+    )
 }

@@ -28,25 +28,45 @@ pub fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// A local shell in its own process group, so that ^C does not end the commands that heal the cluster.
+/// A local shell in its own process group, so that ^C does not end the commands that heal the
+/// cluster.
 fn sh(line: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", line]).stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+    command
+        .args(["-c", line])
+        .stdin(Stdio::null())
+        .process_group(0)
+        .kill_on_drop(true);
     command
 }
 
 impl Shell {
-    /// `template` is a command line. As with ssh, one more argument is added to it, which a shell on the machine must run.
+    /// `template` is a command line. As with ssh, one more argument is added to it, which a shell
+    /// on the machine must run.
     pub fn new(template: &str, node: &str) -> Shell {
-        Shell { node: node.to_owned(), command: template.replace(PLACEHOLDER, node) }
+        Shell {
+            node: node.to_owned(),
+            command: template.replace(PLACEHOLDER, node),
+        }
     }
     fn remote(&self, script: &str) -> Command {
-        sh(&format!("exec {} {}", self.command, quote(&format!("bash -ec {}", quote(script)))))
+        sh(&format!(
+            "exec {} {}",
+            self.command,
+            quote(&format!("bash -ec {}", quote(script)))
+        ))
     }
     async fn output(&self, mut command: Command) -> Result<String> {
-        let done = timeout(SCRIPT_TIMEOUT, command.output()).await.with_context(|| format!("{}: the command timed out", self.node))??;
+        let done = timeout(SCRIPT_TIMEOUT, command.output())
+            .await
+            .with_context(|| format!("{}: the command timed out", self.node))??;
         if !done.status.success() {
-            bail!("{}: the command failed ({}): {}", self.node, done.status, String::from_utf8_lossy(&done.stderr).trim());
+            bail!(
+                "{}: the command failed ({}): {}",
+                self.node,
+                done.status,
+                String::from_utf8_lossy(&done.stderr).trim()
+            );
         }
         Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
     }
@@ -56,15 +76,34 @@ impl Shell {
     }
     /// Runs one of the operator's commands about the machine here.
     pub async fn run_locally(&self, template: &str) -> Result<String> {
-        self.output(sh(&template.replace(PLACEHOLDER, &self.node))).await
+        self.output(sh(&template.replace(PLACEHOLDER, &self.node)))
+            .await
     }
-    /// Connects to a port of the machine's loopback interface. The connection lasts as long as the returned process.
+    /// Connects to a port of the machine's loopback interface. The connection lasts as long as the
+    /// returned process.
     pub async fn connect(&self, port: u16) -> Result<(Join<ChildStdout, ChildStdin>, Child)> {
-        // The first byte says that the connection is open. Until then a request is known to have had no effect.
-        let relay = format!("exec 3<>/dev/tcp/127.0.0.1/{port} 4<&0; printf +; cat <&3 & cat <&4 >&3 & wait -n || true; kill $(jobs -p)");
-        let mut child = self.remote(&relay).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().context("sh")?;
-        let (mut reader, writer) = child.stdout.take().zip(child.stdin.take()).context("the relay has no pipes")?;
-        if !matches!(timeout(CONNECT_TIMEOUT, reader.read_u8()).await, Ok(Ok(b'+'))) {
+        // The first byte says that the connection is open. Until then a request is known to have
+        // had no effect.
+        let relay = format!(
+            "exec 3<>/dev/tcp/127.0.0.1/{port} 4<&0; printf +; cat <&3 & cat <&4 >&3 & wait -n || \
+             true; kill $(jobs -p)"
+        );
+        let mut child = self
+            .remote(&relay)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .context("sh")?;
+        let (mut reader, writer) = child
+            .stdout
+            .take()
+            .zip(child.stdin.take())
+            .context("the relay has no pipes")?;
+        if !matches!(
+            timeout(CONNECT_TIMEOUT, reader.read_u8()).await,
+            Ok(Ok(b'+'))
+        ) {
             sleep(RECONNECT_DELAY).await;
             bail!("{}: cannot connect to 127.0.0.1:{port}", self.node);
         }
@@ -80,15 +119,28 @@ mod tests {
     #[tokio::test]
     async fn a_script_arrives_unchanged_and_a_failure_names_the_machine() {
         let shell = Shell::new("env NODE={node} sh -c", "cp-1");
-        assert_eq!(shell.run(r#"echo "$NODE" 'a  "b" $c \'"#).await.unwrap(), r#"cp-1 a  "b" $c \"#);
-        let error = shell.run("echo denied >&2; false; true").await.unwrap_err().to_string();
-        assert!(error.starts_with("cp-1: ") && error.ends_with("denied"), "{error}");
+        assert_eq!(
+            shell.run(r#"echo "$NODE" 'a  "b" $c \'"#).await.unwrap(),
+            r#"cp-1 a  "b" $c \"#
+        );
+        let error = shell
+            .run("echo denied >&2; false; true")
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with("cp-1: ") && error.ends_with("denied"),
+            "{error}"
+        );
     }
 
     #[tokio::test]
     async fn the_relay_carries_bytes_and_ends_with_its_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (mut stream, _relay) = Shell::new("sh -c", "cp-1").connect(listener.local_addr().unwrap().port()).await.unwrap();
+        let (mut stream, _relay) = Shell::new("sh -c", "cp-1")
+            .connect(listener.local_addr().unwrap().port())
+            .await
+            .unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         stream.write_u8(0xff).await.unwrap();
         assert_eq!(server.read_u8().await.unwrap(), 0xff);

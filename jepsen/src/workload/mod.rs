@@ -24,7 +24,8 @@ use std::{
     time::Duration,
 };
 
-/// How long a client waits for an answer; shorter than the deadline of the store, so that some writes get their answer from nobody.
+/// How long a client waits for an answer; shorter than the deadline of the store, so that some
+/// writes get their answer from nobody.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What all clients share.
@@ -53,7 +54,13 @@ pub struct Shared {
 
 impl Shared {
     /// Starts the history of a run.
-    pub fn new(history: &Path, topology: Topology, routes: Vec<Route>, rng: Rng, stale_reads: bool) -> anyhow::Result<Arc<Shared>> {
+    pub fn new(
+        history: &Path,
+        topology: Topology,
+        routes: Vec<Route>,
+        rng: Rng,
+        stale_reads: bool,
+    ) -> anyhow::Result<Arc<Shared>> {
         Ok(Arc::new(Shared {
             recorder: Recorder::create(history)?,
             topology,
@@ -73,11 +80,16 @@ impl Shared {
     }
     /// Notes an answer that no fault explains.
     pub fn odd_answer(&self, what: String) {
-        self.odd.lock().unwrap_or_else(PoisonError::into_inner).push(what);
+        self.odd
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(what);
     }
     /// Which start of a node it is.
     fn boot(&self, host: usize) -> i64 {
-        self.boots.get(host).map_or(0, |b| b.load(Ordering::Relaxed))
+        self.boots
+            .get(host)
+            .map_or(0, |b| b.load(Ordering::Relaxed))
     }
 }
 
@@ -91,10 +103,19 @@ pub struct Connections<'a> {
 impl<'a> Connections<'a> {
     /// None is open yet.
     pub fn new(shared: &'a Shared, own: usize) -> Self {
-        let clients = shared.hosts.iter().map(|h| Client::new(h.clone())).collect();
-        Connections { shared, clients, own }
+        let clients = shared
+            .hosts
+            .iter()
+            .map(|h| Client::new(h.clone()))
+            .collect();
+        Connections {
+            shared,
+            clients,
+            own,
+        }
     }
-    /// One request to a node. Also says who answered: node, and which start of it, when it was the same all the time.
+    /// One request to a node. Also says who answered: node, and which start of it, when it was the
+    /// same all the time.
     async fn ask(&mut self, host: usize, ask: &Ask) -> (Reply, Extra) {
         let before = self.shared.boot(host);
         let reply = match self.clients.get_mut(host) {
@@ -117,35 +138,72 @@ impl<'a> Connections<'a> {
     /// A read from the own node: its answer when it is 200 or 404.
     pub async fn read(&mut self, ask: &Ask) -> (Result<Answer, String>, Extra) {
         let unlabelled = !ask.headers.iter().any(|(k, _)| *k == "ikada-read");
-        let ask = &if self.shared.stale_reads && unlabelled { ask.clone().with("ikada-read", "stale") } else { ask.clone() };
+        let ask = &if self.shared.stale_reads && unlabelled {
+            ask.clone().with("ikada-read", "stale")
+        } else {
+            ask.clone()
+        };
         match self.ask(self.own, ask).await {
             (Reply::Answer(a), extra) if matches!(a.status.as_u16(), 200 | 404) => (Ok(a), extra),
             (Reply::Answer(a), extra) => {
                 if !matches!(a.status.as_u16(), 503 | 504) {
-                    self.shared.odd_answer(format!("{} {}: {}", ask.method, ask.path, a.error()));
+                    self.shared
+                        .odd_answer(format!("{} {}: {}", ask.method, ask.path, a.error()));
                 }
                 (Err(a.error()), extra)
             }
             (Reply::NotSent(e) | Reply::Lost(e), extra) => (Err(e), extra),
         }
     }
-    /// A write. With `key` it is repeated under this idempotency key, also at other nodes, until its outcome is known or `tries` are over;
-    /// without it goes to the own node once.
-    pub async fn write(&mut self, ask: &Ask, key: Option<String>, tries: usize, rng: &mut Rng) -> Written {
-        let ask = key.iter().fold(ask.clone(), |a, k| a.with("idempotency-key", k.as_str()));
+    /// A write. With `key` it is repeated under this idempotency key, also at other nodes, until
+    /// its outcome is known or `tries` are over; without it goes to the own node once.
+    pub async fn write(
+        &mut self,
+        ask: &Ask,
+        key: Option<String>,
+        tries: usize,
+        rng: &mut Rng,
+    ) -> Written {
+        let ask = key
+            .iter()
+            .fold(ask.clone(), |a, k| a.with("idempotency-key", k.as_str()));
         let tries = if key.is_some() { tries } else { 1 };
         // Whether some attempt may have had an effect.
         let mut open = false;
-        let mut last = Written { kind: Type::Fail, why: String::new(), version: None, extra: Vec::new() };
+        let mut last = Written {
+            kind: Type::Fail,
+            why: String::new(),
+            version: None,
+            extra: Vec::new(),
+        };
         let hosts = &self.shared.topology.site_of(self.own).hosts;
         for attempt in 0..tries {
-            let host = if attempt == 0 { self.own } else { hosts.start + rng.index(hosts.len()) };
+            let host = if attempt == 0 {
+                self.own
+            } else {
+                hosts.start + rng.index(hosts.len())
+            };
             let (reply, extra) = self.ask(host, &ask).await;
             let why = match reply {
                 Reply::Answer(a) => match a.status.as_u16() {
-                    200 | 201 => return Written { kind: Type::Ok, why: String::new(), version: a.number("etag"), extra },
-                    // The store has decided, also about the earlier attempts: they are the same command.
-                    409 | 412 => return Written { kind: Type::Fail, why: a.error(), version: None, extra },
+                    200 | 201 => {
+                        return Written {
+                            kind: Type::Ok,
+                            why: String::new(),
+                            version: a.number("etag"),
+                            extra,
+                        };
+                    }
+                    // The store has decided, also about the earlier attempts: they are the same
+                    // command.
+                    409 | 412 => {
+                        return Written {
+                            kind: Type::Fail,
+                            why: a.error(),
+                            version: None,
+                            extra,
+                        };
+                    }
                     // Certainly not accepted, this time.
                     503 => a.error(),
                     500 | 504 => {
@@ -153,7 +211,12 @@ impl<'a> Connections<'a> {
                         a.error()
                     }
                     _ => {
-                        self.shared.odd_answer(format!("{} {}: {}", ask.method, ask.path, a.error()));
+                        self.shared.odd_answer(format!(
+                            "{} {}: {}",
+                            ask.method,
+                            ask.path,
+                            a.error()
+                        ));
                         a.error()
                     }
                 },
@@ -163,7 +226,12 @@ impl<'a> Connections<'a> {
                     e
                 }
             };
-            last = Written { kind: if open { Type::Info } else { Type::Fail }, why, version: None, extra };
+            last = Written {
+                kind: if open { Type::Info } else { Type::Fail },
+                why,
+                version: None,
+                extra,
+            };
             if attempt + 1 < tries {
                 tokio::time::sleep(Duration::from_millis(rng.between(50, 400))).await;
             }
@@ -201,25 +269,44 @@ pub fn path(mesh: &str, name: &str) -> String {
     format!("/meshes/{mesh}/meshcircuitbreakers/{name}")
 }
 
-/// A PUT of a number: a real policy, since those are what the control plane keeps. The number is its connection limit.
+/// A PUT of a number: a real policy, since those are what the control plane keeps. The number is
+/// its connection limit.
 pub fn put(mesh: &str, name: &str, value: i64) -> Ask {
-    let body = json!({"type": "MeshCircuitBreaker", "mesh": mesh, "name": name, "spec": {
-        "targetRef": {"kind": "Mesh"},
-        "to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionLimits": {"maxConnections": value}}}]}});
+    let body = json!({
+        "type": "MeshCircuitBreaker",
+        "mesh": mesh,
+        "name": name,
+        "spec": {
+            "targetRef": {"kind": "Mesh"},
+            "to": [{
+                "targetRef": {"kind": "Mesh"},
+                "default": {"connectionLimits": {"maxConnections": value}},
+            }],
+        },
+    });
     Ask::send(Method::PUT, path(mesh, name), &body)
 }
 
 /// The number that a resource holds.
 pub fn number_of(resource: &Value) -> Option<i64> {
-    resource.pointer("/spec/to/0/default/connectionLimits/maxConnections").and_then(Value::as_i64)
+    resource
+        .pointer("/spec/to/0/default/connectionLimits/maxConnections")
+        .and_then(Value::as_i64)
 }
 
-/// The name that a resource was written under: one that came from another cluster is stored under a longer one.
+/// The name that a resource was written under: one that came from another cluster is stored under a
+/// longer one.
 pub fn display_name(resource: &Value) -> Option<&str> {
-    resource["labels"]["kuma.io/display-name"].as_str().or_else(|| resource["name"].as_str())
+    resource["labels"]["kuma.io/display-name"]
+        .as_str()
+        .or_else(|| resource["name"].as_str())
 }
 
 /// A PUT of a mesh.
 pub fn put_mesh(name: &str) -> Ask {
-    Ask::send(Method::PUT, format!("/meshes/{name}"), &json!({"type": "Mesh", "name": name}))
+    Ask::send(
+        Method::PUT,
+        format!("/meshes/{name}"),
+        &json!({"type": "Mesh", "name": name}),
+    )
 }

@@ -1,7 +1,7 @@
 //! Registers: reads, writes and compare-and-sets of single resources.
 //!
-//! A compare-and-set is a PUT with `If-Match` and the ETag under which the client has read the value (`If-None-Match: *` where it has read
-//! that
+//! A compare-and-set is a PUT with `If-Match` and the ETag under which the client has read the
+//! value (`If-None-Match: *` where it has read that
 //! there is none). Values are never used twice, so the ETag stands for the value.
 
 use super::{Connections, Shared, number_of, path, put};
@@ -16,7 +16,8 @@ use std::{
 
 /// Mesh that the registers are in.
 pub const MESH: &str = "chaos-registers";
-/// Operations on one register, before its clients go on to the next: the search for an order stays small.
+/// Operations on one register, before its clients go on to the next: the search for an order stays
+/// small.
 const OPERATIONS: i64 = 150;
 /// Indeterminate operations on one register, likewise.
 const INDETERMINATE: i64 = 8;
@@ -34,13 +35,22 @@ impl Group {
     /// `keys` and `values` give out what is not used yet.
     pub fn new(keys: Arc<AtomicI64>, values: Arc<AtomicI64>) -> Group {
         let key = AtomicI64::new(keys.fetch_add(1, Ordering::Relaxed));
-        Group { key, left: AtomicI64::new(OPERATIONS), unknown: AtomicI64::new(0), keys, values }
+        Group {
+            key,
+            left: AtomicI64::new(OPERATIONS),
+            unknown: AtomicI64::new(0),
+            keys,
+            values,
+        }
     }
     fn next_key(&self) -> i64 {
-        if self.left.fetch_sub(1, Ordering::Relaxed) <= 0 || self.unknown.load(Ordering::Relaxed) >= INDETERMINATE {
+        if self.left.fetch_sub(1, Ordering::Relaxed) <= 0
+            || self.unknown.load(Ordering::Relaxed) >= INDETERMINATE
+        {
             self.left.store(OPERATIONS, Ordering::Relaxed);
             self.unknown.store(0, Ordering::Relaxed);
-            self.key.store(self.keys.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+            self.key
+                .store(self.keys.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
         }
         self.key.load(Ordering::Relaxed)
     }
@@ -67,7 +77,11 @@ pub async fn client(shared: &Shared, group: &Group, own: usize, mut rng: Rng) {
         let key = group.next_key();
         let seen = known.filter(|(k, _)| *k == key).map(|(_, seen)| seen);
         // What was just read is often compared at once: later somebody else has changed it.
-        let roll = if fresh && rng.chance(70) { 99 } else { rng.below(100) };
+        let roll = if fresh && rng.chance(70) {
+            99
+        } else {
+            rng.below(100)
+        };
         fresh = false;
         let worked = match roll {
             0..40 => {
@@ -76,11 +90,24 @@ pub async fn client(shared: &Shared, group: &Group, own: usize, mut rng: Rng) {
                 known = seen.map(|s| (key, s)).or(known);
                 fresh
             }
-            40..46 => read(&mut connections, &mut actor, "read-local", key).await.is_some(),
-            46..52 => read(&mut connections, &mut actor, "read-stale", key).await.is_some(),
+            40..46 => read(&mut connections, &mut actor, "read-local", key)
+                .await
+                .is_some(),
+            46..52 => read(&mut connections, &mut actor, "read-stale", key)
+                .await
+                .is_some(),
             roll => {
                 let condition = if roll < 80 { None } else { seen };
-                let (kind, now) = write(shared, &mut connections, &mut actor, group, key, condition, &mut rng).await;
+                let (kind, now) = write(
+                    shared,
+                    &mut connections,
+                    &mut actor,
+                    group,
+                    key,
+                    condition,
+                    &mut rng,
+                )
+                .await;
                 if kind == Type::Info {
                     group.unknown.fetch_add(1, Ordering::Relaxed);
                 }
@@ -101,7 +128,12 @@ pub async fn client(shared: &Shared, group: &Group, own: usize, mut rng: Rng) {
     }
 }
 
-async fn read(connections: &mut Connections<'_>, actor: &mut Actor<'_>, f: &str, key: i64) -> Option<Known> {
+async fn read(
+    connections: &mut Connections<'_>,
+    actor: &mut Actor<'_>,
+    f: &str,
+    key: i64,
+) -> Option<Known> {
     actor.invoke(f, pair(key, Edn::Nil));
     let mut ask = Ask::get(path(MESH, &name(key)));
     if let Some(level) = f.strip_prefix("read-") {
@@ -112,7 +144,9 @@ async fn read(connections: &mut Connections<'_>, actor: &mut Actor<'_>, f: &str,
         Ok(a) if a.status.is_success() => {
             let body = serde_json::from_slice(&a.body).unwrap_or_default();
             let found = number_of(&body).zip(a.number("etag"));
-            found.map(|(v, version)| (Some(v), version)).ok_or("an answer without number or ETag".to_owned())
+            found
+                .map(|(v, version)| (Some(v), version))
+                .ok_or("an answer without number or ETag".to_owned())
         }
         Ok(_) => Ok((None, 0)),
         Err(e) => Err(e),
@@ -145,8 +179,16 @@ async fn write(
     let ask = put(MESH, &name(key), value);
     let (f, argument, ask) = match condition {
         None => ("write", Edn::Int(value), ask),
-        Some((None, _)) => ("cas", Edn::Vector(vec![Edn::Nil, Edn::Int(value)]), ask.with("if-none-match", "*")),
-        Some((old, version)) => ("cas", Edn::Vector(vec![Edn::option(old), Edn::Int(value)]), ask.with("if-match", format!("\"{version}\""))),
+        Some((None, _)) => (
+            "cas",
+            Edn::Vector(vec![Edn::Nil, Edn::Int(value)]),
+            ask.with("if-none-match", "*"),
+        ),
+        Some((old, version)) => (
+            "cas",
+            Edn::Vector(vec![Edn::option(old), Edn::Int(value)]),
+            ask.with("if-match", format!("\"{version}\"")),
+        ),
     };
     actor.invoke(f, pair(key, argument.clone()));
     // Half of the writes are repeated until their outcome is known.

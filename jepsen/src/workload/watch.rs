@@ -1,6 +1,8 @@
-//! Watchers of the set: they follow `GET /_watch`, break off, come back with the last id that they saw, also at another node.
+//! Watchers of the set: they follow `GET /_watch`, break off, come back with the last id that they
+//! saw, also at another node.
 //!
-//! A stream is recorded as `:watch-list` (the state it begins with, until `synced`) and `:watch` (what came after it); see `check::watch`.
+//! A stream is recorded as `:watch-list` (the state it begins with, until `synced`) and `:watch`
+//! (what came after it); see `check::watch`.
 
 use super::{Shared, number_of, set};
 use crate::{
@@ -47,7 +49,8 @@ struct Parser {
 }
 
 impl Parser {
-    /// The events that are whole after these bytes. `None`: what comes is no such stream, or has no end.
+    /// The events that are whole after these bytes. `None`: what comes is no such stream, or has no
+    /// end.
     fn feed(&mut self, bytes: &[u8]) -> Option<Vec<Event>> {
         self.buffer.extend_from_slice(bytes);
         let mut events = Vec::new();
@@ -85,7 +88,11 @@ struct Watcher<'a> {
 fn element(data: &Value) -> Option<(String, i64, Option<i64>)> {
     let name = data.get("name")?.as_str()?;
     set::is_element(data).then_some(())?;
-    Some((name.to_owned(), data.get("revision")?.as_i64()?, data.get("resource").and_then(number_of)))
+    Some((
+        name.to_owned(),
+        data.get("revision")?.as_i64()?,
+        data.get("resource").and_then(number_of),
+    ))
 }
 
 /// A pair as an EDN vector.
@@ -96,26 +103,45 @@ fn item(name: &str, value: i64) -> Edn {
 /// The value of a `:watch-list`.
 pub fn list_value(revision: i64, state: &State) -> Edn {
     let items = state.iter().map(|(n, v)| item(n, *v)).collect();
-    Edn::Map(vec![(Edn::keyword("revision"), Edn::Int(revision)), (Edn::keyword("items"), Edn::Vector(items))])
+    Edn::Map(vec![
+        (Edn::keyword("revision"), Edn::Int(revision)),
+        (Edn::keyword("items"), Edn::Vector(items)),
+    ])
 }
 
 impl Watcher<'_> {
     fn extra(&self, host: usize) -> Extra {
-        vec![("watcher".to_owned(), Edn::Int(self.number)), ("stream-of".to_owned(), Edn::text(net::name(host)))]
+        vec![
+            ("watcher".to_owned(), Edn::Int(self.number)),
+            ("stream-of".to_owned(), Edn::text(net::name(host))),
+        ]
     }
     fn begin_list(&mut self) {
         self.actor.invoke("watch-list", Edn::Nil);
         self.listing = Some(Vec::new());
     }
     fn begin_watch(&mut self, from: i64) {
-        self.actor.invoke("watch", Edn::Map(vec![(Edn::keyword("from"), Edn::Int(from))]));
+        self.actor.invoke(
+            "watch",
+            Edn::Map(vec![(Edn::keyword("from"), Edn::Int(from))]),
+        );
         self.watching = Some((from, Vec::new()));
     }
     fn end_watch(&mut self, host: usize, resync: bool) {
         if let Some((from, events)) = self.watching.take() {
             let to = self.at.unwrap_or(from);
-            let value = [("from", Edn::Int(from)), ("events", Edn::Vector(events)), ("to", Edn::Int(to)), ("resync", Edn::Bool(resync))];
-            let value = Edn::Map(value.into_iter().map(|(k, v)| (Edn::keyword(k), v)).collect());
+            let value = [
+                ("from", Edn::Int(from)),
+                ("events", Edn::Vector(events)),
+                ("to", Edn::Int(to)),
+                ("resync", Edn::Bool(resync)),
+            ];
+            let value = Edn::Map(
+                value
+                    .into_iter()
+                    .map(|(k, v)| (Edn::keyword(k), v))
+                    .collect(),
+            );
             self.actor.end(Type::Ok, "watch", value, self.extra(host));
         }
     }
@@ -136,31 +162,47 @@ impl Watcher<'_> {
         let data: Value = serde_json::from_str(&event.data).unwrap_or_default();
         match event.name.as_str() {
             "sync" => {
-                let Some(listing) = &mut self.listing else { return false };
+                let Some(listing) = &mut self.listing else {
+                    return false;
+                };
                 if let Some((name, _, Some(value))) = element(&data) {
                     listing.push((name, value));
                 }
             }
             "synced" => {
-                let (Some(items), Some(id)) = (self.listing.take(), event.id) else { return false };
+                let (Some(items), Some(id)) = (self.listing.take(), event.id) else {
+                    return false;
+                };
                 let state: State = items.into_iter().collect();
-                self.actor.end(Type::Ok, "watch-list", list_value(id, &state), self.extra(host));
+                self.actor.end(
+                    Type::Ok,
+                    "watch-list",
+                    list_value(id, &state),
+                    self.extra(host),
+                );
                 *self.state() = state;
                 self.at = Some(id);
                 self.begin_watch(id);
             }
             "resync" => {
                 self.end(host, "resync");
-                // The checker learns of it in any case, also when it is the first thing that a stream says.
+                // The checker learns of it in any case, also when it is the first thing that a
+                // stream says.
                 self.begin_watch(self.at.unwrap_or(0));
                 self.end_watch(host, true);
                 self.at = None;
                 self.begin_list();
             }
             "put" | "delete" => {
-                let Some((_, events)) = &mut self.watching else { return false };
+                let Some((_, events)) = &mut self.watching else {
+                    return false;
+                };
                 if let Some((name, revision, value)) = element(&data) {
-                    events.push(Edn::Vector(vec![Edn::Int(revision), Edn::text(&name), Edn::option(value)]));
+                    events.push(Edn::Vector(vec![
+                        Edn::Int(revision),
+                        Edn::text(&name),
+                        Edn::option(value),
+                    ]));
                     match value {
                         Some(v) => self.state().insert(name, v),
                         None => self.state().remove(&name),
@@ -182,11 +224,24 @@ impl Watcher<'_> {
 
 /// Follows the set until the run is over. `own` is the host of the node it begins with.
 pub async fn watcher(shared: &Shared, number: i64, own: usize, view: View, mut rng: Rng) {
-    let mut w = Watcher { number, actor: Actor::new(&shared.recorder, "watch"), view, at: None, watching: None, listing: None };
+    let mut w = Watcher {
+        number,
+        actor: Actor::new(&shared.recorder, "watch"),
+        view,
+        at: None,
+        watching: None,
+        listing: None,
+    };
     let mut host = own;
     while !shared.watched.load(Ordering::Relaxed) {
-        let mut ask = Ask::get(format!("/_watch?kinds=MeshCircuitBreaker&mesh={}", set::MESH));
-        ask = ask.with("ikada-read", ["linearizable", "local", "stale"][rng.index(3)]);
+        let mut ask = Ask::get(format!(
+            "/_watch?kinds=MeshCircuitBreaker&mesh={}",
+            set::MESH
+        ));
+        ask = ask.with(
+            "ikada-read",
+            ["linearizable", "local", "stale"][rng.index(3)],
+        );
         match w.at {
             Some(at) => {
                 ask = ask.with("last-event-id", at.to_string());
@@ -200,7 +255,9 @@ pub async fn watcher(shared: &Shared, number: i64, own: usize, view: View, mut r
             None => return,
         };
         let why = match stream {
-            Ok((status, _, body)) if status == 200 => follow(shared, &mut w, host, body, &mut rng).await,
+            Ok((status, _, body)) if status == 200 => {
+                follow(shared, &mut w, host, body, &mut rng).await
+            }
             Ok((status, ..)) => {
                 if !matches!(status.as_u16(), 503 | 504) {
                     shared.odd_answer(format!("{}: {status}", ask.path));
@@ -217,12 +274,20 @@ pub async fn watcher(shared: &Shared, number: i64, own: usize, view: View, mut r
 }
 
 /// Takes what comes until the stream ends, nothing comes for long, or the watcher has enough.
-async fn follow(shared: &Shared, w: &mut Watcher<'_>, host: usize, mut body: Incoming, rng: &mut Rng) -> String {
+async fn follow(
+    shared: &Shared,
+    w: &mut Watcher<'_>,
+    host: usize,
+    mut body: Incoming,
+    rng: &mut Rng,
+) -> String {
     let enough = Instant::now() + Duration::from_millis(rng.between(2000, 20_000));
     let mut parser = Parser::default();
     loop {
         // Often enough to notice that the run is over.
-        let frame = match timeout_at(Instant::now() + Duration::from_millis(200), body.frame()).await {
+        let frame = match timeout_at(Instant::now() + Duration::from_millis(200), body.frame())
+            .await
+        {
             Err(_) if shared.watched.load(Ordering::Relaxed) => return "the run is over".into(),
             Err(_) if Instant::now() > enough => return "enough".into(),
             Err(_) => continue,
@@ -230,14 +295,23 @@ async fn follow(shared: &Shared, w: &mut Watcher<'_>, host: usize, mut body: Inc
             Ok(Some(Err(e))) => return e.to_string(),
             Ok(Some(Ok(frame))) => frame,
         };
-        let Ok(data) = frame.into_data() else { continue };
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         let Some(events) = parser.feed(&data) else {
-            shared.odd_answer(format!("{}: what came is no stream of events", net::name(host)));
+            shared.odd_answer(format!(
+                "{}: what came is no stream of events",
+                net::name(host)
+            ));
             return "no stream of events".into();
         };
         for event in events {
             if !w.take(&event, host) {
-                shared.odd_answer(format!("{}: a watch got `{}` where it may not come", net::name(host), event.name));
+                shared.odd_answer(format!(
+                    "{}: a watch got `{}` where it may not come",
+                    net::name(host),
+                    event.name
+                ));
                 return "an event out of place".into();
             }
         }
@@ -253,14 +327,36 @@ mod tests {
 
     #[test]
     fn events_in_pieces() {
-        let text = "retry: 1000\n\nevent: put\nid: 7\ndata: {\"a\":1}\n\n: alive\nid: 9\n\nevent: pu";
+        let text =
+            "retry: 1000\n\nevent: put\nid: 7\ndata: {\"a\":1}\n\n: alive\nid: 9\n\nevent: pu";
         for size in 1..text.len() {
             let mut p = Parser::default();
-            let all: Vec<Event> = text.as_bytes().chunks(size).flat_map(|c| p.feed(c).unwrap()).collect();
-            let put = Event { name: "put".into(), id: Some(7), data: "{\"a\":1}".into() };
-            assert_eq!(all, [Event::default(), put, Event { id: Some(9), ..Event::default() }]);
+            let all: Vec<Event> = text
+                .as_bytes()
+                .chunks(size)
+                .flat_map(|c| p.feed(c).unwrap())
+                .collect();
+            let put = Event {
+                name: "put".into(),
+                id: Some(7),
+                data: "{\"a\":1}".into(),
+            };
+            assert_eq!(
+                all,
+                [
+                    Event::default(),
+                    put,
+                    Event {
+                        id: Some(9),
+                        ..Event::default()
+                    }
+                ]
+            );
         }
         assert!(Parser::default().feed(b"id: x\n\n").is_none());
-        assert!(Parser::default().feed(&vec![b'a'; MAX_EVENT + 1]).is_none(), "an event without end");
+        assert!(
+            Parser::default().feed(&vec![b'a'; MAX_EVENT + 1]).is_none(),
+            "an event without end"
+        );
     }
 }

@@ -10,16 +10,24 @@ use ikada_jepsen::{
 };
 use proptest::{prelude::*, strategy::ValueTree};
 
-/// Whether some subset of the open operations together with all others, in some order that respects time, is what a register does.
+/// Whether some subset of the open operations together with all others, in some order that respects
+/// time, is what a register does.
 fn brute(ops: &[Interval<Call>]) -> bool {
     let open: Vec<usize> = (0..ops.len()).filter(|&i| ops[i].end.is_none()).collect();
     (0..1u32 << open.len()).any(|choice| {
-        let takes = |i: &usize| open.iter().position(|o| o == i).is_none_or(|bit| choice & (1 << bit) != 0);
+        let takes = |i: &usize| {
+            open.iter()
+                .position(|o| o == i)
+                .is_none_or(|bit| choice & (1 << bit) != 0)
+        };
         let chosen: Vec<usize> = (0..ops.len()).filter(takes).collect();
         permutations(&chosen, &mut |order| {
             let before = |a: usize, b: usize| ops[a].end.is_some_and(|e| e < ops[b].start);
-            let in_time = (0..order.len()).all(|i| (i + 1..order.len()).all(|j| !before(order[j], order[i])));
-            let done = order.iter().try_fold(None, |state, &i| Register.step(&state, &ops[i].call));
+            let in_time =
+                (0..order.len()).all(|i| (i + 1..order.len()).all(|j| !before(order[j], order[i])));
+            let done = order
+                .iter()
+                .try_fold(None, |state, &i| Register.step(&state, &ops[i].call));
             in_time && done.is_some()
         })
     })
@@ -83,7 +91,10 @@ fn as_ops(intervals: &[Interval<Call>]) -> Vec<Op> {
             Call::Write(v) => ("write", Edn::Int(v)),
             Call::Cas(a, b) => ("cas", Edn::Vector(vec![Edn::option(a), Edn::Int(b)])),
         };
-        Op { invoke: event(i, Type::Invoke, f, value.clone(), o.start), end: o.end.map(|e| event(i, Type::Ok, f, value, e)) }
+        Op {
+            invoke: event(i, Type::Invoke, f, value.clone(), o.start),
+            end: o.end.map(|e| event(i, Type::Ok, f, value, e)),
+        }
     };
     intervals.iter().enumerate().map(one).collect()
 }
@@ -107,7 +118,9 @@ proptest! {
 fn both_verdicts_are_common_among_the_generated() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let ops = any_ops();
-    let good = (0..500).filter(|_| brute(&ops.new_tree(&mut runner).unwrap().current())).count();
+    let good = (0..500)
+        .filter(|_| brute(&ops.new_tree(&mut runner).unwrap().current()))
+        .count();
     assert!((50..450).contains(&good), "{good} of 500 are linearizable");
 }
 
@@ -123,15 +136,31 @@ fn a_long_history_of_a_real_register_is_quick() {
         };
         state = Register.step(&state, &call).unwrap();
         let at = u64::try_from(i).unwrap() * 20;
-        ops.push(Interval { call, start: at.saturating_sub(70) + u64::try_from(i % 7).unwrap(), end: (i % 10 != 9).then_some(at + 71) });
+        ops.push(Interval {
+            call,
+            start: at.saturating_sub(70) + u64::try_from(i % 7).unwrap(),
+            end: (i % 10 != 9).then_some(at + 71),
+        });
     }
     let judged = |ops: &[Interval<Call>]| {
         let history = as_ops(ops);
-        let kept: Vec<_> = register::intervals(&history.iter().collect::<Vec<_>>()).unwrap().into_iter().map(|(_, i)| i).collect();
+        let kept: Vec<_> = register::intervals(&history.iter().collect::<Vec<_>>())
+            .unwrap()
+            .into_iter()
+            .map(|(_, i)| i)
+            .collect();
         search(&Register, None, &kept, Bounds::default())
     };
     assert_eq!(judged(&ops), Search::Linearizable);
     // One read of a value that was overwritten long ago.
-    ops.push(Interval { call: Call::Read(Some(0)), start: 8100, end: Some(8101) });
-    assert!(matches!(judged(&ops), Search::Impossible { .. }), "{:?}", judged(&ops));
+    ops.push(Interval {
+        call: Call::Read(Some(0)),
+        start: 8100,
+        end: Some(8101),
+    });
+    assert!(
+        matches!(judged(&ops), Search::Impossible { .. }),
+        "{:?}",
+        judged(&ops)
+    );
 }

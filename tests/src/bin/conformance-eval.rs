@@ -1,8 +1,9 @@
 //! `conformance-eval --kinds`: prints the resource kinds that are built, one a line.
-//! `conformance-eval CASE_DIR`: prints, as JSON, what this implementation says to one case of kind `function`, or to one of the
-//! cases for Kubernetes.
+//! `conformance-eval CASE_DIR`: prints, as JSON, what this implementation says to one case of kind
+//! `function`, or to one of the cases for Kubernetes.
 //!
-//! Exit status: 0 printed, 77 the function is not built yet, 2 the case cannot be evaluated (the reason is on stderr).
+//! Exit status: 0 printed, 77 the function is not built yet, 2 the case cannot be evaluated (the
+//! reason is on stderr).
 
 use ikada_model::Kind;
 use ikada_tests::{
@@ -29,7 +30,13 @@ fn main() -> ExitCode {
     }
     let result = Case::load(Path::new(dir))
         .map_err(EvalError::Failed)
-        .and_then(|case| if kubernetes::Case::is_one(&case) { kubernetes::evaluate(&case) } else { evaluate(&case) });
+        .and_then(|case| {
+            if kubernetes::Case::is_one(&case) {
+                kubernetes::evaluate(&case)
+            } else {
+                evaluate(&case)
+            }
+        });
     match result {
         Ok(value) => match writeln!(std::io::stdout().lock(), "{value:#}") {
             Ok(()) => ExitCode::SUCCESS,

@@ -1,5 +1,5 @@
-//! `make demo-zones`: a global and two zones with real Envoys, traffic between the zones, and what happens when parts die. Everything runs on
-//! free ports of this machine and ends with the demo.
+//! `make demo-zones`: a global and two zones with real Envoys, traffic between the zones, and what
+//! happens when parts die. Everything runs on free ports of this machine and ends with the demo.
 
 use anyhow::{Result, ensure};
 use ikada_tests::{
@@ -34,13 +34,21 @@ async fn permit(global: &Global, action: &str, port: u16, status: u16) -> Result
     let start = Instant::now();
     global.cp.api.apply(&permission(action)).await?;
     answers(port, 1, |answer| answer.status == status).await?;
-    fact(&format!("{action}: the client in east gets its first {status} from west {} ms after the write began", start.elapsed().as_millis()));
+    fact(&format!(
+        "{action}: the client in east gets its first {status} from west {} ms after the write \
+         began",
+        start.elapsed().as_millis()
+    ));
     answers(port, SETTLED, |answer| answer.status == status).await
 }
 
 async fn show(global: &Global, command: &str, wanted: impl Fn(&&str) -> bool) -> Result<()> {
     fact(&format!("$ ikadactl {command}"));
-    ikadactl(&global.cp, &command.split(' ').collect::<Vec<_>>()).await?.lines().filter(wanted).for_each(fact);
+    ikadactl(&global.cp, &command.split(' ').collect::<Vec<_>>())
+        .await?
+        .lines()
+        .filter(wanted)
+        .for_each(fact);
     Ok(())
 }
 
@@ -53,12 +61,24 @@ async fn outage(global: &mut Global, port: u16) -> Result<()> {
     let instance = global.cp.api.get("/").await?.json()?["instanceId"].clone();
     for zone in ["east", "west"] {
         let path = format!("/zones/{zone}/_overview");
-        shows(&global.cp, &path, |z| z["zoneInsight"]["kdsStreams"]["globalToZone"]["globalInstanceId"] == instance).await?;
+        shows(&global.cp, &path, |z| {
+            z["zoneInsight"]["kdsStreams"]["globalToZone"]["globalInstanceId"] == instance
+        })
+        .await?;
     }
-    fact(&format!("started again after {OUTAGE:?}; both zones are back {} ms later", start.elapsed().as_millis()));
+    fact(&format!(
+        "started again after {OUTAGE:?}; both zones are back {} ms later",
+        start.elapsed().as_millis()
+    ));
     let (sent, failed) = traffic.end().await?;
-    fact(&format!("{sent} requests from east to west meanwhile, {} failed", failed.len()));
-    ensure!(failed.is_empty(), "requests failed while the global was away: {failed:?}");
+    fact(&format!(
+        "{sent} requests from east to west meanwhile, {} failed",
+        failed.len()
+    ));
+    ensure!(
+        failed.is_empty(),
+        "requests failed while the global was away: {failed:?}"
+    );
     Ok(())
 }
 
@@ -68,25 +88,55 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     let mut global = Global::start(dir, demo::CLOSED_API).await?;
     global.cp.api.apply(&zones::mesh()).await?;
     global.cp.api.apply(&permission("Allow")).await?;
-    let (east, west) = tokio::try_join!(global.zone(dir, "east", demo::CLOSED_API), global.zone(dir, "west", demo::CLOSED_API))?;
-    fact(&format!("after {} ms both zones have dialled the global (TLS, a token each) and have its mesh and CA", start.elapsed().as_millis()));
+    let (east, west) = tokio::try_join!(
+        global.zone(dir, "east", demo::CLOSED_API),
+        global.zone(dir, "west", demo::CLOSED_API)
+    )?;
+    fact(&format!(
+        "after {} ms both zones have dialled the global (TLS, a token each) and have its mesh and \
+         CA",
+        start.elapsed().as_millis()
+    ));
 
     step("2. A client in east calls a server in west");
-    let (in_west, in_east, own) = (App::start("west").await?, App::start("east").await?, App::start("client").await?);
+    let (in_west, in_east, own) = (
+        App::start("west").await?,
+        App::start("east").await?,
+        App::start("client").await?,
+    );
     let (port, to_west, to_nearest) = (free_port()?, free_port()?, free_port()?);
     let web = json!({"kuma.io/display-name": "web"});
-    let nearest = json!({"port": to_nearest, "backendRef": {"kind": "MeshMultiZoneService", "labels": web, "port": port}});
+    let nearest = json!({
+        "port": to_nearest,
+        "backendRef": {"kind": "MeshMultiZoneService", "labels": web, "port": port},
+    });
     let start = Instant::now();
     let _ingress = west.ingress(&global, envoy, "ingress").await?;
-    let _server = west.sidecar(envoy, &dataplane("web", port, in_west.port, &[])?).await?;
-    let _client = east.sidecar(envoy, &dataplane("client", free_port()?, own.port, &[outbound(to_west, "west", "web", port), nearest])?).await?;
+    let _server = west
+        .sidecar(envoy, &dataplane("web", port, in_west.port, &[])?)
+        .await?;
+    let _client = east
+        .sidecar(
+            envoy,
+            &dataplane(
+                "client",
+                free_port()?,
+                own.port,
+                &[outbound(to_west, "west", "web", port), nearest],
+            )?,
+        )
+        .await?;
     answers(to_west, 1, from("west")).await?;
     fact(&format!(
-        "client → Envoy → mTLS → ingress of west → Envoy → web: answered {} ms after the proxies were started",
+        "client → Envoy → mTLS → ingress of west → Envoy → web: answered {} ms after the proxies \
+         were started",
         start.elapsed().as_millis()
     ));
     show(&global, "inspect zones", |_| true).await?;
-    show(&global, "inspect dataplane west/web --type stats", |line| line.contains("ssl.handshake") && line.contains(&port.to_string())).await?;
+    show(&global, "inspect dataplane west/web --type stats", |line| {
+        line.contains("ssl.handshake") && line.contains(&port.to_string())
+    })
+    .await?;
 
     step("3. A MeshTrafficPermission, written on the global, denies it and allows it again");
     permit(&global, "Deny", to_west, 403).await?;
@@ -100,17 +150,43 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     second["networking"]["address"] = json!("127.0.0.3");
     let mut second = east.sidecar(envoy, &second).await?;
     // Clients avoid for a while an instance that they have called before it listened.
-    eventually("web listens in east", zones::WAIT_LIMIT, || async { tokio::net::TcpStream::connect(("127.0.0.3", port)).await.is_ok() }).await?;
-    let spec = json!({"selector": {"meshService": {"matchLabels": web}}, "ports": [{"port": port, "appProtocol": "http"}]});
-    global.cp.api.apply(&json!({"type": "MeshMultiZoneService", "mesh": "default", "name": "web", "spec": spec})).await?;
+    eventually("web listens in east", zones::WAIT_LIMIT, || async {
+        tokio::net::TcpStream::connect(("127.0.0.3", port))
+            .await
+            .is_ok()
+    })
+    .await?;
+    let spec = json!({
+        "selector": {"meshService": {"matchLabels": web}},
+        "ports": [{"port": port, "appProtocol": "http"}],
+    });
+    global
+        .cp
+        .api
+        .apply(&json!({
+            "type": "MeshMultiZoneService",
+            "mesh": "default",
+            "name": "web",
+            "spec": spec,
+        }))
+        .await?;
     answers(to_nearest, SETTLED, from("east")).await?;
-    fact(&format!("a MeshMultiZoneService joins the two; {SETTLED} of {SETTLED} requests stay in the client's own zone"));
+    fact(&format!(
+        "a MeshMultiZoneService joins the two; {SETTLED} of {SETTLED} requests stay in the \
+         client's own zone"
+    ));
     let (traffic, start) = (Traffic::to(to_nearest), Instant::now());
     second.process.kill();
     answers(to_nearest, 1, from("west")).await?;
-    fact(&format!("the proxy of web in east is killed with -9; west answers {} ms later", start.elapsed().as_millis()));
+    fact(&format!(
+        "the proxy of web in east is killed with -9; west answers {} ms later",
+        start.elapsed().as_millis()
+    ));
     answers(to_nearest, SETTLED, from("west")).await?;
     let (sent, failed) = traffic.end().await?;
-    fact(&format!("{sent} requests meanwhile, {} failed", failed.len()));
+    fact(&format!(
+        "{sent} requests meanwhile, {} failed",
+        failed.len()
+    ));
     Ok(())
 }

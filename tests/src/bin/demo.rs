@@ -1,5 +1,6 @@
-//! `make demo`: a control plane on its own store, a client and two versions of a server with real Envoys and mTLS, and what policies do
-//! to their traffic. Everything runs on free ports of this machine and ends with the demo.
+//! `make demo`: a control plane on its own store, a client and two versions of a server with real
+//! Envoys and mTLS, and what policies do to their traffic. Everything runs on free ports of this
+//! machine and ends with the demo.
 
 use anyhow::{Context, Result, bail};
 use ikada_tests::{
@@ -17,8 +18,8 @@ use std::{
 
 /// Requests that show a split.
 const SPLIT_REQUESTS: usize = 200;
-/// Requests in a row that have to behave as a policy wants before it counts as settled: Envoy serves connections that were open before a
-/// change by the old rules until it has drained them.
+/// Requests in a row that have to behave as a policy wants before it counts as settled: Envoy
+/// serves connections that were open before a change by the old rules until it has drained them.
 const SETTLED_REQUESTS: usize = 100;
 /// Requests while the control plane is down.
 const OUTAGE: Duration = Duration::from_secs(3);
@@ -30,16 +31,27 @@ async fn main() -> ExitCode {
 
 fn dataplane(name: &str, port: u16, app: u16, outbound: Option<(u16, &str, u16)>) -> String {
     let outbound = outbound.map_or_else(String::new, |(local, service, port)| {
-        format!("  outbound:\n  - port: {local}\n    backendRef: {{kind: MeshService, name: {service}, port: {port}}}\n")
+        format!(
+            "  outbound:\n  - port: {local}\n    backendRef: {{kind: MeshService, name: \
+             {service}, port: {port}}}\n"
+        )
     });
     format!(
-        "type: Dataplane\nmesh: default\nname: {name}\nnetworking:\n  address: 127.0.0.1\n  inbound:\n  - port: {port}\n    servicePort: {app}\n    serviceAddress: 127.0.0.1\n    \
+        "type: Dataplane\nmesh: default\nname: {name}\nnetworking:\n  address: 127.0.0.1\n  \
+         inbound:\n  - port: {port}\n    servicePort: {app}\n    serviceAddress: 127.0.0.1\n    \
          tags: {{kuma.io/service: {name}, kuma.io/protocol: http}}\n{outbound}"
     )
 }
 
-/// Applies a policy, prints how long it took to reach the proxies and the traffic, and waits until all requests follow it.
-async fn apply(cp: &ControlPlane, resource: &Value, port: u16, expectation: &str, holds: impl Fn(&Result<apps::Answer>) -> bool) -> Result<()> {
+/// Applies a policy, prints how long it took to reach the proxies and the traffic, and waits until
+/// all requests follow it.
+async fn apply(
+    cp: &ControlPlane,
+    resource: &Value,
+    port: u16,
+    expectation: &str,
+    holds: impl Fn(&Result<apps::Answer>) -> bool,
+) -> Result<()> {
     let start = Instant::now();
     let revision = cp.api.apply(resource).await?;
     let written = start.elapsed();
@@ -55,7 +67,8 @@ async fn apply(cp: &ControlPlane, resource: &Value, port: u16, expectation: &str
     };
     let (propagation, seen) = tokio::join!(cp.propagation_ms(revision), seen);
     fact(&format!(
-        "written in {:.1} ms; acknowledged by every Envoy {:.1} ms after the commit; {expectation} {:.1} ms after the write began",
+        "written in {:.1} ms; acknowledged by every Envoy {:.1} ms after the commit; \
+         {expectation} {:.1} ms after the write began",
         written.as_secs_f64() * 1e3,
         propagation?,
         seen?.as_secs_f64() * 1e3
@@ -68,7 +81,11 @@ async fn settle(port: u16, holds: impl Fn(&Result<apps::Answer>) -> bool) -> Res
     let start = Instant::now();
     let mut good = 0;
     while good < SETTLED_REQUESTS {
-        good = if holds(&apps::get(port, "/").await) { good + 1 } else { 0 };
+        good = if holds(&apps::get(port, "/").await) {
+            good + 1
+        } else {
+            0
+        };
         if start.elapsed() > Duration::from_secs(15) {
             bail!("requests do not follow the policy 15 s after it was applied");
         }
@@ -105,24 +122,66 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
         "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}});
     cp.api.apply(&mesh).await?;
     cp.api.apply(&permission("Allow")).await?;
-    fact("mesh \"default\": mTLS with a built-in CA, MeshServices generated from dataplanes; traffic allowed");
+    fact(
+        "mesh \"default\": mTLS with a built-in CA, MeshServices generated from dataplanes; \
+         traffic allowed",
+    );
 
     step("2. A client and two versions of a server, each beside a real Envoy");
-    let (v1, v2, own) = (App::start("server-v1").await?, App::start("server-v2").await?, App::start("client").await?);
+    let (v1, v2, own) = (
+        App::start("server-v1").await?,
+        App::start("server-v2").await?,
+        App::start("client").await?,
+    );
     let (p1, p2, pc, out) = (free_port()?, free_port()?, free_port()?, free_port()?);
     let start = Instant::now();
-    let _server1 = Dataplane::start(&cp, envoy, dir, "default", "server-v1", &dataplane("server-v1", p1, v1.port, None)).await?;
-    let _server2 = Dataplane::start(&cp, envoy, dir, "default", "server-v2", &dataplane("server-v2", p2, v2.port, None)).await?;
-    let mut client = Dataplane::start(&cp, envoy, dir, "default", "client", &dataplane("client", pc, own.port, Some((out, "server-v1", p1)))).await?;
-    let first = process::eventually("a request through the mesh", Duration::from_secs(60), || async {
-        apps::get(out, "/").await.is_ok_and(|a| a.status == 200 && a.app == "server-v1")
-    })
+    let _server1 = Dataplane::start(
+        &cp,
+        envoy,
+        dir,
+        "default",
+        "server-v1",
+        &dataplane("server-v1", p1, v1.port, None),
+    )
+    .await?;
+    let _server2 = Dataplane::start(
+        &cp,
+        envoy,
+        dir,
+        "default",
+        "server-v2",
+        &dataplane("server-v2", p2, v2.port, None),
+    )
+    .await?;
+    let mut client = Dataplane::start(
+        &cp,
+        envoy,
+        dir,
+        "default",
+        "client",
+        &dataplane("client", pc, own.port, Some((out, "server-v1", p1))),
+    )
+    .await?;
+    let first = process::eventually(
+        "a request through the mesh",
+        Duration::from_secs(60),
+        || async {
+            apps::get(out, "/")
+                .await
+                .is_ok_and(|a| a.status == 200 && a.app == "server-v1")
+        },
+    )
     .await;
     if let Err(error) = first {
-        bail!("{error}\n--- control plane ---\n{}\n--- client ---\n{}", cp.process.output(), client.process.output());
+        bail!(
+            "{error}\n--- control plane ---\n{}\n--- client ---\n{}",
+            cp.process.output(),
+            client.process.output()
+        );
     }
     fact(&format!(
-        "first request client → Envoy → mTLS → Envoy → server-v1 answered {} ms after the first process started",
+        "first request client → Envoy → mTLS → Envoy → server-v1 answered {} ms after the first \
+         process started",
         start.elapsed().as_millis()
     ));
 
@@ -137,19 +196,47 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
             ]},
         }]}],
     }});
-    apply(&cp, &route, out, "first answer of server-v2", |a| a.as_ref().is_ok_and(|a| a.app == "server-v2")).await?;
+    apply(&cp, &route, out, "first answer of server-v2", |a| {
+        a.as_ref().is_ok_and(|a| a.app == "server-v2")
+    })
+    .await?;
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for _ in 0..SPLIT_REQUESTS {
         *counts.entry(apps::get(out, "/").await?.app).or_default() += 1;
     }
-    fact(&format!("{SPLIT_REQUESTS} requests: {}", counts.iter().map(|(k, n)| format!("{k} {n}")).collect::<Vec<_>>().join(", ")));
+    fact(&format!(
+        "{SPLIT_REQUESTS} requests: {}",
+        counts
+            .iter()
+            .map(|(k, n)| format!("{k} {n}"))
+            .collect::<Vec<_>>()
+            .join(", ")
+    ));
 
     step("4. A MeshTrafficPermission denies, another allows again");
-    apply(&cp, &permission("Deny"), out, "first denied request", denied_answer).await?;
+    apply(
+        &cp,
+        &permission("Deny"),
+        out,
+        "first denied request",
+        denied_answer,
+    )
+    .await?;
     settle(out, denied_answer).await?;
     let denied = apps::get(out, "/").await?;
-    fact(&format!("a request now gets {} {:?}", denied.status, denied.body.lines().next().unwrap_or("")));
-    apply(&cp, &permission("Allow"), out, "first allowed request", allowed_answer).await?;
+    fact(&format!(
+        "a request now gets {} {:?}",
+        denied.status,
+        denied.body.lines().next().unwrap_or("")
+    ));
+    apply(
+        &cp,
+        &permission("Allow"),
+        out,
+        "first allowed request",
+        allowed_answer,
+    )
+    .await?;
     settle(out, allowed_answer).await?;
 
     step("5. The control plane is killed with -9 while requests go on");
@@ -166,7 +253,9 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
             }
         }
     }
-    fact(&format!("{sent} requests without a control plane, {failed} failed"));
+    fact(&format!(
+        "{sent} requests without a control plane, {failed} failed"
+    ));
     if failed > 0 {
         bail!("requests failed while the control plane was away");
     }
@@ -177,16 +266,35 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     let ms = start.elapsed().as_millis();
     let routes = cp.api.get("/meshes/default/meshhttproutes").await?.json()?;
     let dataplanes = cp.api.get("/meshes/default/dataplanes").await?.json()?;
-    fact(&format!("serving again after {ms} ms with {} route and {} dataplanes", routes["total"], dataplanes["total"]));
+    fact(&format!(
+        "serving again after {ms} ms with {} route and {} dataplanes",
+        routes["total"], dataplanes["total"]
+    ));
     if routes["total"] != 1 || dataplanes["total"] != 3 {
         bail!("something was lost");
     }
     let back = process::eventually("Envoys reconnect", Duration::from_secs(60), || async {
-        cp.propagation(1).await.is_ok_and(|r| r["proxies"].as_array().is_some_and(|p| p.len() == 3) && r["synced"] == true)
+        cp.propagation(1).await.is_ok_and(|r| {
+            r["proxies"].as_array().is_some_and(|p| p.len() == 3) && r["synced"] == true
+        })
     })
     .await?;
-    fact(&format!("all three Envoys reconnected and in step {} ms later", back.as_millis()));
-    apply(&cp, &permission("Deny"), out, "first denied request", denied_answer).await?;
-    client.process.is_running().then_some(()).context("the client's launcher ended")?;
+    fact(&format!(
+        "all three Envoys reconnected and in step {} ms later",
+        back.as_millis()
+    ));
+    apply(
+        &cp,
+        &permission("Deny"),
+        out,
+        "first denied request",
+        denied_answer,
+    )
+    .await?;
+    client
+        .process
+        .is_running()
+        .then_some(())
+        .context("the client's launcher ended")?;
     Ok(())
 }

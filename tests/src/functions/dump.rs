@@ -1,7 +1,9 @@
 //! Kuma's internal dump of rules.
 
 use ikada_model::{Kind, Kri, Resource, Tags, TargetRef, rest};
-use ikada_policy::{InboundKey, InboundRule, ResourceRule, RuleOrigin, SubsetRule, ToRules, rules::GatewayRules};
+use ikada_policy::{
+    InboundKey, InboundRule, ResourceRule, RuleOrigin, SubsetRule, ToRules, rules::GatewayRules,
+};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -17,8 +19,13 @@ pub enum MetaForm {
 pub fn meta(r: &Resource, form: MetaForm) -> Value {
     match form {
         MetaForm::Test if r.kind() != Kind::Mesh => json!({
-            "CreationTime": r.creation_time.to_string(), "ModificationTime": r.modification_time.to_string(), "Labels": r.labels,
-            "Mesh": r.mesh(), "Name": r.name(), "NameExtensions": null, "Version": "",
+            "CreationTime": r.creation_time.to_string(),
+            "ModificationTime": r.modification_time.to_string(),
+            "Labels": r.labels,
+            "Mesh": r.mesh(),
+            "Name": r.name(),
+            "NameExtensions": null,
+            "Version": "",
         }),
         _ => {
             let mut m = rest::meta(r);
@@ -49,7 +56,10 @@ pub fn target_ref(t: &TargetRef) -> Value {
     let mut map = |k: &str, v: &Tags| m.insert(k.to_owned(), json!(v));
     map("labels", &t.labels);
     map("tags", &t.tags);
-    m.insert("proxyTypes".to_owned(), json!(t.proxy_types.as_deref().unwrap_or_default()));
+    m.insert(
+        "proxyTypes".to_owned(),
+        json!(t.proxy_types.as_deref().unwrap_or_default()),
+    );
     Value::Object(m)
 }
 
@@ -58,9 +68,15 @@ fn rule_origin(o: &RuleOrigin, form: MetaForm) -> Value {
 }
 
 pub fn subset_rule(r: &SubsetRule) -> Value {
-    let by_matches: Map<String, Value> = r.origin_by_matches.iter().map(|(h, p)| (h.clone(), meta(p, MetaForm::Rest))).collect();
+    let by_matches: Map<String, Value> = r
+        .origin_by_matches
+        .iter()
+        .map(|(h, p)| (h.clone(), meta(p, MetaForm::Rest)))
+        .collect();
     json!({
-        "Subset": r.subset.iter().map(|t| json!({ "Key": t.key, "Value": t.value, "Not": t.not })).collect::<Vec<_>>(),
+        "Subset": r.subset.iter().map(
+            |t| json!({"Key": t.key, "Value": t.value, "Not": t.not})
+        ).collect::<Vec<_>>(),
         "Conf": *r.conf,
         "Origin": r.origins.iter().map(|p| meta(p, MetaForm::Rest)).collect::<Vec<_>>(),
         "OriginByMatches": by_matches,
@@ -72,12 +88,25 @@ pub fn subset_rules(rules: &[SubsetRule]) -> Value {
 }
 
 pub fn inbound_rules(rules: &[InboundRule]) -> Value {
-    rules.iter().map(|r| json!({ "match": r.r#match, "conf": *r.conf, "origin": rule_origin(&r.origin, MetaForm::Rest) })).collect()
+    rules
+        .iter()
+        .map(|r| {
+            json!({
+                "match": r.r#match,
+                "conf": *r.conf,
+                "origin": rule_origin(&r.origin, MetaForm::Rest),
+            })
+        })
+        .collect()
 }
 
 pub fn resource_rules(rules: &BTreeMap<Kri, ResourceRule>, form: MetaForm) -> Value {
     let rule = |r: &ResourceRule| {
-        let by_matches: Map<String, Value> = r.origin_by_matches.iter().map(|(h, o)| (h.clone(), rule_origin(o, form))).collect();
+        let by_matches: Map<String, Value> = r
+            .origin_by_matches
+            .iter()
+            .map(|(h, o)| (h.clone(), rule_origin(o, form)))
+            .collect();
         json!({
             "Resource": meta(&r.resource, form),
             "ResourceSectionName": r.section,
@@ -86,17 +115,31 @@ pub fn resource_rules(rules: &BTreeMap<Kri, ResourceRule>, form: MetaForm) -> Va
             "OriginByMatches": by_matches,
         })
     };
-    Value::Object(rules.iter().map(|(k, r)| (k.to_string(), rule(r))).collect())
+    Value::Object(
+        rules
+            .iter()
+            .map(|(k, r)| (k.to_string(), rule(r)))
+            .collect(),
+    )
 }
 
 pub fn to_rules(t: &ToRules) -> Value {
-    json!({ "Rules": subset_rules(&t.subset), "ResourceRules": resource_rules(&t.resource, MetaForm::Rest) })
+    json!({
+        "Rules": subset_rules(&t.subset),
+        "ResourceRules": resource_rules(&t.resource, MetaForm::Rest),
+    })
 }
 
 pub fn gateway_rules(g: &GatewayRules) -> Value {
-    let hostnames: Map<String, Value> =
-        g.by_listener_and_hostname.iter().map(|(k, t)| (format!("{}:{}", k.listener, k.hostname), to_rules(t))).collect();
-    json!({ "ByListener": by_key(&g.by_listener, |t| to_rules(t)), "ByListenerAndHostname": hostnames })
+    let hostnames: Map<String, Value> = g
+        .by_listener_and_hostname
+        .iter()
+        .map(|(k, t)| (format!("{}:{}", k.listener, k.hostname), to_rules(t)))
+        .collect();
+    json!({
+        "ByListener": by_key(&g.by_listener, |t| to_rules(t)),
+        "ByListenerAndHostname": hostnames,
+    })
 }
 
 pub fn by_key<T>(map: &BTreeMap<InboundKey, T>, dump: impl Fn(&T) -> Value) -> Value {

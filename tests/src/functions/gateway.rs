@@ -19,22 +19,47 @@ const SECTIONS: [(&str, &str); 6] = [
 pub fn snapshot(case: &Case) -> Result<Value> {
     let world = corpus::world(&resources(case)?)?;
     let text = |field: &str| case.spec["proxy"][field].as_str().unwrap_or_default();
-    let dataplane = world.find(Kind::Dataplane, text("mesh"), text("name")).context("the case has no such proxy")?;
+    let dataplane = world
+        .find(Kind::Dataplane, text("mesh"), text("name"))
+        .context("the case has no such proxy")?;
     let secrets = ProxySecrets::dummy();
-    let (metadata, internal) = (ProxyMetadata::from_json(&json!({})), ["127.0.0.1/32", "::1/128"].map(str::to_owned));
-    let settings = Settings { zone: case.field("zone").to_owned(), known_internal_cidrs: internal.into(), ..Settings::default() };
-    let context = ProxyContext { world: &world, dataplane, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false };
+    let (metadata, internal) = (
+        ProxyMetadata::from_json(&json!({})),
+        ["127.0.0.1/32", "::1/128"].map(str::to_owned),
+    );
+    let settings = Settings {
+        zone: case.field("zone").to_owned(),
+        known_internal_cidrs: internal.into(),
+        ..Settings::default()
+    };
+    let context = ProxyContext {
+        world: &world,
+        dataplane,
+        metadata: &metadata,
+        settings: &settings,
+        secrets: &secrets,
+        include_shadow: false,
+    };
     let generated = generate(&context)?;
     let mut snapshot = json!({});
     for (section, type_url) in SECTIONS {
         snapshot[section] = json!({"Resources": {}});
-        for resource in generated.iter().filter(|resource| resource.type_url == type_url) {
-            snapshot[section]["Resources"][&*resource.name] = json::to_value(type_url, &resource.bytes)?;
+        for resource in generated
+            .iter()
+            .filter(|resource| resource.type_url == type_url)
+        {
+            snapshot[section]["Resources"][&*resource.name] =
+                json::to_value(type_url, &resource.bytes)?;
         }
     }
-    // Kuma's stub gives the word "combined" for the CAs of all meshes. Here they are the stub of a single CA.
-    let all = snapshot.pointer_mut("/Secrets/Resources/mesh_ca:secret:all/validationContext/trustedCa/inlineBytes");
-    all.into_iter().filter(|bundle| **bundle == "Q0E=").for_each(|bundle| *bundle = "Y29tYmluZWQ=".into());
+    // Kuma's stub gives the word "combined" for the CAs of all meshes. Here they are the stub of a
+    // single CA.
+    let all = snapshot.pointer_mut(
+        "/Secrets/Resources/mesh_ca:secret:all/validationContext/trustedCa/inlineBytes",
+    );
+    all.into_iter()
+        .filter(|bundle| **bundle == "Q0E=")
+        .for_each(|bundle| *bundle = "Y29tYmluZWQ=".into());
     Ok(snapshot)
 }
 
@@ -43,17 +68,29 @@ fn resources(case: &Case) -> Result<Vec<Resource>> {
     let mut all = case.resources("resources")?;
     // Some are written with the field names of the protobuf files, which a write would replace.
     for resource in &mut all {
-        let spec = spec_of(resource.kind()).canonical(resource.spec.value()).map_err(anyhow::Error::msg)?;
+        let spec = spec_of(resource.kind())
+            .canonical(resource.spec.value())
+            .map_err(anyhow::Error::msg)?;
         resource.spec = Json::from_value(&spec);
     }
-    let meshes = all.iter().filter(|r| r.kind() == Kind::Mesh && case.spec["initial_policies"] == true);
+    let meshes = all
+        .iter()
+        .filter(|r| r.kind() == Kind::Mesh && case.spec["initial_policies"] == true);
     let defaults: Vec<Resource> = meshes
         .flat_map(|mesh| {
             let policies = ikada_admission::default_policies(mesh.name(), false).into_iter();
-            policies.map(|(kind, name, spec)| Resource::new(Key::new(kind, mesh.name(), &name), Json::from_value(&spec)))
+            policies.map(|(kind, name, spec)| {
+                Resource::new(Key::new(kind, mesh.name(), &name), Json::from_value(&spec))
+            })
         })
         .collect();
-    let deleted = case.spec["delete"].as_array().map_or(&[][..], Vec::as_slice);
-    all.extend(defaults.into_iter().filter(|policy| deleted.iter().all(|item| item["name"] != policy.name())));
+    let deleted = case.spec["delete"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    all.extend(
+        defaults
+            .into_iter()
+            .filter(|policy| deleted.iter().all(|item| item["name"] != policy.name())),
+    );
     Ok(all)
 }

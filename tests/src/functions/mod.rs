@@ -28,7 +28,9 @@ impl From<anyhow::Error> for EvalError {
 }
 
 fn redacted_dump(case: &Case) -> anyhow::Result<Value> {
-    Ok(serde_json::from_slice(&ikada_envoy::dump::redact(case.text("input")?.as_bytes())?)?)
+    Ok(serde_json::from_slice(&ikada_envoy::dump::redact(
+        case.text("input")?.as_bytes(),
+    )?)?)
 }
 
 /// What the implementation says to a case.
@@ -54,7 +56,12 @@ pub fn evaluate(case: &Case) -> Result<Value, EvalError> {
         "apply-modifications" => return patch::apply_modifications(case),
         "json-patch-diff" => return xds::json_patch_diff(case),
         "xds-part" => return xds::part(case),
-        _ => return Err(EvalError::Unsupported(format!("function {function:?} of kind {:?} is not built yet", case.field("kind")))),
+        _ => {
+            return Err(EvalError::Unsupported(format!(
+                "function {function:?} of kind {:?} is not built yet",
+                case.field("kind")
+            )));
+        }
     };
     Ok(rules(case)?)
 }

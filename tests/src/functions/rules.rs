@@ -27,16 +27,28 @@ struct Input {
 impl Input {
     fn load(case: &Case) -> Result<Self> {
         let resources = case.resources("resources")?;
-        Ok(Input { world: corpus::world(&resources)?, resources: resources.into_iter().map(Arc::new).collect() })
+        Ok(Input {
+            world: corpus::world(&resources)?,
+            resources: resources.into_iter().map(Arc::new).collect(),
+        })
     }
 
-    /// The kind under test: the named one, else that of the policies beside which MeshHTTPRoutes may stand.
+    /// The kind under test: the named one, else that of the policies beside which MeshHTTPRoutes
+    /// may stand.
     fn kind(&self, case: &Case) -> Result<Kind> {
         if !case.param("policy").is_empty() {
             return corpus::kind(case.param("policy"));
         }
-        let kinds = || self.resources.iter().map(|r| r.kind()).filter(|k| k.is_target_ref_policy());
-        kinds().find(|k| *k != Kind::MeshHTTPRoute).or_else(|| kinds().next()).context("no policies among the resources")
+        let kinds = || {
+            self.resources
+                .iter()
+                .map(|r| r.kind())
+                .filter(|k| k.is_target_ref_policy())
+        };
+        kinds()
+            .find(|k| *k != Kind::MeshHTTPRoute)
+            .or_else(|| kinds().next())
+            .context("no policies among the resources")
     }
 
     fn of(&self, kind: Kind) -> Vec<&Arc<Resource>> {
@@ -44,26 +56,50 @@ impl Input {
     }
 
     fn already_matched(&self) -> Vec<&Arc<Resource>> {
-        self.resources.iter().filter(|r| r.kind().is_target_ref_policy() && r.display_name().starts_with(MATCHED)).collect()
+        self.resources
+            .iter()
+            .filter(|r| r.kind().is_target_ref_policy() && r.display_name().starts_with(MATCHED))
+            .collect()
     }
 }
 
 fn no_warnings(warnings: &[String]) -> Result<()> {
-    if warnings.is_empty() { Ok(()) } else { bail!("{}", warnings.join("; ")) }
+    if warnings.is_empty() {
+        Ok(())
+    } else {
+        bail!("{}", warnings.join("; "))
+    }
 }
 
 pub fn from_rules(case: &Case) -> Result<Value> {
     let input = Input::load(case)?;
     let policies = input.of(input.kind(case)?);
-    let inbound = case.spec.pointer("/params/inbound").context("params.inbound is missing")?;
-    let port = inbound.get("port").and_then(Value::as_u64).and_then(|p| u32::try_from(p).ok()).context("params.inbound.port is missing")?;
-    let address = inbound.get("address").and_then(Value::as_str).context("params.inbound.address is missing")?.to_owned();
+    let inbound = case
+        .spec
+        .pointer("/params/inbound")
+        .context("params.inbound is missing")?;
+    let port = inbound
+        .get("port")
+        .and_then(Value::as_u64)
+        .and_then(|p| u32::try_from(p).ok())
+        .context("params.inbound.port is missing")?;
+    let address = inbound
+        .get("address")
+        .and_then(Value::as_str)
+        .context("params.inbound.address is missing")?
+        .to_owned();
     let key = InboundKey { address, port };
     let (rules, warnings) = matching::from_rules(&input.world, &policies, &MatchOptions::default());
     no_warnings(&warnings)?;
     Ok(json!({
-        "Rules": dump::by_key(&BTreeMap::from([(key.clone(), rules)]), |r| dump::subset_rules(&r.subsets)),
-        "InboundRules": dump::by_key(&BTreeMap::from([(key, inbound_rules(policies))]), |r| dump::inbound_rules(r)),
+        "Rules": dump::by_key(
+            &BTreeMap::from([(key.clone(), rules)]),
+            |r| dump::subset_rules(&r.subsets)
+        ),
+        "InboundRules": dump::by_key(
+            &BTreeMap::from([(key, inbound_rules(policies))]),
+            |r| dump::inbound_rules(r)
+        ),
     }))
 }
 
@@ -88,39 +124,61 @@ pub fn inbound(case: &Case) -> Result<Value> {
 
 pub fn sort_to_entries(case: &Case) -> Result<Value> {
     let input = Input::load(case)?;
-    let dumped = sorted_to_entries(input.already_matched()).into_iter().map(|e| {
-        json!({
-            "Entry": { "targetRef": dump::target_ref(e.target), "default": *e.conf },
-            "Meta": dump::meta(e.policy, MetaForm::Rest),
-            "RuleIndex": e.index,
-            "TopLevel": dump::target_ref(&e.spec.target_ref),
-        })
-    });
+    let dumped = sorted_to_entries(input.already_matched())
+        .into_iter()
+        .map(|e| {
+            json!({
+                "Entry": { "targetRef": dump::target_ref(e.target), "default": *e.conf },
+                "Meta": dump::meta(e.policy, MetaForm::Rest),
+                "RuleIndex": e.index,
+                "TopLevel": dump::target_ref(&e.spec.target_ref),
+            })
+        });
     Ok(dumped.collect())
 }
 
 pub fn resource(case: &Case) -> Result<Value> {
     let input = Input::load(case)?;
-    Ok(dump::resource_rules(&resource_rules(&input.world, input.already_matched()), MetaForm::Test))
+    Ok(dump::resource_rules(
+        &resource_rules(&input.world, input.already_matched()),
+        MetaForm::Test,
+    ))
 }
 
 fn match_dataplane(case: &Case) -> Result<TypedMatch> {
     let input = Input::load(case)?;
-    let dataplane = case.resources("dataplane")?.into_iter().next().context("no dataplane")?;
+    let dataplane = case
+        .resources("dataplane")?
+        .into_iter()
+        .next()
+        .context("no dataplane")?;
     // MeshGateways are looked for in the dataplane's mesh of the world.
-    let proxy = Proxy::new(&input.world, &dataplane).with_context(|| format!("{} cannot be read", dataplane.key))?;
-    let t = match_kind(&input.world, &proxy, input.of(input.kind(case)?), &MatchOptions::default());
+    let proxy = Proxy::new(&input.world, &dataplane)
+        .with_context(|| format!("{} cannot be read", dataplane.key))?;
+    let t = match_kind(
+        &input.world,
+        &proxy,
+        input.of(input.kind(case)?),
+        &MatchOptions::default(),
+    );
     no_warnings(&t.warnings)?;
     Ok(t)
 }
 
 pub fn matched(case: &Case) -> Result<Value> {
     let t = match_dataplane(case)?;
-    Ok(json!({ "items": t.policies.iter().map(|p| dump::policy(p)).collect::<Vec<_>>(), "total": 0, "next": null }))
+    Ok(json!({
+        "items": t.policies.iter().map(|p| dump::policy(p)).collect::<Vec<_>>(),
+        "total": 0,
+        "next": null,
+    }))
 }
 
 fn incoming(t: &TypedMatch) -> (Value, Value) {
-    (dump::by_key(&t.from, |r| dump::subset_rules(&r.subsets)), dump::by_key(&t.inbound, |r| dump::inbound_rules(r)))
+    (
+        dump::by_key(&t.from, |r| dump::subset_rules(&r.subsets)),
+        dump::by_key(&t.inbound, |r| dump::inbound_rules(r)),
+    )
 }
 
 pub fn matched_from(case: &Case) -> Result<Value> {
@@ -135,15 +193,34 @@ pub fn matched_to(case: &Case) -> Result<Value> {
 pub fn matched_gateway(case: &Case) -> Result<Value> {
     let t = match_dataplane(case)?;
     let (from, inbound) = incoming(&t);
-    Ok(json!({ "ToRules": dump::gateway_rules(&t.gateway), "FromRules": from, "InboundRules": inbound }))
+    Ok(json!({
+        "ToRules": dump::gateway_rules(&t.gateway),
+        "FromRules": from,
+        "InboundRules": inbound,
+    }))
 }
 
 pub fn egress(case: &Case) -> Result<Value> {
     let input = Input::load(case)?;
-    let service = case.resources("externalservice")?.into_iter().next().context("no external service")?;
-    let tags = service.spec.value().get("tags").cloned().unwrap_or_default();
-    let tags: BTreeMap<String, String> = serde_json::from_value(tags).context("tags of the external service")?;
-    let t = match_egress(&input.world, &tags, input.of(input.kind(case)?), &MatchOptions::default());
+    let service = case
+        .resources("externalservice")?
+        .into_iter()
+        .next()
+        .context("no external service")?;
+    let tags = service
+        .spec
+        .value()
+        .get("tags")
+        .cloned()
+        .unwrap_or_default();
+    let tags: BTreeMap<String, String> =
+        serde_json::from_value(tags).context("tags of the external service")?;
+    let t = match_egress(
+        &input.world,
+        &tags,
+        input.of(input.kind(case)?),
+        &MatchOptions::default(),
+    );
     no_warnings(&t.warnings)?;
     let (from, inbound) = incoming(&t);
     Ok(json!({ "Rules": from, "InboundRules": inbound }))

@@ -29,9 +29,14 @@ impl Case {
 
     fn load(case: &corpus::Case) -> anyhow::Result<Case> {
         let file = case.dir.join("input.yaml");
-        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+        let text = std::fs::read_to_string(&file)
+            .with_context(|| format!("cannot read {}", file.display()))?;
         let input = yaml::parse_file(&text).with_context(|| file.display().to_string())?;
-        Ok(Case { function: case.field("function").to_owned(), settings: case.spec["settings"].clone(), input })
+        Ok(Case {
+            function: case.field("function").to_owned(),
+            settings: case.spec["settings"].clone(),
+            input,
+        })
     }
 
     /// The rest of the cluster.
@@ -41,7 +46,9 @@ impl Case {
 
     /// The first of those objects with this kind and name.
     pub fn find(&self, kind: &str, name: &str) -> Option<&Value> {
-        self.objects().iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+        self.objects()
+            .iter()
+            .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
     }
 
     /// The control plane that the settings describe.

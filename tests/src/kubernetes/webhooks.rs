@@ -7,13 +7,21 @@ use ikada_k8s_resources::webhooks;
 use serde_json::{Value, json};
 
 pub fn default(case: &Case) -> Result<Value> {
-    Ok(webhooks::defaulted(&case.zone(), &case.input["request"]).unwrap_or_else(|refusal| json!({"error": refusal.to_string()})))
+    Ok(webhooks::defaulted(&case.zone(), &case.input["request"])
+        .unwrap_or_else(|refusal| json!({"error": refusal.to_string()})))
 }
 
 pub fn validate(case: &Case) -> Result<Value> {
     let (zone, world, request) = (case.zone(), case.world(), &case.input["request"]);
-    let cx = Context { settings: &zone.admission, world: &world, now: ikada_model::now(), ..Context::offline() };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let cx = Context {
+        settings: &zone.admission,
+        world: &world,
+        now: ikada_model::now(),
+        ..Context::offline()
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     Ok(match case.function.as_str() {
         "validate-secret" => runtime.block_on(webhooks::validate_secret(&zone, cx, request)),
         _ => runtime.block_on(webhooks::validate(&zone, cx, request)),
@@ -22,6 +30,14 @@ pub fn validate(case: &Case) -> Result<Value> {
 
 pub fn validate_pod(case: &Case) -> Result<Value> {
     let request = &case.input["request"];
-    let namespace = case.find("Namespace", request["namespace"].as_str().unwrap_or_default());
-    Ok(webhooks::validate_pod(&case.zone(), &case.world(), namespace, request))
+    let namespace = case.find(
+        "Namespace",
+        request["namespace"].as_str().unwrap_or_default(),
+    );
+    Ok(webhooks::validate_pod(
+        &case.zone(),
+        &case.world(),
+        namespace,
+        request,
+    ))
 }

@@ -15,16 +15,31 @@ fn text(value: &Value) -> &str {
 
 fn cache<'a>(case: &Case, objects: impl IntoIterator<Item = &'a Value>) -> Cache {
     let mut cache = Cache::new(Settings::read(case.zone(), &case.settings));
-    objects.into_iter().for_each(|object| cache.apply(text(&object["kind"]), object));
+    objects
+        .into_iter()
+        .for_each(|object| cache.apply(text(&object["kind"]), object));
     cache.take_changes(&case.world());
     cache
 }
 
 fn object(case: &Case, present: Present) -> anyhow::Result<Value> {
-    let wanted = present.wanted.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
-    let mut object = write(&case.zone().system_namespace, &wanted.resource(), &Value::Null);
-    object["status"] = present.status.map(|status| status.parsed()).unwrap_or_default();
-    object["metadata"]["ownerReferences"] = present.owner.iter().map(|owner| json!({"kind": owner.kind, "name": owner.name})).collect();
+    let wanted = present
+        .wanted
+        .map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
+    let mut object = write(
+        &case.zone().system_namespace,
+        &wanted.resource(),
+        &Value::Null,
+    );
+    object["status"] = present
+        .status
+        .map(|status| status.parsed())
+        .unwrap_or_default();
+    object["metadata"]["ownerReferences"] = present
+        .owner
+        .iter()
+        .map(|owner| json!({"kind": owner.kind, "name": owner.name}))
+        .collect();
     // The cases show a MeshService before it gets the default of its schema.
     if wanted.key.kind == Kind::MeshService {
         object["spec"]["state"] = Value::Null;
@@ -39,17 +54,31 @@ pub fn proxy(case: &Case) -> anyhow::Result<Value> {
         _ => ProxyKind::Dataplane,
     };
     let previous = case.input.get("previous").map(|previous| {
-        let all: Labels = serde_json::from_value(previous["metadata"]["labels"].clone()).unwrap_or_default();
-        Resource::new(Key::new(kind.resource(), "", ""), Json::from_value(&previous["spec"])).with_labels(all)
+        let all: Labels =
+            serde_json::from_value(previous["metadata"]["labels"].clone()).unwrap_or_default();
+        Resource::new(
+            Key::new(kind.resource(), "", ""),
+            Json::from_value(&previous["spec"]),
+        )
+        .with_labels(all)
     });
-    let services = case.input["services"].as_array().cloned().unwrap_or_default();
+    let services = case.input["services"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     match cache(case, case.objects()).convert_pod(kind, &case.input["pod"], &services) {
         // The cases show the result of the conversion, also where validation rejects it afterwards.
         Ok(draft) => {
-            let resource = draft.unvalidated(&case.zone(), previous.as_ref()).map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
+            let resource = draft
+                .unvalidated(&case.zone(), previous.as_ref())
+                .map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
             let mut of_kuma = Labels::clone(&resource.labels);
             of_kuma.retain(|key, _| !key.starts_with(labels::CLUSTER_IP_PREFIX));
-            Ok(write(&case.zone().system_namespace, &resource.with_labels(of_kuma), &Value::Null))
+            Ok(write(
+                &case.zone().system_namespace,
+                &resource.with_labels(of_kuma),
+                &Value::Null,
+            ))
         }
         Err(error) => Ok(json!({"error": error})),
     }
@@ -62,21 +91,52 @@ pub fn owner_name(case: &Case) -> anyhow::Result<Value> {
 
 fn is_subject(case: &Case, object: &Value) -> bool {
     let (subject, meta) = (&case.input["subject"], &object["metadata"]);
-    meta["namespace"] == subject["namespace"] && [&meta["name"], &meta["labels"][labels::SERVICE_NAME]].contains(&&subject["name"])
+    meta["namespace"] == subject["namespace"]
+        && [&meta["name"], &meta["labels"][labels::SERVICE_NAME]].contains(&&subject["name"])
 }
 
-/// The Pods that a case names only in an EndpointSlice. Unlike Kuma, Ikada believes no address that a Pod does not have.
+/// The Pods that a case names only in an EndpointSlice. Unlike Kuma, Ikada believes no address that
+/// a Pod does not have.
 fn omitted_pods(case: &Case) -> Vec<Value> {
-    let endpoints = case.objects().iter().filter_map(|object| object["endpoints"].as_array()).flatten();
-    let omitted = endpoints.filter(|it| it["targetRef"]["kind"] == "Pod" && case.find("Pod", text(&it["targetRef"]["name"])).is_none());
-    omitted.map(|it| json!({"kind": "Pod", "metadata": it["targetRef"], "status": {"podIP": it["addresses"][0]}})).collect()
+    let endpoints = case
+        .objects()
+        .iter()
+        .filter_map(|object| object["endpoints"].as_array())
+        .flatten();
+    let omitted = endpoints.filter(|it| {
+        it["targetRef"]["kind"] == "Pod"
+            && case.find("Pod", text(&it["targetRef"]["name"])).is_none()
+    });
+    omitted
+        .map(|it| {
+            json!({
+                "kind": "Pod",
+                "metadata": it["targetRef"],
+                "status": {"podIP": it["addresses"][0]},
+            })
+        })
+        .collect()
 }
 
 pub fn of_service(case: &Case) -> anyhow::Result<Value> {
-    let kind = if case.function == "meshservice" { Kind::MeshService } else { Kind::MeshZoneAddress };
-    let (given, pods) = (case.objects().iter().filter(|o| o["kind"] != "Service" || is_subject(case, o)), omitted_pods(case));
+    let kind = if case.function == "meshservice" {
+        Kind::MeshService
+    } else {
+        Kind::MeshZoneAddress
+    };
+    let (given, pods) = (
+        case.objects()
+            .iter()
+            .filter(|o| o["kind"] != "Service" || is_subject(case, o)),
+        omitted_pods(case),
+    );
     let (world, cache) = (case.world(), cache(case, given.chain(&pods)));
-    let mut items: Vec<Value> = case.objects().iter().filter(|o| o["kind"] == kind.name() && !is_subject(case, o)).cloned().collect();
+    let mut items: Vec<Value> = case
+        .objects()
+        .iter()
+        .filter(|o| o["kind"] == kind.name() && !is_subject(case, o))
+        .cloned()
+        .collect();
     for key in cache.keys().filter(|key| key.kind == kind) {
         if let Target::Present(present) = cache.get(key, &world) {
             items.push(object(case, *present)?);
@@ -87,11 +147,28 @@ pub fn of_service(case: &Case) -> anyhow::Result<Value> {
 
 pub fn workload(case: &Case) -> anyhow::Result<Value> {
     let subject = &case.input["subject"];
-    let names_it = |meta: &Value| ["labels", "annotations"].iter().any(|field| meta[field][labels::WORKLOAD] == subject["name"]);
-    let of_namespace = case.objects().iter().filter(|o| o["kind"] == "Dataplane" && o["metadata"]["namespace"] == subject["namespace"]);
-    let meshes = of_namespace.filter(|dataplane| names_it(&dataplane["metadata"])).map(|dataplane| text(&dataplane["mesh"]));
-    let is_derived = |o: &Value| is_subject(case, o) && o["metadata"]["labels"][labels::MANAGED_BY] == labels::KUBERNETES_CONTROLLER;
-    let mut items: Vec<Value> = case.objects().iter().filter(|o| o["kind"] == "Workload" && !is_derived(o)).cloned().collect();
+    let names_it = |meta: &Value| {
+        ["labels", "annotations"]
+            .iter()
+            .any(|field| meta[field][labels::WORKLOAD] == subject["name"])
+    };
+    let of_namespace = case
+        .objects()
+        .iter()
+        .filter(|o| o["kind"] == "Dataplane" && o["metadata"]["namespace"] == subject["namespace"]);
+    let meshes = of_namespace
+        .filter(|dataplane| names_it(&dataplane["metadata"]))
+        .map(|dataplane| text(&dataplane["mesh"]));
+    let is_derived = |o: &Value| {
+        is_subject(case, o)
+            && o["metadata"]["labels"][labels::MANAGED_BY] == labels::KUBERNETES_CONTROLLER
+    };
+    let mut items: Vec<Value> = case
+        .objects()
+        .iter()
+        .filter(|o| o["kind"] == "Workload" && !is_derived(o))
+        .cloned()
+        .collect();
     let draft = Draft::workload(text(&subject["namespace"]), text(&subject["name"]), meshes);
     if let Some(draft) = draft.filter(|_| !items.iter().any(|other| is_subject(case, other))) {
         items.push(object(case, draft.over(&case.zone(), None))?);
@@ -101,14 +178,26 @@ pub fn workload(case: &Case) -> anyhow::Result<Value> {
 
 pub fn bypass(case: &Case) -> anyhow::Result<Value> {
     let (server, world) = (&case.input["apiServer"], case.world());
-    let api_server = SocketAddr::new(text(&server["address"]).parse()?, server["port"].as_u64().context("no port")?.try_into()?);
+    let api_server = SocketAddr::new(
+        text(&server["address"]).parse()?,
+        server["port"].as_u64().context("no port")?.try_into()?,
+    );
     let redirects = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
-    let spec = Json::from_value(&json!({"networking": {"address": "10.0.0.1", "transparentProxying": redirects}}));
+    let spec = Json::from_value(
+        &json!({"networking": {"address": "10.0.0.1", "transparentProxying": redirects}}),
+    );
     let of_pod = Labels::from([(labels::KUBERNETES_UID.to_owned(), "1".to_owned())]);
-    let dataplane = Resource::new(Key::new(Kind::Dataplane, "default", "pod"), spec).with_labels(of_pod);
-    let (metadata, secrets) = (ProxyMetadata::from_json(&json!({"features": case.input["features"]})), ProxySecrets::dummy());
+    let dataplane =
+        Resource::new(Key::new(Kind::Dataplane, "default", "pod"), spec).with_labels(of_pod);
+    let (metadata, secrets) = (
+        ProxyMetadata::from_json(&json!({"features": case.input["features"]})),
+        ProxySecrets::dummy(),
+    );
     let generated = |api_server| {
-        let settings = ikada_envoy::Settings { api_server, ..Default::default() };
+        let settings = ikada_envoy::Settings {
+            api_server,
+            ..Default::default()
+        };
         generate_base(&ProxyContext {
             world: &world,
             dataplane: &dataplane,
@@ -119,7 +208,10 @@ pub fn bypass(case: &Case) -> anyhow::Result<Value> {
         })
     };
     let (without, mut resources) = (generated(None)?, Vec::new());
-    for added in generated(Some(api_server))?.into_iter().filter(|resource| !without.contains(resource)) {
+    for added in generated(Some(api_server))?
+        .into_iter()
+        .filter(|resource| !without.contains(resource))
+    {
         let mut resource = to_value(added.type_url, &added.bytes)?;
         resource["@type"] = added.type_url.into();
         resources.push(json!({"name": &*added.name, "resource": resource}));

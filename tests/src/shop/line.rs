@@ -36,7 +36,11 @@ impl Line {
                 });
             }
         });
-        Ok(Line { port, is_cut, _task: AbortOnDropHandle::new(task) })
+        Ok(Line {
+            port,
+            is_cut,
+            _task: AbortOnDropHandle::new(task),
+        })
     }
 
     /// While the line is cut, it closes every connection.

@@ -1,5 +1,5 @@
-//! A small shop in a real mesh: a global of three nodes, the zones east and west, eleven Envoys and light traffic. `make demo-gui` runs it, and
-//! the tests of the GUI and of the dashboards use it.
+//! A small shop in a real mesh: a global of three nodes, the zones east and west, eleven Envoys and
+//! light traffic. `make demo-gui` runs it, and the tests of the GUI and of the dashboards use it.
 
 mod line;
 mod services;
@@ -20,7 +20,8 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 use tokio::{net::TcpListener, task::JoinSet, time::sleep};
 use traffic::Application;
 
-/// The API is closed to other machines. Slow heartbeats keep an idle shop cheap, and let a busy machine keep its leaders.
+/// The API is closed to other machines. Slow heartbeats keep an idle shop cheap, and let a busy
+/// machine keep its leaders.
 const SETTINGS: [(&str, &str); 6] = [
     ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
     ("IKADA_RAFT_PROFILE", "custom"),
@@ -44,16 +45,28 @@ pub struct Shop {
 }
 
 impl Shop {
-    /// Starts the shop in `dir`, and waits until every call between its services gets its usual answer.
+    /// Starts the shop in `dir`, and waits until every call between its services gets its usual
+    /// answer.
     pub async fn start(dir: &Path, envoy: &Path) -> Result<Shop> {
         Self::start_with_progress(dir, envoy, |_| ()).await
     }
 
     /// Like [`Shop::start`], and tells `progress` of each step before it begins.
-    pub async fn start_with_progress(dir: &Path, envoy: &Path, progress: impl Fn(&str)) -> Result<Shop> {
+    pub async fn start_with_progress(
+        dir: &Path,
+        envoy: &Path,
+        progress: impl Fn(&str),
+    ) -> Result<Shop> {
         progress("Starting a global of three nodes");
         let (global, ports) = (start_global(dir).await?, Ports::find()?);
-        let mut shop = Shop { tasks: JoinSet::new(), proxies: Vec::new(), zones: Vec::new(), global, ports, lines: BTreeMap::new() };
+        let mut shop = Shop {
+            tasks: JoinSet::new(),
+            proxies: Vec::new(),
+            zones: Vec::new(),
+            global,
+            ports,
+            lines: BTreeMap::new(),
+        };
         shop.write_policies().await?;
         progress("Connecting the zones east and west");
         for (first_node, name) in ZONES.into_iter().enumerate() {
@@ -63,7 +76,10 @@ impl Shop {
         let client = traffic::client()?;
         let apps = shop.start_applications(&client).await?;
         for zone in &shop.zones {
-            shop.proxies.push(zone.ingress(&shop.global[0], envoy, &format!("ingress-{}", zone.name)).await?);
+            shop.proxies.push(
+                zone.ingress(&shop.global[0], envoy, &format!("ingress-{}", zone.name))
+                    .await?,
+            );
             for dataplane in services::dataplanes(&zone.name, &shop.ports, &apps)? {
                 shop.proxies.push(zone.sidecar(envoy, &dataplane).await?);
             }
@@ -79,41 +95,94 @@ impl Shop {
         let api = &self.global[0].cp.api;
         api.apply(&zones::mesh()).await?;
         for (message, resources) in services::changes(&self.ports) {
-            let answer = api.request("POST", "/_batch", Some(&json!({"resources": resources, "message": message}))).await?;
+            let answer = api
+                .request(
+                    "POST",
+                    "/_batch",
+                    Some(&json!({"resources": resources, "message": message})),
+                )
+                .await?;
             ensure!(answer.status == 200, "{message}: {}", answer.text);
         }
         Ok(())
     }
 
-    async fn start_zone(&mut self, dir: &Path, name: &'static str, first_node: usize) -> Result<()> {
+    async fn start_zone(
+        &mut self,
+        dir: &Path,
+        name: &'static str,
+        first_node: usize,
+    ) -> Result<()> {
         let mut nodes: Vec<u16> = self.global.iter().map(|node| node.kds_port).collect();
         nodes.rotate_left(first_node);
         let line = Line::open(nodes).await?;
-        let (address, node) = (format!("grpcs://localhost:{}", line.port), format!("{name}-1"));
-        let own = [("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()), ("IKADA_RAFT_NAME", node.as_str())];
-        let zone = self.global[0].zone(dir, name, &[&SETTINGS[..], &own[..]].concat()).await?;
+        let (address, node) = (
+            format!("grpcs://localhost:{}", line.port),
+            format!("{name}-1"),
+        );
+        let own = [
+            ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
+            ("IKADA_RAFT_NAME", node.as_str()),
+        ];
+        let zone = self.global[0]
+            .zone(dir, name, &[&SETTINGS[..], &own[..]].concat())
+            .await?;
         self.zones.push(zone);
         self.lines.insert(name, line);
         Ok(())
     }
 
     /// Returns the port of each application.
-    async fn start_applications(&mut self, client: &reqwest::Client) -> Result<BTreeMap<&'static str, u16>> {
+    async fn start_applications(
+        &mut self,
+        client: &reqwest::Client,
+    ) -> Result<BTreeMap<&'static str, u16>> {
         let mut ports = BTreeMap::new();
         for service in &SERVICES {
-            let port = if service.zones.is_empty() { self.ports.inbound[service.name] } else { free_port()? };
+            let port = if service.zones.is_empty() {
+                self.ports.inbound[service.name]
+            } else {
+                free_port()?
+            };
             let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-            let calls =
-                service.calls.iter().map(|(target, share)| (local_url(self.ports.outbound[&(service.name, target.name())]), *share)).collect();
-            self.tasks.spawn(Application { service, client: client.clone(), calls }.serve(listener));
+            let calls = service
+                .calls
+                .iter()
+                .map(|(target, share)| {
+                    (
+                        local_url(self.ports.outbound[&(service.name, target.name())]),
+                        *share,
+                    )
+                })
+                .collect();
+            self.tasks.spawn(
+                Application {
+                    service,
+                    client: client.clone(),
+                    calls,
+                }
+                .serve(listener),
+            );
             ports.insert(service.name, port);
         }
         Ok(ports)
     }
 
     async fn wait_for_calls(&self, client: &reqwest::Client) -> Result<()> {
-        let calls = self.ports.outbound.iter().map(|(call, port)| (format!("{} to {}", call.0, call.1), local_url(*port), *call == DENIED));
-        let calls: Vec<_> = calls.chain([("a customer to the gateway".to_owned(), self.gateway_url(), false)]).collect();
+        let calls = self.ports.outbound.iter().map(|(call, port)| {
+            (
+                format!("{} to {}", call.0, call.1),
+                local_url(*port),
+                *call == DENIED,
+            )
+        });
+        let calls: Vec<_> = calls
+            .chain([(
+                "a customer to the gateway".to_owned(),
+                self.gateway_url(),
+                false,
+            )])
+            .collect();
         for (name, url, is_denied) in &calls {
             let wanted = if *is_denied { 403 } else { 200 };
             let works = || async move {
@@ -123,7 +192,12 @@ impl Shop {
                 }
                 works
             };
-            eventually(&format!("the call from {name} gets {wanted}"), WAIT_LIMIT, works).await?;
+            eventually(
+                &format!("the call from {name} gets {wanted}"),
+                WAIT_LIMIT,
+                works,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -133,29 +207,63 @@ impl Shop {
         format!("http://{GATEWAY_ADDRESS}:{}/", self.ports.gateway)
     }
 
-    /// All addresses, for tests in other languages. `calls` has the URL of each outbound, by client and service.
+    /// All addresses, for tests in other languages. `calls` has the URL of each outbound, by client
+    /// and service.
     pub fn addresses(&self) -> Value {
         let mut calls = json!({});
         for ((client, service), port) in &self.ports.outbound {
             calls[*client][*service] = local_url(*port).into();
         }
         let global: Vec<_> = self.global.iter().map(|node| api_url(&node.cp)).collect();
-        let zones: BTreeMap<_, _> = self.zones.iter().map(|zone| (zone.name.as_str(), api_url(&zone.cp))).collect();
-        json!({"global": global, "zones": zones, "gateway": self.gateway_url(), "calls": calls, "metricsPort": self.ports.metrics})
+        let zones: BTreeMap<_, _> = self
+            .zones
+            .iter()
+            .map(|zone| (zone.name.as_str(), api_url(&zone.cp)))
+            .collect();
+        json!({
+            "global": global,
+            "zones": zones,
+            "gateway": self.gateway_url(),
+            "calls": calls,
+            "metricsPort": self.ports.metrics,
+        })
     }
 
     /// Creates a token of an administrator of the global.
     pub async fn admin_token(&self) -> Result<String> {
-        let args = ["generate", "user-token", "--name", "demo", "--group", "mesh-system:admin", "--valid-for", "720h"];
+        let args = [
+            "generate",
+            "user-token",
+            "--name",
+            "demo",
+            "--group",
+            "mesh-system:admin",
+            "--valid-for",
+            "720h",
+        ];
         Ok(ikadactl(&self.global[0].cp, &args).await?.trim().to_owned())
     }
 
     /// Finds a node by its name, such as `global-3` or `west-1`.
     fn node(&mut self, name: &str) -> Result<&mut ControlPlane> {
-        let global = self.global.iter_mut().zip(1..).map(|(node, number): (_, u8)| (format!("global-{number}"), &mut node.cp));
-        let zones = self.zones.iter_mut().map(|zone| (format!("{}-1", zone.name), &mut zone.cp));
-        let found = global.chain(zones).find(|(own, _)| own == name).map(|(_, cp)| cp);
-        found.with_context(|| format!("there is no node {name:?}: choose global-1, global-2, global-3, east-1 or west-1"))
+        let global = self
+            .global
+            .iter_mut()
+            .zip(1..)
+            .map(|(node, number): (_, u8)| (format!("global-{number}"), &mut node.cp));
+        let zones = self
+            .zones
+            .iter_mut()
+            .map(|zone| (format!("{}-1", zone.name), &mut zone.cp));
+        let found = global
+            .chain(zones)
+            .find(|(own, _)| own == name)
+            .map(|(_, cp)| cp);
+        found.with_context(|| {
+            format!(
+                "there is no node {name:?}: choose global-1, global-2, global-3, east-1 or west-1"
+            )
+        })
     }
 
     /// Kills a node with SIGKILL.
@@ -164,14 +272,21 @@ impl Shop {
         Ok(())
     }
 
-    /// Starts a node again unless it runs. It does not wait, because the node may need another one for a quorum.
+    /// Starts a node again unless it runs. It does not wait, because the node may need another one
+    /// for a quorum.
     pub fn restart_node(&mut self, name: &str) -> Result<()> {
         let node = self.node(name)?;
-        if node.process.is_running() { Ok(()) } else { node.relaunch() }
+        if node.process.is_running() {
+            Ok(())
+        } else {
+            node.relaunch()
+        }
     }
 
     fn line(&self, zone: &str) -> Result<&Line> {
-        self.lines.get(zone).with_context(|| format!("there is no zone {zone:?}: choose east or west"))
+        self.lines
+            .get(zone)
+            .with_context(|| format!("there is no zone {zone:?}: choose east or west"))
     }
 
     /// Cuts the KDS connection of a zone. Its control plane and its proxies keep running.
@@ -201,18 +316,40 @@ fn local_url(port: u16) -> String {
 }
 
 async fn start_global(dir: &Path) -> Result<Vec<Global>> {
-    let first = Global::start(dir, &[&SETTINGS[..], &[("IKADA_RAFT_NAME", "global-1")][..]].concat()).await?;
+    let first = Global::start(
+        dir,
+        &[&SETTINGS[..], &[("IKADA_RAFT_NAME", "global-1")][..]].concat(),
+    )
+    .await?;
     let token = dir.join("join.token");
-    fs::write(&token, ikadactl(&first.cp, &["cluster", "join-token", "create", "--uses", "2"]).await?)?;
-    let (peer, token) = (format!("127.0.0.1:{}", first.cp.peer_port), token.display().to_string());
+    fs::write(
+        &token,
+        ikadactl(
+            &first.cp,
+            &["cluster", "join-token", "create", "--uses", "2"],
+        )
+        .await?,
+    )?;
+    let (peer, token) = (
+        format!("127.0.0.1:{}", first.cp.peer_port),
+        token.display().to_string(),
+    );
     let mut nodes = vec![first];
     for name in ["global-2", "global-3"] {
         let env = [&SETTINGS[..], &[("IKADA_RAFT_NAME", name)][..]].concat();
-        nodes.push(Global::launch(dir, name, &env, &["--join", &peer, "--join-token-file", &token])?);
+        nodes.push(Global::launch(
+            dir,
+            name,
+            &env,
+            &["--join", &peer, "--join-token-file", &token],
+        )?);
     }
     for node in &mut nodes {
         node.cp.ready().await?;
     }
-    shows(&nodes[0].cp, "/cluster", |cluster| cluster["health"]["voters"] == 3).await?;
+    shows(&nodes[0].cp, "/cluster", |cluster| {
+        cluster["health"]["voters"] == 3
+    })
+    .await?;
     Ok(nodes)
 }

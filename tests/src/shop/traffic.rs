@@ -23,10 +23,14 @@ fn percent() -> u64 {
 }
 
 pub fn client() -> Result<reqwest::Client> {
-    Ok(reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build()?)
+    Ok(reqwest::Client::builder()
+        .no_proxy()
+        .timeout(Duration::from_secs(10))
+        .build()?)
 }
 
-/// Sends a request and reads the whole response, so that the connection is used again. Returns the status.
+/// Sends a request and reads the whole response, so that the connection is used again. Returns the
+/// status.
 pub async fn call(client: &reqwest::Client, url: &str) -> Option<u16> {
     let response = client.get(url).send().await.ok()?;
     let status = response.status().as_u16();
@@ -65,13 +69,22 @@ impl Application {
         while stream.read_line(&mut line).await? > 0 {
             if std::mem::take(&mut line) == "\r\n" {
                 let (status, name) = (self.work().await, self.service.name);
-                stream.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{name}\n", name.len() + 1).as_bytes()).await?;
+                stream
+                    .write_all(
+                        format!(
+                            "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{name}\n",
+                            name.len() + 1
+                        )
+                        .as_bytes(),
+                    )
+                    .await?;
             }
         }
         Ok(())
     }
 
-    /// A failed call does not fail the request, so errors stay on the edge of the map where they arise.
+    /// A failed call does not fail the request, so errors stay on the edge of the map where they
+    /// arise.
     async fn work(&self) -> &'static str {
         for (url, share) in &self.calls {
             if percent() < *share {
@@ -80,6 +93,10 @@ impl Application {
         }
         let slowness = if percent() < 5 { 400 } else { 50 + percent() };
         sleep(Duration::from_millis(self.service.latency * slowness / 100)).await;
-        if percent() < self.service.failures { "500 Internal Server Error" } else { "200 OK" }
+        if percent() < self.service.failures {
+            "500 Internal Server Error"
+        } else {
+            "200 OK"
+        }
     }
 }

@@ -17,11 +17,20 @@ async fn succeeds(command: &mut Command) -> String {
 #[tokio::test]
 async fn the_demo_of_zones_runs() {
     let printed = succeeds(&mut Command::new(env!("CARGO_BIN_EXE_demo-zones"))).await;
-    assert!(printed.contains("from east to west meanwhile, 0 failed") && printed.contains("west answers"), "{printed}");
+    assert!(
+        printed.contains("from east to west meanwhile, 0 failed")
+            && printed.contains("west answers"),
+        "{printed}"
+    );
 }
 
 fn example(file: &str) -> String {
-    fs::read_to_string(workspace().join("cluster-configs/on-prem-and-cloud").join(file)).unwrap()
+    fs::read_to_string(
+        workspace()
+            .join("cluster-configs/on-prem-and-cloud")
+            .join(file),
+    )
+    .unwrap()
 }
 
 /// The machines of the example, as folders and ports of this one.
@@ -34,9 +43,22 @@ struct Machines {
 
 impl Machines {
     fn new() -> Machines {
-        let (dir, names) = (tempfile::tempdir().unwrap(), ["global-1", "global-2", "global-3", "dc-1", "dc-2", "dc-3", "cloud-1"]);
-        names.iter().for_each(|name| fs::create_dir_all(dir.path().join(name).join("etc/ikada")).unwrap());
-        Machines { running: BTreeMap::new(), ports: names.map(|name| (name, (free_port().unwrap(), free_port().unwrap()))).into(), dir }
+        let (dir, names) = (
+            tempfile::tempdir().unwrap(),
+            [
+                "global-1", "global-2", "global-3", "dc-1", "dc-2", "dc-3", "cloud-1",
+            ],
+        );
+        names
+            .iter()
+            .for_each(|name| fs::create_dir_all(dir.path().join(name).join("etc/ikada")).unwrap());
+        Machines {
+            running: BTreeMap::new(),
+            ports: names
+                .map(|name| (name, (free_port().unwrap(), free_port().unwrap())))
+                .into(),
+            dir,
+        }
     }
 
     fn home(&self, name: &str) -> PathBuf {
@@ -47,18 +69,33 @@ impl Machines {
         let (home, (peer, kds)) = (self.home(name), self.ports[name]);
         let mut config = example(&format!("{name}.yaml"));
         for (host, (peer, kds)) in &self.ports {
-            config = config.replace(&format!("{host}.example.org:5690"), &format!("127.0.0.1:{peer}"));
-            config = config.replace(&format!("{host}.example.org:5685"), &format!("127.0.0.1:{kds}"));
+            config = config.replace(
+                &format!("{host}.example.org:5690"),
+                &format!("127.0.0.1:{peer}"),
+            );
+            config = config.replace(
+                &format!("{host}.example.org:5685"),
+                &format!("127.0.0.1:{kds}"),
+            );
         }
         assert!(!config.contains("example.org"), "{config}");
         let file = home.join("etc/ikada/cp.yaml");
-        fs::write(&file, config.replace("/etc/", &format!("{}/etc/", home.display()))).unwrap();
+        fs::write(
+            &file,
+            config.replace("/etc/", &format!("{}/etc/", home.display())),
+        )
+        .unwrap();
         let env = [
             ("IKADA_RAFT_LISTEN", &*format!("127.0.0.1:{peer}")),
             ("IKADA_RAFT_NAME", name),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &kds.to_string()),
         ];
-        self.running.insert(name.to_owned(), ControlPlane::start(&home, &env, &["--config-file", file.to_str().unwrap()]).await.unwrap());
+        self.running.insert(
+            name.to_owned(),
+            ControlPlane::start(&home, &env, &["--config-file", file.to_str().unwrap()])
+                .await
+                .unwrap(),
+        );
     }
 
     async fn run(&mut self, name: &str, line: &str) {
@@ -67,8 +104,20 @@ impl Machines {
         }
         let tools = r#"scp() { cp "$1" "../${2/:/}"; }; ikadactl() { "$IKADACTL" "$@"; }"#;
         let mut shell = Command::new("bash");
-        shell.args(["-euo", "pipefail", "-c", &format!("{tools}; {}", line.replace("/var/lib/ikada-cp", "data"))]).current_dir(self.home(name));
-        succeeds(shell.env("IKADACTL", program("ikadactl").unwrap()).env("IKADA_API_URL", api_url(&self.running[name]))).await;
+        shell
+            .args([
+                "-euo",
+                "pipefail",
+                "-c",
+                &format!("{tools}; {}", line.replace("/var/lib/ikada-cp", "data")),
+            ])
+            .current_dir(self.home(name));
+        succeeds(
+            shell
+                .env("IKADACTL", program("ikadactl").unwrap())
+                .env("IKADA_API_URL", api_url(&self.running[name])),
+        )
+        .await;
     }
 }
 
@@ -89,17 +138,31 @@ async fn on_prem_and_cloud_works_as_written() {
     }
     assert_eq!(machines.running.len(), 7);
     for (name, cp) in &machines.running {
-        shows(cp, "/meshes/default", |mesh| mesh["mtls"]["enabledBackend"] == "ca-1").await.unwrap();
+        shows(cp, "/meshes/default", |mesh| {
+            mesh["mtls"]["enabledBackend"] == "ca-1"
+        })
+        .await
+        .unwrap();
         let voters = if name == "cloud-1" { 1 } else { 3 };
-        shows(cp, "/cluster", |status| status["health"]["voters"] == voters && status["health"]["healthy"] == true).await.unwrap();
+        shows(cp, "/cluster", |status| {
+            status["health"]["voters"] == voters && status["health"]["healthy"] == true
+        })
+        .await
+        .unwrap();
     }
 
     for first in ["global-1", "dc-1"] {
         machines.running.remove(first).unwrap().process.kill();
     }
     let global = &machines.running["global-3"];
-    eventually("the global takes a write", WAIT_LIMIT, || async { global.api.apply(&permission("Allow")).await.is_ok() }).await.unwrap();
+    eventually("the global takes a write", WAIT_LIMIT, || async {
+        global.api.apply(&permission("Allow")).await.is_ok()
+    })
+    .await
+    .unwrap();
     for cp in machines.running.values() {
-        shows(cp, "/meshtrafficpermissions", |all| all["total"] == 1).await.unwrap();
+        shows(cp, "/meshtrafficpermissions", |all| all["total"] == 1)
+            .await
+            .unwrap();
     }
 }

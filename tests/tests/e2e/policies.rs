@@ -29,23 +29,58 @@ impl Pair {
         let cp = ControlPlane::start(dir, &[], &[]).await.unwrap();
         cp.api.apply(&mesh("default")).await.unwrap();
         cp.api.apply(&permission("Allow")).await.unwrap();
-        let (app, server, out) = (App::start("web").await.unwrap(), free_port().unwrap(), free_port().unwrap());
+        let (app, server, out) = (
+            App::start("web").await.unwrap(),
+            free_port().unwrap(),
+            free_port().unwrap(),
+        );
         let web = dataplane("web", server, app.port);
-        let cli = with_outbound(dataplane("cli", free_port().unwrap(), app.port), out, "web", server);
+        let cli = with_outbound(
+            dataplane("cli", free_port().unwrap(), app.port),
+            out,
+            "web",
+            server,
+        );
         let start = async |name: &str, dataplane: &Value| {
             let token = cp.api.dataplane_token("default", name).await.unwrap();
-            StockEnvoy::start(&cp, envoy, &dir.join(name), dataplane, &token, Features::Delta).await.unwrap()
+            StockEnvoy::start(
+                &cp,
+                envoy,
+                &dir.join(name),
+                dataplane,
+                &token,
+                Features::Delta,
+            )
+            .await
+            .unwrap()
         };
         let sidecars = [start("web", &web).await, start("cli", &cli).await];
-        let pair = Pair { app, server, out, _sidecars: sidecars, cp };
-        pair.answers("a request through the mesh", |status| status == 200).await;
+        let pair = Pair {
+            app,
+            server,
+            out,
+            _sidecars: sidecars,
+            cp,
+        };
+        pair.answers("a request through the mesh", |status| status == 200)
+            .await;
         pair
     }
     pub async fn answers(&self, what: &str, expected: impl Fn(u16) -> bool) {
-        eventually(what, LIMIT, || async { apps::get(self.out, "/").await.is_ok_and(|a| expected(a.status)) }).await.unwrap();
+        eventually(what, LIMIT, || async {
+            apps::get(self.out, "/")
+                .await
+                .is_ok_and(|a| expected(a.status))
+        })
+        .await
+        .unwrap();
     }
     pub async fn apply(&self, kind: &str, spec: Value) {
-        self.cp.api.apply(&json!({"type": kind, "mesh": "default", "name": "p", "spec": spec})).await.unwrap();
+        self.cp
+            .api
+            .apply(&json!({"type": kind, "mesh": "default", "name": "p", "spec": spec}))
+            .await
+            .unwrap();
     }
 }
 
@@ -54,50 +89,89 @@ async fn plain_text_gets_in_and_old_tls_does_not() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
-    let plain = || async { apps::get(pair.server, "/").await.is_ok_and(|a| a.status == 200) };
+    let plain = || async {
+        apps::get(pair.server, "/")
+            .await
+            .is_ok_and(|a| a.status == 200)
+    };
     assert!(!plain().await);
     assert!(certificate_for(pair.server, &[&TLS12]).await.is_some());
 
-    let policy = |mode: &str| json!({"rules": [{"default": {"mode": mode, "tlsVersion": {"min": "TLS13"}}}]});
+    let policy = |mode: &str| {
+        json!({
+            "rules": [{"default": {"mode": mode, "tlsVersion": {"min": "TLS13"}}}],
+        })
+    };
     pair.apply("MeshTLS", policy("Permissive")).await;
-    eventually("plain text gets in", LIMIT, plain).await.unwrap();
+    eventually("plain text gets in", LIMIT, plain)
+        .await
+        .unwrap();
     assert!(certificate_for(pair.server, &[&TLS12]).await.is_none());
     assert!(certificate_for(pair.server, &[&TLS13]).await.is_some());
     // The client's side has learned it too.
-    pair.answers("the mesh speaks TLS 1.3", |status| status == 200).await;
+    pair.answers("the mesh speaks TLS 1.3", |status| status == 200)
+        .await;
 
     pair.apply("MeshTLS", policy("Strict")).await;
-    eventually("plain text is refused again", LIMIT, || async { !plain().await }).await.unwrap();
-    pair.answers("the mesh goes on", |status| status == 200).await;
+    eventually("plain text is refused again", LIMIT, || async {
+        !plain().await
+    })
+    .await
+    .unwrap();
+    pair.answers("the mesh goes on", |status| status == 200)
+        .await;
 }
 
-/// From here on the test below runs in a network of its own, where connections from this address are redirected to the sidecar.
+/// From here on the test below runs in a network of its own, where connections from this address
+/// are redirected to the sidecar.
 const REDIRECTED: &str = "127.0.0.7";
 const OWN_NETWORK: &str = "IKADA_OWN_NETWORK";
-const RULES: &str = "ip link set lo up && nft add table ip nat && nft add chain ip nat out '{ type nat hook output priority -100; }' \
-                     && nft add rule ip nat out ip saddr 127.0.0.7 ip protocol tcp redirect to :15001";
+const RULES: &str = "ip link set lo up && nft add table ip nat && nft add chain ip nat out '{ \
+                     type nat hook output priority -100; }' && nft add rule ip nat out ip saddr \
+                     127.0.0.7 ip protocol tcp redirect to :15001";
 
 /// Runs a test again in a network namespace of its own, and returns whether it passed there.
 fn in_own_network(test: &str) -> bool {
-    let script = format!("{RULES} && exec '{}' --exact {test} --include-ignored --nocapture", std::env::current_exe().unwrap().display());
-    Command::new("unshare").env(OWN_NETWORK, "1").args(["--net", "sh", "-c", &script]).status().unwrap().success()
+    let script = format!(
+        "{RULES} && exec '{}' --exact {test} --include-ignored --nocapture",
+        std::env::current_exe().unwrap().display()
+    );
+    Command::new("unshare")
+        .env(OWN_NETWORK, "1")
+        .args(["--net", "sh", "-c", &script])
+        .status()
+        .unwrap()
+        .success()
 }
 
-/// Nothing listens on this address, so a connection to it succeeds only if the sidecar sends it elsewhere.
+/// Nothing listens on this address, so a connection to it succeeds only if the sidecar sends it
+/// elsewhere.
 const ELSEWHERE: &str = "127.0.0.9";
 
 /// The first bytes of a TLS client that asks for this server name.
 fn client_hello(name: &str) -> Vec<u8> {
-    let config = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+    let config = rustls::ClientConfig::builder()
+        .with_root_certificates(rustls::RootCertStore::empty())
+        .with_no_client_auth();
     let mut bytes = Vec::new();
-    rustls::ClientConnection::new(config.into(), name.to_owned().try_into().unwrap()).unwrap().write_tls(&mut bytes).unwrap();
+    rustls::ClientConnection::new(config.into(), name.to_owned().try_into().unwrap())
+        .unwrap()
+        .write_tls(&mut bytes)
+        .unwrap();
     bytes
 }
 
 /// Status and body of a request for a host, on a redirected connection.
 async fn redirected(address: &str, port: u16, host: &str) -> Option<(u16, String)> {
-    let client = reqwest::Client::builder().timeout(Duration::from_secs(5)).local_address(REDIRECTED.parse().ok()).pool_max_idle_per_host(0);
-    let request = client.build().unwrap().get(format!("http://{address}:{port}/")).header("host", host);
+    let client = reqwest::Client::builder()
+        .timeout(Duration::from_secs(5))
+        .local_address(REDIRECTED.parse().ok())
+        .pool_max_idle_per_host(0);
+    let request = client
+        .build()
+        .unwrap()
+        .get(format!("http://{address}:{port}/"))
+        .header("host", host);
     let answer = request.send().await.ok()?;
     Some((answer.status().as_u16(), answer.text().await.ok()?))
 }
@@ -107,7 +181,9 @@ async fn redirected(address: &str, port: u16, host: &str) -> Option<(u16, String
 async fn strangers_are_reached_as_a_policy_says() {
     let envoy = envoy();
     if std::env::var_os(OWN_NETWORK).is_none() {
-        assert!(in_own_network("policies::strangers_are_reached_as_a_policy_says"));
+        assert!(in_own_network(
+            "policies::strangers_are_reached_as_a_policy_says"
+        ));
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -115,49 +191,136 @@ async fn strangers_are_reached_as_a_policy_says() {
     cp.api.apply(&mesh("default")).await.unwrap();
     let stranger = App::start("stranger").await.unwrap();
     let mut cli = dataplane("cli", free_port().unwrap(), stranger.port);
-    cli["networking"]["transparentProxying"] = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
+    cli["networking"]["transparentProxying"] =
+        json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
     let token = cp.api.dataplane_token("default", "cli").await.unwrap();
-    let _sidecar = StockEnvoy::start(&cp, &envoy, &dir.path().join("cli"), &cli, &token, Features::Delta).await.unwrap();
+    let _sidecar = StockEnvoy::start(
+        &cp,
+        &envoy,
+        &dir.path().join("cli"),
+        &cli,
+        &token,
+        Features::Delta,
+    )
+    .await
+    .unwrap();
     let policy = async |conf: Value| {
-        cp.api.apply(&json!({"type": "MeshPassthrough", "mesh": "default", "name": "p", "spec": {"default": conf}})).await.unwrap();
+        cp.api
+            .apply(&json!({
+                "type": "MeshPassthrough",
+                "mesh": "default",
+                "name": "p",
+                "spec": {"default": conf},
+            }))
+            .await
+            .unwrap();
     };
-    let status = async |host: &str| redirected("127.0.0.1", stranger.port, host).await.map(|(status, _)| status);
-    eventually("everybody is reached", LIMIT, || async { status("a.example").await == Some(200) }).await.unwrap();
+    let status = async |host: &str| {
+        redirected("127.0.0.1", stranger.port, host)
+            .await
+            .map(|(status, _)| status)
+    };
+    eventually("everybody is reached", LIMIT, || async {
+        status("a.example").await == Some(200)
+    })
+    .await
+    .unwrap();
 
     policy(json!({"passthroughMode": "None"})).await;
-    eventually("nobody is reached", LIMIT, || async { status("a.example").await.is_none() }).await.unwrap();
+    eventually("nobody is reached", LIMIT, || async {
+        status("a.example").await.is_none()
+    })
+    .await
+    .unwrap();
 
-    // The names `localhost` and `*.localhost` resolve to 127.0.0.1. No name server is reachable for the others.
+    // The names `localhost` and `*.localhost` resolve to 127.0.0.1. No name server is reachable for
+    // the others.
     let (mail, secure) = (greeter().await, greeter().await);
-    let domain = |name: &str, protocol: &str, port: u16| json!({"type": "Domain", "value": name, "protocol": protocol, "port": port});
-    let mut allowed = vec![json!({"type": "IP", "value": "127.0.0.1", "protocol": "tcp", "port": mail})];
+    let domain = |name: &str, protocol: &str, port: u16| {
+        json!({
+            "type": "Domain",
+            "value": name,
+            "protocol": protocol,
+            "port": port,
+        })
+    };
+    let mut allowed =
+        vec![json!({"type": "IP", "value": "127.0.0.1", "protocol": "tcp", "port": mail})];
     for name in ["localhost", "*.wild.localhost", "a.example", "*.b.example"] {
-        allowed.extend([domain(name, "http", stranger.port), domain(name, "tls", secure)]);
+        allowed.extend([
+            domain(name, "http", stranger.port),
+            domain(name, "tls", secure),
+        ]);
     }
     policy(json!({"passthroughMode": "Matched", "appendMatch": allowed})).await;
-    let elsewhere = async |port: u16, host: &str| redirected(ELSEWHERE, port, host).await.map(|(status, _)| status);
+    let elsewhere = async |port: u16, host: &str| {
+        redirected(ELSEWHERE, port, host)
+            .await
+            .map(|(status, _)| status)
+    };
     for name in ["localhost", "x.wild.localhost"] {
-        eventually("a request reaches its host", LIMIT, || async { elsewhere(stranger.port, name).await == Some(200) }).await.unwrap();
+        eventually("a request reaches its host", LIMIT, || async {
+            elsewhere(stranger.port, name).await == Some(200)
+        })
+        .await
+        .unwrap();
         let hello = client_hello(name);
-        eventually("a handshake reaches its server name", LIMIT, || is_greeted(REDIRECTED, ELSEWHERE, secure, &hello)).await.unwrap();
+        eventually("a handshake reaches its server name", LIMIT, || {
+            is_greeted(REDIRECTED, ELSEWHERE, secure, &hello)
+        })
+        .await
+        .unwrap();
     }
     for name in ["a.example", "x.b.example"] {
-        assert_ne!(status(name).await, Some(200), "{name} is allowed, but the address is not one of its own");
-        assert!(!is_greeted(REDIRECTED, "127.0.0.1", secure, &client_hello(name)).await, "{name}");
+        assert_ne!(
+            status(name).await,
+            Some(200),
+            "{name} is allowed, but the address is not one of its own"
+        );
+        assert!(
+            !is_greeted(REDIRECTED, "127.0.0.1", secure, &client_hello(name)).await,
+            "{name}"
+        );
     }
-    let (refused, why) = redirected("127.0.0.1", stranger.port, "c.example").await.unwrap();
-    assert!(refused == 503 && why.contains("MeshPassthrough"), "{refused} {why}");
-    assert!(is_greeted(REDIRECTED, "127.0.0.1", mail, b"").await, "a server that speaks first is heard");
+    let (refused, why) = redirected("127.0.0.1", stranger.port, "c.example")
+        .await
+        .unwrap();
+    assert!(
+        refused == 503 && why.contains("MeshPassthrough"),
+        "{refused} {why}"
+    );
+    assert!(
+        is_greeted(REDIRECTED, "127.0.0.1", mail, b"").await,
+        "a server that speaks first is heard"
+    );
 
     // These matches apply to every port, so the inspector runs on the mail port too.
-    allowed.extend(["http", "tls"].map(|protocol| json!({"type": "Domain", "value": "any.localhost", "protocol": protocol})));
+    allowed.extend(
+        ["http", "tls"].map(
+            |protocol| json!({"type": "Domain", "value": "any.localhost", "protocol": protocol}),
+        ),
+    );
     policy(json!({"passthroughMode": "Matched", "appendMatch": allowed})).await;
-    let (other_app, other_server, hello) = (App::start("other").await.unwrap(), greeter().await, client_hello("any.localhost"));
-    eventually("a name keeps the port", LIMIT, || async { elsewhere(other_app.port, "any.localhost").await == Some(200) }).await.unwrap();
+    let (other_app, other_server, hello) = (
+        App::start("other").await.unwrap(),
+        greeter().await,
+        client_hello("any.localhost"),
+    );
+    eventually("a name keeps the port", LIMIT, || async {
+        elsewhere(other_app.port, "any.localhost").await == Some(200)
+    })
+    .await
+    .unwrap();
     assert!(is_greeted(REDIRECTED, ELSEWHERE, other_server, &hello).await);
-    assert_eq!(elsewhere(other_app.port, "any.localhost:1.other.localhost").await, Some(404));
+    assert_eq!(
+        elsewhere(other_app.port, "any.localhost:1.other.localhost").await,
+        Some(404)
+    );
     for first_bytes in [&b""[..], b"EHLO", &hello] {
-        assert!(is_greeted(REDIRECTED, "127.0.0.1", mail, first_bytes).await, "a TCP match takes every protocol");
+        assert!(
+            is_greeted(REDIRECTED, "127.0.0.1", mail, first_bytes).await,
+            "a TCP match takes every protocol"
+        );
     }
 }
 
@@ -166,26 +329,58 @@ async fn faults_hit_whom_they_are_for() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
-    let fault = |status: u16| json!({"http": [{"abort": {"httpStatus": status, "percentage": 100}}]});
-    let of = |id: &str| json!([{"spiffeID": {"type": "Exact", "value": format!("spiffe://default/{id}")}}]);
-    pair.apply("MeshFaultInjection", json!({"rules": [{"matches": of("cli"), "default": fault(418)}]})).await;
-    pair.answers("the client is hit", |status| status == 418).await;
-    pair.apply("MeshFaultInjection", json!({"rules": [{"matches": of("other"), "default": fault(418)}]})).await;
-    pair.answers("another would be hit", |status| status == 200).await;
+    let fault =
+        |status: u16| json!({"http": [{"abort": {"httpStatus": status, "percentage": 100}}]});
+    let of = |id: &str| {
+        json!([{
+            "spiffeID": {"type": "Exact", "value": format!("spiffe://default/{id}")},
+        }])
+    };
+    pair.apply(
+        "MeshFaultInjection",
+        json!({"rules": [{"matches": of("cli"), "default": fault(418)}]}),
+    )
+    .await;
+    pair.answers("the client is hit", |status| status == 418)
+        .await;
+    pair.apply(
+        "MeshFaultInjection",
+        json!({"rules": [{"matches": of("other"), "default": fault(418)}]}),
+    )
+    .await;
+    pair.answers("another would be hit", |status| status == 200)
+        .await;
 
     let by_tags = |service: &str, fault: Value| {
-        let item = json!({"targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": service}}, "default": fault});
+        let item = json!({
+            "targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": service}},
+            "default": fault,
+        });
         json!({"targetRef": {"kind": "Mesh", "proxyTypes": ["Sidecar"]}, "from": [item]})
     };
-    pair.apply("MeshFaultInjection", by_tags("cli", fault(420))).await;
-    pair.answers("the client is known by its tags", |status| status == 420).await;
-    pair.apply("MeshFaultInjection", by_tags("other", fault(420))).await;
-    pair.answers("another would be known", |status| status == 200).await;
+    pair.apply("MeshFaultInjection", by_tags("cli", fault(420)))
+        .await;
+    pair.answers("the client is known by its tags", |status| status == 420)
+        .await;
+    pair.apply("MeshFaultInjection", by_tags("other", fault(420)))
+        .await;
+    pair.answers("another would be known", |status| status == 200)
+        .await;
 
-    pair.apply("MeshFaultInjection", by_tags("cli", json!({"http": [{"delay": {"value": "700ms", "percentage": 100}}]}))).await;
+    pair.apply(
+        "MeshFaultInjection",
+        by_tags(
+            "cli",
+            json!({"http": [{"delay": {"value": "700ms", "percentage": 100}}]}),
+        ),
+    )
+    .await;
     let waits = || async {
         let begin = std::time::Instant::now();
-        apps::get(pair.out, "/").await.is_ok_and(|a| a.status == 200) && begin.elapsed() >= Duration::from_millis(700)
+        apps::get(pair.out, "/")
+            .await
+            .is_ok_and(|a| a.status == 200)
+            && begin.elapsed() >= Duration::from_millis(700)
     };
     eventually("the client waits", LIMIT, waits).await.unwrap();
 }
@@ -195,17 +390,36 @@ async fn users_change_what_was_generated() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
-    let route = json!({"match": {"prefix": "/patched"}, "directResponse": {"status": 202, "body": {"inlineString": "by a patch"}}});
+    let route = json!({
+        "match": {"prefix": "/patched"},
+        "directResponse": {"status": 202, "body": {"inlineString": "by a patch"}},
+    });
     let operations = json!([{"op": "add", "path": "/routes/0", "value": route}]);
-    let host = json!({"virtualHost": {"operation": "Patch", "match": {"origin": "outbound"}, "jsonPatches": operations}});
-    pair.apply("MeshProxyPatch", json!({"default": {"appendModifications": [host]}})).await;
+    let host = json!({
+        "virtualHost": {
+            "operation": "Patch",
+            "match": {"origin": "outbound"},
+            "jsonPatches": operations,
+        },
+    });
+    pair.apply(
+        "MeshProxyPatch",
+        json!({"default": {"appendModifications": [host]}}),
+    )
+    .await;
     eventually("the new route answers", LIMIT, || async {
-        apps::get(pair.out, "/patched").await.is_ok_and(|a| a.status == 202 && a.body == "by a patch")
+        apps::get(pair.out, "/patched")
+            .await
+            .is_ok_and(|a| a.status == 202 && a.body == "by a patch")
     })
     .await
     .unwrap();
     let requests = pair.app.requests();
-    assert_eq!(apps::get(pair.out, "/").await.unwrap().app, "web", "the others lead where they led");
+    assert_eq!(
+        apps::get(pair.out, "/").await.unwrap().app,
+        "web",
+        "the others lead where they led"
+    );
     assert_eq!(pair.app.requests(), requests + 1);
 }
 
@@ -217,18 +431,47 @@ async fn requests_with_the_same_header_meet_the_same_instance() {
     let another = App::start("another").await.unwrap();
     let mut web = dataplane("web", pair.server, another.port);
     (web["name"], web["networking"]["address"]) = ("web-2".into(), "127.0.0.2".into());
-    let token = pair.cp.api.dataplane_token("default", "web-2").await.unwrap();
-    let _sidecar = StockEnvoy::start(&pair.cp, &envoy, &dir.path().join("web-2"), &web, &token, Features::Delta).await.unwrap();
+    let token = pair
+        .cp
+        .api
+        .dataplane_token("default", "web-2")
+        .await
+        .unwrap();
+    let _sidecar = StockEnvoy::start(
+        &pair.cp,
+        &envoy,
+        &dir.path().join("web-2"),
+        &web,
+        &token,
+        Features::Delta,
+    )
+    .await
+    .unwrap();
     let met = async |user: &str| {
         let mut apps = BTreeSet::new();
         for _ in 0..8 {
-            apps.insert(apps::get_with(pair.out, "/", &[("x-user", user)]).await.map_or_else(|_| String::new(), |a| a.app));
+            apps.insert(
+                apps::get_with(pair.out, "/", &[("x-user", user)])
+                    .await
+                    .map_or_else(|_| String::new(), |a| a.app),
+            );
         }
         apps
     };
-    eventually("both are met", LIMIT, || async { met("a").await == BTreeSet::from(["web".to_owned(), "another".to_owned()]) }).await.unwrap();
-    let by_user = json!({"hashPolicies": [{"type": "Header", "header": {"name": "x-user"}}], "loadBalancer": {"type": "RingHash"}});
-    pair.apply("MeshLoadBalancingStrategy", json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": by_user}]})).await;
+    eventually("both are met", LIMIT, || async {
+        met("a").await == BTreeSet::from(["web".to_owned(), "another".to_owned()])
+    })
+    .await
+    .unwrap();
+    let by_user = json!({
+        "hashPolicies": [{"type": "Header", "header": {"name": "x-user"}}],
+        "loadBalancer": {"type": "RingHash"},
+    });
+    pair.apply(
+        "MeshLoadBalancingStrategy",
+        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": by_user}]}),
+    )
+    .await;
     eventually("each user has one", LIMIT, || async {
         let mut all = BTreeSet::new();
         for user in 'a'..='h' {

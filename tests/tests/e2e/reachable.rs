@@ -1,4 +1,5 @@
-//! Reachable services with real Envoys: first derived from a permission, then narrowed to the observed calls by `ikadactl tune`.
+//! Reachable services with real Envoys: first derived from a permission, then narrowed to the
+//! observed calls by `ikadactl tune`.
 
 use crate::mesh::{LIMIT, dataplane, mesh};
 use anyhow::Result;
@@ -19,43 +20,98 @@ async fn start_client(cp: &ControlPlane, dir: &Path) -> Result<Process> {
     client["networking"]["admin"] = json!({"port": free_port()?});
     cp.api.apply(&client).await?;
     let mut command = Command::new(program("ikada-dp")?);
-    command.args("run --name=web --mesh=default --bind-outbounds --skip-verify --dns-enabled=false --concurrency=1 --drain-time=0s".split(' '));
-    command.arg(format!("--cp-address=https://localhost:{}", cp.dp_port)).arg("--binary-path").arg(envoy()).arg("--work-dir").arg(dir.join("web"));
-    command.env("KUMA_DATAPLANE_RUNTIME_TOKEN", cp.api.dataplane_token("default", "web").await?).env("KUMA_READINESS_PORT", free_port()?.to_string());
+    command.args(
+        "run --name=web --mesh=default --bind-outbounds --skip-verify --dns-enabled=false \
+         --concurrency=1 --drain-time=0s"
+            .split(' '),
+    );
+    command
+        .arg(format!("--cp-address=https://localhost:{}", cp.dp_port))
+        .arg("--binary-path")
+        .arg(envoy())
+        .arg("--work-dir")
+        .arg(dir.join("web"));
+    command
+        .env(
+            "KUMA_DATAPLANE_RUNTIME_TOKEN",
+            cp.api.dataplane_token("default", "web").await?,
+        )
+        .env("KUMA_READINESS_PORT", free_port()?.to_string());
     Process::start("ikada-dp web", &mut command, &dir.join("web.log"))
 }
 
 async fn address_of(cp: &ControlPlane, service: &str, port: u16) -> Result<String> {
     let ip = || async {
-        let stored = cp.api.get(&format!("/meshes/default/meshservices/{service}")).await.ok()?.json().ok()?;
-        stored["status"]["vips"][0]["ip"].as_str().map(str::to_owned)
+        let stored = cp
+            .api
+            .get(&format!("/meshes/default/meshservices/{service}"))
+            .await
+            .ok()?
+            .json()
+            .ok()?;
+        stored["status"]["vips"][0]["ip"]
+            .as_str()
+            .map(str::to_owned)
     };
-    eventually("the service has a virtual IP", LIMIT, || async { ip().await.is_some() }).await?;
+    eventually("the service has a virtual IP", LIMIT, || async {
+        ip().await.is_some()
+    })
+    .await?;
     Ok(format!("{}:{port}", ip().await.unwrap()))
 }
 
 fn allow(service: &str) -> Value {
     let allow = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://default/web"}}]);
-    json!({"type": "MeshTrafficPermission", "mesh": "default", "name": service, "spec": {
-        "targetRef": {"kind": "Dataplane", "name": service}, "rules": [{"default": {"allow": allow}}]}})
+    json!({
+        "type": "MeshTrafficPermission",
+        "mesh": "default",
+        "name": service,
+        "spec": {
+            "targetRef": {"kind": "Dataplane", "name": service},
+            "rules": [{"default": {"allow": allow}}],
+        },
+    })
 }
 
 #[tokio::test]
 async fn a_client_gets_the_permitted_services_and_then_only_those_that_it_called() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let env = [("KUMA_EXPERIMENTAL_AUTO_REACHABLE_SERVICES", "true"), ("KUMA_IPAM_MESH_SERVICE_CIDR", "127.41.0.0/16")];
+    let env = [
+        ("KUMA_EXPERIMENTAL_AUTO_REACHABLE_SERVICES", "true"),
+        ("KUMA_IPAM_MESH_SERVICE_CIDR", "127.41.0.0/16"),
+    ];
     let cp = ControlPlane::start(dir.path(), &env, &[]).await?;
     cp.api.apply(&mesh("default")).await?;
     let (app, ports) = (App::start("backend").await?, [free_port()?, free_port()?]);
-    let _backend = Dataplane::start(&cp, &envoy(), dir.path(), "default", "backend", &dataplane("backend", ports[0], app.port).to_string()).await?;
-    cp.api.apply(&dataplane("unused", ports[1], app.port)).await?;
+    let _backend = Dataplane::start(
+        &cp,
+        &envoy(),
+        dir.path(),
+        "default",
+        "backend",
+        &dataplane("backend", ports[0], app.port).to_string(),
+    )
+    .await?;
+    cp.api
+        .apply(&dataplane("unused", ports[1], app.port))
+        .await?;
     cp.api.apply(&allow("unused")).await?;
     let _client = start_client(&cp, dir.path()).await?;
-    let (backend, unused) = (address_of(&cp, "backend", ports[0]).await?, address_of(&cp, "unused", ports[1]).await?);
+    let (backend, unused) = (
+        address_of(&cp, "backend", ports[0]).await?,
+        address_of(&cp, "unused", ports[1]).await?,
+    );
     let listens = async |address: &String| TcpStream::connect(address).await.is_ok();
-    let answers = || async { reqwest::get(format!("http://{backend}/")).await.is_ok_and(|answer| answer.status() == 200) };
+    let answers = || async {
+        reqwest::get(format!("http://{backend}/"))
+            .await
+            .is_ok_and(|answer| answer.status() == 200)
+    };
 
-    eventually("the permitted service has a listener", LIMIT, || listens(&unused)).await?;
+    eventually("the permitted service has a listener", LIMIT, || {
+        listens(&unused)
+    })
+    .await?;
     assert!(!listens(&backend).await);
     cp.api.apply(&allow("backend")).await?;
     eventually("the call is answered", LIMIT, answers).await?;
@@ -64,21 +120,55 @@ async fn a_client_gets_the_permitted_services_and_then_only_those_that_it_called
     let mut silent = dataplane("web", 1, 2);
     silent["name"] = "web-2".into();
     cp.api.apply(&silent).await?;
-    let tune = async |args: &str| ikadactl(&cp, &format!("tune {args}").split(' ').collect::<Vec<_>>()).await;
-    let is_asked = || async { tune("reachable").await.is_ok_and(|text| text.contains(" 1/2 ")) };
+    let tune = async |args: &str| {
+        ikadactl(&cp, &format!("tune {args}").split(' ').collect::<Vec<_>>()).await
+    };
+    let is_asked = || async {
+        tune("reachable")
+            .await
+            .is_ok_and(|text| text.contains(" 1/2 "))
+    };
     eventually("the client's insight is stored", LIMIT, is_asked).await?;
     let report: Value = serde_json::from_str(&tune("--min-observed 0s -o json").await?)?;
     let web = &report["reachableServices"]["workloads"][0];
-    assert!(web["proposal"].is_null() && web["withheld"].as_str().unwrap().contains("web-2 (it is not connected)"), "{report}");
-    let asked = report["concurrency"]["proxies"].as_array().unwrap().iter().find(|proxy| proxy["dataplane"] == "web").unwrap();
+    assert!(
+        web["proposal"].is_null()
+            && web["withheld"]
+                .as_str()
+                .unwrap()
+                .contains("web-2 (it is not connected)"),
+        "{report}"
+    );
+    let asked = report["concurrency"]["proxies"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|proxy| proxy["dataplane"] == "web")
+        .unwrap();
     assert!(asked["workers"] == 1 && asked["cpus"].is_u64(), "{report}");
-    assert!(report["replication"]["settings"].is_array() && report["refreshInterval"]["current"] == "0s", "{report}");
-    assert!(tune("reachable --partial").await?.contains("--min-observed is 1h"));
+    assert!(
+        report["replication"]["settings"].is_array()
+            && report["refreshInterval"]["current"] == "0s",
+        "{report}"
+    );
+    assert!(
+        tune("reachable --partial")
+            .await?
+            .contains("--min-observed is 1h")
+    );
 
-    cp.api.apply_yaml(&tune("reachable web --partial --min-observed 0s --print-dataplanes").await?).await?;
+    cp.api
+        .apply_yaml(&tune("reachable web --partial --min-observed 0s --print-dataplanes").await?)
+        .await?;
     let stored = cp.api.get("/meshes/default/dataplanes/web").await?.json()?;
-    assert_eq!(stored["networking"]["transparentProxying"]["reachableBackends"]["refs"], json!([{"kind": "MeshService", "name": "backend"}]));
-    eventually("the unused service loses its listener", LIMIT, || async { !listens(&unused).await }).await?;
+    assert_eq!(
+        stored["networking"]["transparentProxying"]["reachableBackends"]["refs"],
+        json!([{"kind": "MeshService", "name": "backend"}])
+    );
+    eventually("the unused service loses its listener", LIMIT, || async {
+        !listens(&unused).await
+    })
+    .await?;
     assert!(answers().await);
     Ok(())
 }

@@ -22,8 +22,20 @@ pub fn plain_tcp(mut dataplane: Value) -> Value {
 
 /// The CAs that an Envoy accepts, as it has them.
 async fn accepted(proxy: &StockEnvoy) -> Value {
-    let dump: Value = serde_json::from_str(&proxy.admin("/config_dump?resource=dynamic_active_secrets").await.unwrap()).unwrap();
-    dump["configs"].as_array().unwrap().iter().find_map(|s| s.pointer("/secret/validation_context/trusted_ca")).unwrap().clone()
+    let dump: Value = serde_json::from_str(
+        &proxy
+            .admin("/config_dump?resource=dynamic_active_secrets")
+            .await
+            .unwrap(),
+    )
+    .unwrap();
+    dump["configs"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find_map(|s| s.pointer("/secret/validation_context/trusted_ca"))
+        .unwrap()
+        .clone()
 }
 
 #[tokio::test]
@@ -33,26 +45,54 @@ async fn a_ca_is_replaced_without_a_failed_request() {
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     let own = ikada_pki::identity_ca("corp", SystemTime::now()).unwrap();
     let mut provided = mesh("default");
-    let conf = json!({"cert": {"inlineString": own.bundle()}, "key": {"inlineString": own.key_pem}});
+    let conf =
+        json!({"cert": {"inlineString": own.bundle()}, "key": {"inlineString": own.key_pem}});
     provided["mtls"]["backends"][0] = json!({"name": "ca-1", "type": "provided", "conf": conf});
     cp.api.apply(&provided).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
-    let (app, [server, client, out]) = (App::start("web").await.unwrap(), [(); 3].map(|()| free_port().unwrap()));
+    let (app, [server, client, out]) = (
+        App::start("web").await.unwrap(),
+        [(); 3].map(|()| free_port().unwrap()),
+    );
     let start = async |name: &str, spec: Value| {
         let token = cp.api.dataplane_token("default", name).await.unwrap();
-        StockEnvoy::start(&cp, &envoy, &dir.path().join(name), &spec, &token, Features::Delta).await.unwrap()
+        StockEnvoy::start(
+            &cp,
+            &envoy,
+            &dir.path().join(name),
+            &spec,
+            &token,
+            Features::Delta,
+        )
+        .await
+        .unwrap()
     };
     let web = start("web", plain_tcp(dataplane("web", server, app.port))).await;
-    let _cli = start("cli", with_outbound(dataplane("cli", client, app.port), out, "web", server)).await;
-    eventually("a request with a provided CA", LIMIT, || async { apps::get(out, "/").await.is_ok_and(|a| a.status == 200) }).await.unwrap();
+    let _cli = start(
+        "cli",
+        with_outbound(dataplane("cli", client, app.port), out, "web", server),
+    )
+    .await;
+    eventually("a request with a provided CA", LIMIT, || async {
+        apps::get(out, "/").await.is_ok_and(|a| a.status == 200)
+    })
+    .await
+    .unwrap();
     let first = accepted(&web).await;
 
     // A proxy that does not answer holds the rotation up.
     web.process.signal(Signal::SIGSTOP).unwrap();
     done(Some(&cp), &["ca", "start"]).await;
     let early = ctl(Some(&cp), &["ca", "switch", "--timeout", "0s"]).await;
-    assert!(!early.status.success() && String::from_utf8_lossy(&early.stderr).contains("web"), "{early:?}");
-    assert!(done(Some(&cp), &["ca", "status"]).await.contains("from ca-1 to ca-2: started"));
+    assert!(
+        !early.status.success() && String::from_utf8_lossy(&early.stderr).contains("web"),
+        "{early:?}"
+    );
+    assert!(
+        done(Some(&cp), &["ca", "status"])
+            .await
+            .contains("from ca-1 to ca-2: started")
+    );
     web.process.signal(Signal::SIGCONT).unwrap();
 
     let traffic = Traffic::through(out);
@@ -64,8 +104,32 @@ async fn a_ca_is_replaced_without_a_failed_request() {
     assert_ne!(accepted(&web).await, first);
     let file = dir.path().join("own.pem").display().to_string();
     std::fs::write(&file, own.bundle()).unwrap();
-    done(Some(&cp), &["ca", "rotate", "--name", "corp", "--cert-file", &file, "--key-file", &file]).await;
-    eventually("the provided CA and no other", LIMIT, || async { accepted(&web).await == first }).await.unwrap();
+    done(
+        Some(&cp),
+        &[
+            "ca",
+            "rotate",
+            "--name",
+            "corp",
+            "--cert-file",
+            &file,
+            "--key-file",
+            &file,
+        ],
+    )
+    .await;
+    eventually("the provided CA and no other", LIMIT, || async {
+        accepted(&web).await == first
+    })
+    .await
+    .unwrap();
     assert_eq!(traffic.failures().await, [""; 0], "{}", cp.process.output());
-    assert!(!cp.api.get("/meshes/default/secrets").await.unwrap().text.contains("ca-builtin"));
+    assert!(
+        !cp.api
+            .get("/meshes/default/secrets")
+            .await
+            .unwrap()
+            .text
+            .contains("ca-builtin")
+    );
 }

@@ -12,7 +12,10 @@ use ikada_pki::token::unverified_claims;
 use ikada_tests::{
     apps::App,
     process::{ControlPlane, envoy, eventually, free_port},
-    zones::{Global, Traffic, WAIT_LIMIT, Zone, answers, api_url, dataplane, ikadactl, mesh, outbound, permission, shows},
+    zones::{
+        Global, Traffic, WAIT_LIMIT, Zone, answers, api_url, dataplane, ikadactl, mesh, outbound,
+        permission, shows,
+    },
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -27,7 +30,10 @@ use tonic::{body::Body, transport::Endpoint};
 use tower::ServiceExt;
 
 const ADDRESS: &str = "KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS";
-const OPEN: [(&str, &str); 2] = [("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false"), ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "none")];
+const OPEN: [(&str, &str); 2] = [
+    ("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false"),
+    ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "none"),
+];
 const SERVICES: &str = "/meshes/default/meshservices";
 
 fn plain(port: u16) -> String {
@@ -36,7 +42,10 @@ fn plain(port: u16) -> String {
 
 /// Waits until a field of `sync` in a ZoneInsight has this in it.
 async fn tells(cp: &ControlPlane, zone: &str, field: &str, text: &str) -> Result<Duration> {
-    shows(cp, &format!("/zone-insights/{zone}"), |insight| insight["sync"][field].to_string().contains(text)).await
+    shows(cp, &format!("/zone-insights/{zone}"), |insight| {
+        insight["sync"][field].to_string().contains(text)
+    })
+    .await
 }
 
 async fn has(cp: &ControlPlane, path: &str, total: u64) -> Result<Duration> {
@@ -45,18 +54,33 @@ async fn has(cp: &ControlPlane, path: &str, total: u64) -> Result<Duration> {
 
 /// A permission that is written on the global arrives.
 async fn follows(global: &ControlPlane, zone: &ControlPlane, action: &str) -> Result<Duration> {
-    eventually("the global writes", WAIT_LIMIT, || async { global.api.apply(&permission(action)).await.is_ok() }).await?;
-    shows(zone, "/meshes/default/meshtrafficpermissions", |list| list["items"][0]["spec"]["from"][0]["default"]["action"] == action).await
+    eventually("the global writes", WAIT_LIMIT, || async {
+        global.api.apply(&permission(action)).await.is_ok()
+    })
+    .await?;
+    shows(zone, "/meshes/default/meshtrafficpermissions", |list| {
+        list["items"][0]["spec"]["from"][0]["default"]["action"] == action
+    })
+    .await
 }
 
 async fn metrics(cp: &ControlPlane) -> Result<String> {
-    Ok(reqwest::get(format!("http://127.0.0.1:{}/metrics", cp.diagnostics_port)).await?.text().await?)
+    Ok(
+        reqwest::get(format!("http://127.0.0.1:{}/metrics", cp.diagnostics_port))
+            .await?
+            .text()
+            .await?,
+    )
 }
 
-/// Passes calls on without the headers by which Ikadas know each other: each takes the other for Kuma.
+/// Passes calls on without the headers by which Ikadas know each other: each takes the other for
+/// Kuma.
 async fn as_kuma(global: &Global) -> Result<(String, AbortOnDropHandle<()>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (address, channel) = (plain(listener.local_addr()?.port()), Endpoint::new(format!("http://127.0.0.1:{}", global.kds_port))?.connect_lazy());
+    let (address, channel) = (
+        plain(listener.local_addr()?.port()),
+        Endpoint::new(format!("http://127.0.0.1:{}", global.kds_port))?.connect_lazy(),
+    );
     let pass = move |mut request: Request<Incoming>| {
         assert_eq!(request.headers()["grpc-encoding"], "gzip");
         request.headers_mut().remove("ikada-cluster");
@@ -69,7 +93,10 @@ async fn as_kuma(global: &Global) -> Result<(String, AbortOnDropHandle<()>)> {
     };
     let relay = tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
-            tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(tcp), service_fn(pass.clone())));
+            tokio::spawn(
+                http2::Builder::new(TokioExecutor::new())
+                    .serve_connection(TokioIo::new(tcp), service_fn(pass.clone())),
+            );
         }
     });
     Ok((address, AbortOnDropHandle::new(relay)))
@@ -81,17 +108,38 @@ async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()>
     let (dir, second) = (dir.path(), dir.path().join("second"));
     let global = Global::start(dir, &[]).await?;
     global.cp.api.apply(&mesh()).await?;
-    let (east, mut west) = tokio::try_join!(global.zone(dir, "east", &[]), global.zone(dir, "west", &[]))?;
+    let (east, mut west) =
+        tokio::try_join!(global.zone(dir, "east", &[]), global.zone(dir, "west", &[]))?;
     west.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
     has(&east.cp, SERVICES, 1).await?;
     for enabled in [false, true] {
-        global.cp.api.apply(&json!({"type": "Zone", "name": "west", "enabled": enabled})).await?;
+        global
+            .cp
+            .api
+            .apply(&json!({"type": "Zone", "name": "west", "enabled": enabled}))
+            .await?;
         has(&east.cp, SERVICES, enabled.into()).await?;
     }
-    assert!(global.cp.api.request("DELETE", "/zones/west", None).await?.text.contains("still connected"));
+    assert!(
+        global
+            .cp
+            .api
+            .request("DELETE", "/zones/west", None)
+            .await?
+            .text
+            .contains("still connected")
+    );
 
     let link = global.link(dir, "west").await?;
-    let namesake = Zone::start(&second, "west", &link.iter().map(|(key, value)| (*key, value.as_str())).collect::<Vec<_>>()).await?;
+    let namesake = Zone::start(
+        &second,
+        "west",
+        &link
+            .iter()
+            .map(|(key, value)| (*key, value.as_str()))
+            .collect::<Vec<_>>(),
+    )
+    .await?;
     tells(&global.cp, "west", "namesake", "two clusters have the name").await?;
     tells(&namesake.cp, "west", "error", "two clusters have the name").await?;
     west.cp.process.kill();
@@ -101,34 +149,61 @@ async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()>
     ikadactl(&global.cp, &["zone", "confirm", "west", "--yes"]).await?;
     has(&east.cp, SERVICES, 0).await?;
     has(&namesake.cp, "/meshes", 1).await?;
-    namesake.cp.api.apply(&dataplane("other", 80, 8080, &[])?).await?;
+    namesake
+        .cp
+        .api
+        .apply(&dataplane("other", 80, 8080, &[])?)
+        .await?;
     has(&east.cp, SERVICES, 1).await?;
 
     drop(namesake);
     fs::rename(second.join("west"), second.join("north"))?;
     let _north = global.zone(&second, "north", &[]).await?;
     tells(&global.cp, "north", "formerName", "west").await?;
-    shows(&global.cp, "/zone-insights/west", |insight| insight["sync"]["error"].is_string()).await?;
+    shows(&global.cp, "/zone-insights/west", |insight| {
+        insight["sync"]["error"].is_string()
+    })
+    .await?;
     ikadactl(&global.cp, &["delete", "zone", "west"]).await?;
     for (cp, path) in [(&east.cp, SERVICES), (&global.cp, "/dataplanes")] {
-        shows(cp, path, |list| list["total"] == 1 && list["items"][0]["labels"]["kuma.io/zone"] == "north").await?;
+        shows(cp, path, |list| {
+            list["total"] == 1 && list["items"][0]["labels"]["kuma.io/zone"] == "north"
+        })
+        .await?;
     }
-    tells(&global.cp, "north", "formerName", "null").await.map(drop)
+    tells(&global.cp, "north", "formerName", "null")
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (global, file) = (Global::start(dir.path(), &[]).await?, dir.path().join("east.token"));
+    let (global, file) = (
+        Global::start(dir.path(), &[]).await?,
+        dir.path().join("east.token"),
+    );
     let east = global.zone(dir.path(), "east", &[]).await?;
-    let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(fs::read_to_string(&file)?.split('.').nth(1).unwrap())?)?;
+    let claims: Value = serde_json::from_slice(
+        &URL_SAFE_NO_PAD.decode(fs::read_to_string(&file)?.split('.').nth(1).unwrap())?,
+    )?;
     let data = STANDARD.encode(claims["jti"].as_str().unwrap());
-    global.cp.api.apply(&json!({"type": "GlobalSecret", "name": "zone-token-revocations", "data": data})).await?;
+    global
+        .cp
+        .api
+        .apply(&json!({"type": "GlobalSecret", "name": "zone-token-revocations", "data": data}))
+        .await?;
     tells(&east.cp, "east", "error", "token is revoked").await?;
     for (token, error) in [
         (String::new(), "a token is required"),
-        (global.token("west", "cp").await?, "is different than in token"),
-        (global.token("east", "ingress").await?, "out of token's scope"),
+        (
+            global.token("west", "cp").await?,
+            "is different than in token",
+        ),
+        (
+            global.token("east", "ingress").await?,
+            "out of token's scope",
+        ),
     ] {
         fs::write(&file, token)?;
         tells(&east.cp, "east", "error", error).await?;
@@ -140,15 +215,35 @@ async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_outlives_its_first_token_and_a_restart_until_the_id_is_revoked() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (global, file) = (Global::start(dir.path(), &[]).await?, dir.path().join("east.token"));
+    let (global, file) = (
+        Global::start(dir.path(), &[]).await?,
+        dir.path().join("east.token"),
+    );
     let mut east = global.zone(dir.path(), "east", &[]).await?;
     let request = json!({"type": "zone", "name": "east", "validFor": "4s", "renewFor": "1h"});
     let (mut claims, start) = (Value::Null, Instant::now());
     // On a slow machine a token can expire before the zone has used it.
-    while !east.cp.process.output().contains("renewed the zone's token") {
-        anyhow::ensure!(start.elapsed() < WAIT_LIMIT, "no token was renewed: {}", east.cp.process.output());
-        let made = global.cp.api.request("POST", "/enrollments", Some(&request)).await?.json()?;
-        let Invitation::Zone(invitation) = Invitation::decode(made["token"].as_str().unwrap())? else { panic!("{made}") };
+    while !east
+        .cp
+        .process
+        .output()
+        .contains("renewed the zone's token")
+    {
+        anyhow::ensure!(
+            start.elapsed() < WAIT_LIMIT,
+            "no token was renewed: {}",
+            east.cp.process.output()
+        );
+        let made = global
+            .cp
+            .api
+            .request("POST", "/enrollments", Some(&request))
+            .await?
+            .json()?;
+        let Invitation::Zone(invitation) = Invitation::decode(made["token"].as_str().unwrap())?
+        else {
+            panic!("{made}")
+        };
         claims = unverified_claims(&invitation.token).unwrap();
         fs::write(&file, invitation.token)?;
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -157,15 +252,31 @@ async fn a_zone_outlives_its_first_token_and_a_restart_until_the_id_is_revoked()
     east.cp.restart().await?;
     follows(&global.cp, &east.cp, "Deny").await?;
     let data = STANDARD.encode(claims["jti"].as_str().unwrap());
-    global.cp.api.apply(&json!({"type": "GlobalSecret", "name": "zone-token-revocations", "data": data})).await?;
-    tells(&east.cp, "east", "error", "token is revoked").await.map(drop)
+    global
+        .cp
+        .api
+        .apply(&json!({"type": "GlobalSecret", "name": "zone-token-revocations", "data": data}))
+        .await?;
+    tells(&east.cp, "east", "error", "token is revoked")
+        .await
+        .map(drop)
 }
 
 /// The steps of "Move from Kuma" for a zone that goes back.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let global = Global::start(dir.path(), &[OPEN[0], ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_EXEMPT_ZONES", "west=127.0.0.0/8")]).await?;
+    let global = Global::start(
+        dir.path(),
+        &[
+            OPEN[0],
+            (
+                "KUMA_MULTIZONE_GLOBAL_KDS_AUTH_EXEMPT_ZONES",
+                "west=127.0.0.0/8",
+            ),
+        ],
+    )
+    .await?;
     global.cp.api.apply(&mesh()).await?;
     let (address, _relay) = as_kuma(&global).await?;
     let mut kuma = Zone::start(&dir.path().join("kuma"), "west", &[(ADDRESS, &address)]).await?;
@@ -174,9 +285,25 @@ async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Res
     let (kuma_api, global_api) = (api_url(&kuma.cp), api_url(&global.cp));
     ikadactl(&ikada.cp, &["migrate", "--from", &kuma_api, "--prune"]).await?;
     kuma.cp.process.kill();
-    let is_offline = |insight: &Value| insight["subscriptions"].as_array().is_some_and(|all| all.iter().all(|s| s["disconnectTime"].is_string()));
+    let is_offline = |insight: &Value| {
+        insight["subscriptions"]
+            .as_array()
+            .is_some_and(|all| all.iter().all(|s| s["disconnectTime"].is_string()))
+    };
     shows(&global.cp, "/zone-insights/west", is_offline).await?;
-    ikadactl(&ikada.cp, &["zone", "join", "--global", &global_api, "--sync-address", &plain(global.kds_port), "--yes"]).await?;
+    ikadactl(
+        &ikada.cp,
+        &[
+            "zone",
+            "join",
+            "--global",
+            &global_api,
+            "--sync-address",
+            &plain(global.kds_port),
+            "--yes",
+        ],
+    )
+    .await?;
     follows(&global.cp, &ikada.cp, "Deny").await?;
 
     ikada.cp.process.kill();
@@ -189,8 +316,15 @@ async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Res
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_with_a_mesh_does_not_sync_for_an_address_alone() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (global, alone) = tokio::try_join!(Global::start(dir.path(), &OPEN), Zone::start(dir.path(), "east", &[]))?;
-    alone.cp.api.apply(&json!({"type": "Mesh", "name": "own"})).await?;
+    let (global, alone) = tokio::try_join!(
+        Global::start(dir.path(), &OPEN),
+        Zone::start(dir.path(), "east", &[])
+    )?;
+    alone
+        .cp
+        .api
+        .apply(&json!({"type": "Mesh", "name": "own"}))
+        .await?;
     drop(alone);
     let east = Zone::start(dir.path(), "east", &[(ADDRESS, &plain(global.kds_port))]).await?;
     tells(&east.cp, "east", "error", "ikadactl zone join").await?;
@@ -201,26 +335,53 @@ async fn a_zone_with_a_mesh_does_not_sync_for_an_address_alone() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn over_the_protocol_of_kuma_a_stall_is_named_and_mends_itself() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let global = Global::start(dir.path(), &[OPEN[0], OPEN[1], ("KUMA_MULTIZONE_GLOBAL_KDS_MSG_SEND_TIMEOUT", "3s")]).await?;
+    let global = Global::start(
+        dir.path(),
+        &[
+            OPEN[0],
+            OPEN[1],
+            ("KUMA_MULTIZONE_GLOBAL_KDS_MSG_SEND_TIMEOUT", "3s"),
+        ],
+    )
+    .await?;
     let (address, _relay) = as_kuma(&global).await?;
     let east = Zone::start(dir.path(), "east", &[(ADDRESS, &address)]).await?;
     tells(&global.cp, "east", "protocol", "kuma").await?;
     has(&east.cp, "/meshes", 1).await?;
     east.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
     has(&global.cp, "/dataplanes", 1).await?;
-    // A zone of Kuma counts no services itself: after the first, empty response it gets what the global has counted.
-    let is_counted = |all: String| all.lines().any(|l| l.contains("\"ServiceInsight\",confirmation=\"ACK\"") && !l.ends_with(" 1"));
-    eventually("a ServiceInsight", WAIT_LIMIT, || async { metrics(&global.cp).await.is_ok_and(is_counted) }).await?;
+    // A zone of Kuma counts no services itself: after the first, empty response it gets what the
+    // global has counted.
+    let is_counted = |all: String| {
+        all.lines()
+            .any(|l| l.contains("\"ServiceInsight\",confirmation=\"ACK\"") && !l.ends_with(" 1"))
+    };
+    eventually("a ServiceInsight", WAIT_LIMIT, || async {
+        metrics(&global.cp).await.is_ok_and(is_counted)
+    })
+    .await?;
 
     east.cp.process.signal(Signal::SIGSTOP)?;
     global.cp.api.apply(&permission("Deny")).await?;
-    tells(&global.cp, "east", "error", "no answer to MeshTrafficPermission \\\"all-").await?;
-    assert!(metrics(&global.cp).await?.contains("ikada_kds_stalls_total{"));
+    tells(
+        &global.cp,
+        "east",
+        "error",
+        "no answer to MeshTrafficPermission \\\"all-",
+    )
+    .await?;
+    assert!(
+        metrics(&global.cp)
+            .await?
+            .contains("ikada_kds_stalls_total{")
+    );
     east.cp.process.signal(Signal::SIGCONT)?;
     follows(&global.cp, &east.cp, "Deny").await?;
 
     let _namesake = Zone::start(&dir.path().join("second"), "east", &[(ADDRESS, &address)]).await?;
-    tells(&global.cp, "east", "namesake", "alternate").await.map(drop)
+    tells(&global.cp, "east", "namesake", "alternate")
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,68 +394,133 @@ async fn a_restored_global_sends_kuma_nothing_until_it_is_confirmed() -> Result<
     has(&east.cp, "/meshes", 1).await?;
     east.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
     has(&global.cp, "/dataplanes", 1).await?;
-    let (backup, data) = (dir.path().join("backup").display().to_string(), global.cp.data().display().to_string());
+    let (backup, data) = (
+        dir.path().join("backup").display().to_string(),
+        global.cp.data().display().to_string(),
+    );
     ikadactl(&global.cp, &["cluster", "snapshot", "save", &backup]).await?;
     follows(&global.cp, &east.cp, "Allow").await?;
 
     global.cp.process.kill();
     fs::remove_dir_all(&data)?;
-    ikadactl(&global.cp, &["cluster", "snapshot", "restore", &backup, "--data-dir", &data]).await?;
+    ikadactl(
+        &global.cp,
+        &[
+            "cluster",
+            "snapshot",
+            "restore",
+            &backup,
+            "--data-dir",
+            &data,
+        ],
+    )
+    .await?;
     global.cp.restart().await?;
     tells(&global.cp, "east", "withheld", "was restored").await?;
-    shows(&global.cp, "/zone-insights/east", |insight| insight["sync"]["behind"].as_u64() > Some(0)).await?;
-    assert!(ikadactl(&global.cp, &["inspect", "zones"]).await?.contains("sends nothing to Kuma"));
+    shows(&global.cp, "/zone-insights/east", |insight| {
+        insight["sync"]["behind"].as_u64() > Some(0)
+    })
+    .await?;
+    assert!(
+        ikadactl(&global.cp, &["inspect", "zones"])
+            .await?
+            .contains("sends nothing to Kuma")
+    );
     assert_eq!(east.cp.api.get(PERMISSIONS).await?.json()?["total"], 1);
     ikadactl(&global.cp, &["zone", "confirm", "east", "--yes"]).await?;
     has(&east.cp, PERMISSIONS, 0).await?;
-    tells(&global.cp, "east", "withheld", "null").await.map(drop)
+    tells(&global.cp, "east", "withheld", "null")
+        .await
+        .map(drop)
 }
 
 /// A cluster of three, each node with these settings and its own port for zones.
-pub(super) async fn three(dir: &Path, env: &[(&str, &str)], ports: [u16; 3]) -> Result<Vec<ControlPlane>> {
+pub(super) async fn three(
+    dir: &Path,
+    env: &[(&str, &str)],
+    ports: [u16; 3],
+) -> Result<Vec<ControlPlane>> {
     let mut nodes: Vec<ControlPlane> = Vec::new();
     for (n, port) in ports.iter().enumerate() {
         let (name, port) = (format!("cp-{n}"), port.to_string());
         fs::create_dir_all(dir.join(&name))?;
         let (mut token, mut first) = (String::new(), String::new());
         if let Some(node) = nodes.first() {
-            (token, first) = (ikadactl(node, &["cluster", "join-token", "create"]).await?, format!("127.0.0.1:{}", node.peer_port));
+            (token, first) = (
+                ikadactl(node, &["cluster", "join-token", "create"]).await?,
+                format!("127.0.0.1:{}", node.peer_port),
+            );
         }
-        let own = [("IKADA_RAFT_NAME", name.as_str()), ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &port)];
-        let args: &[&str] = if nodes.is_empty() { &[] } else { &["--join", &first, "--join-token", token.trim()] };
-        nodes.push(ControlPlane::start(&dir.join(&name), &[env, &own, &super::cluster::TIMES].concat(), args).await?);
+        let own = [
+            ("IKADA_RAFT_NAME", name.as_str()),
+            ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &port),
+        ];
+        let args: &[&str] = if nodes.is_empty() {
+            &[]
+        } else {
+            &["--join", &first, "--join-token", token.trim()]
+        };
+        nodes.push(
+            ControlPlane::start(
+                &dir.join(&name),
+                &[env, &own, &super::cluster::TIMES].concat(),
+                args,
+            )
+            .await?,
+        );
     }
-    shows(&nodes[0], "/cluster", |status| status["health"]["voters"] == 3).await?;
+    shows(&nodes[0], "/cluster", |status| {
+        status["health"]["voters"] == 3
+    })
+    .await?;
     Ok(nodes)
 }
 
 /// Takes out the node that holds the link.
 async fn holder(nodes: &mut Vec<ControlPlane>) -> Result<ControlPlane> {
-    let found = async {
-        for at in (0..nodes.len()).cycle() {
-            if metrics(&nodes[at]).await?.lines().any(|line| line.starts_with("kds_zone_active_connections") && line.ends_with(" 2")) {
-                return Ok(nodes.remove(at));
+    let found =
+        async {
+            for at in (0..nodes.len()).cycle() {
+                if metrics(&nodes[at]).await?.lines().any(|line| {
+                    line.starts_with("kds_zone_active_connections") && line.ends_with(" 2")
+                }) {
+                    return Ok(nodes.remove(at));
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        anyhow::bail!("there is no node")
-    };
+            anyhow::bail!("there is no node")
+        };
     tokio::time::timeout(WAIT_LIMIT, found).await?
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
-    let (dirs, ports) = ([tempfile::tempdir()?, tempfile::tempdir()?], [free_port()?, free_port()?, free_port()?]);
+    let (dirs, ports) = (
+        [tempfile::tempdir()?, tempfile::tempdir()?],
+        [free_port()?, free_port()?, free_port()?],
+    );
     let addresses = ports.map(plain).join(",");
-    let (of_global, of_zone) = ([("KUMA_MODE", "global"), OPEN[0]], [(ADDRESS, addresses.as_str())]);
-    let (mut global, mut zone) = tokio::try_join!(three(dirs[0].path(), &of_global, ports), three(dirs[1].path(), &of_zone, [0; 3]))?;
+    let (of_global, of_zone) = (
+        [("KUMA_MODE", "global"), OPEN[0]],
+        [(ADDRESS, addresses.as_str())],
+    );
+    let (mut global, mut zone) = tokio::try_join!(
+        three(dirs[0].path(), &of_global, ports),
+        three(dirs[1].path(), &of_zone, [0; 3])
+    )?;
     follows(&global[0], &zone[0], "Allow").await?;
     holder(&mut zone).await?.process.kill();
-    println!("after the zone's leader: {:?}", follows(&global[0], &zone[0], "Deny").await?);
+    println!(
+        "after the zone's leader: {:?}",
+        follows(&global[0], &zone[0], "Deny").await?
+    );
     // Its connection stays open, and nothing comes.
     let mut frozen = holder(&mut global).await?;
     frozen.process.signal(Signal::SIGSTOP)?;
-    println!("after the global's node: {:?}", follows(&global[0], &zone[0], "Allow").await?);
+    println!(
+        "after the global's node: {:?}",
+        follows(&global[0], &zone[0], "Allow").await?
+    );
     frozen.process.kill();
     Ok(())
 }
@@ -306,22 +532,53 @@ async fn a_zone_without_its_majority_keeps_its_proxies_and_catches_up() -> Resul
     let global = Global::start(dir.path(), &[]).await?;
     global.cp.api.apply(&mesh()).await?;
     let link = global.link(dir.path(), "west").await?;
-    let env: Vec<_> = link.iter().map(|(key, value)| (*key, value.as_str())).chain([("KUMA_MULTIZONE_ZONE_NAME", "west")]).collect();
+    let env: Vec<_> = link
+        .iter()
+        .map(|(key, value)| (*key, value.as_str()))
+        .chain([("KUMA_MULTIZONE_ZONE_NAME", "west")])
+        .collect();
     let mut others = three(dir.path(), &env, [0; 3]).await?;
-    let zone = Zone { cp: others.remove(0), name: "west".to_owned(), dir: dir.path().to_owned() };
+    let zone = Zone {
+        cp: others.remove(0),
+        name: "west".to_owned(),
+        dir: dir.path().to_owned(),
+    };
     follows(&global.cp, &zone.cp, "Allow").await?;
     let (app, port, out) = (App::start("web").await?, free_port()?, free_port()?);
-    let _web = zone.sidecar(&envoy, &dataplane("web", port, app.port, &[])?).await?;
-    let _client = zone.sidecar(&envoy, &dataplane("client", free_port()?, app.port, &[outbound(out, "west", "web", port)])?).await?;
+    let _web = zone
+        .sidecar(&envoy, &dataplane("web", port, app.port, &[])?)
+        .await?;
+    let _client = zone
+        .sidecar(
+            &envoy,
+            &dataplane(
+                "client",
+                free_port()?,
+                app.port,
+                &[outbound(out, "west", "web", port)],
+            )?,
+        )
+        .await?;
     answers(out, 20, |answer| answer.status == 200).await?;
     has(&global.cp, "/dataplanes", 2).await?;
 
     let traffic = Traffic::to(out);
     others.iter_mut().for_each(|node| node.process.kill());
-    let is_offline = |insight: &Value| insight["subscriptions"].as_array().is_some_and(|all| all.iter().all(|s| s["disconnectTime"].is_string()));
+    let is_offline = |insight: &Value| {
+        insight["subscriptions"]
+            .as_array()
+            .is_some_and(|all| all.iter().all(|s| s["disconnectTime"].is_string()))
+    };
     shows(&global.cp, "/zone-insights/west", is_offline).await?;
     global.cp.api.apply(&permission("Deny")).await?;
-    assert!(zone.cp.api.apply(&dataplane("late", 8080, 80, &[])?).await.is_err(), "nothing is written without a majority");
+    assert!(
+        zone.cp
+            .api
+            .apply(&dataplane("late", 8080, 80, &[])?)
+            .await
+            .is_err(),
+        "nothing is written without a majority"
+    );
     let (sent, failed) = traffic.end().await?;
     assert!(failed.is_empty(), "of {sent}: {failed:?}");
     has(&global.cp, "/dataplanes", 2).await?;

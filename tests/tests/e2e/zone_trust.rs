@@ -19,7 +19,11 @@ fn resource(kind: &str, name: &str, spec: Value) -> Value {
 
 fn external(protocol: &str, app: &App) -> Value {
     let traffic = json!({"type": "HostnameGenerator", "port": 80, "protocol": protocol});
-    resource("MeshExternalService", "outside", json!({"match": traffic, "endpoints": [{"address": "127.0.0.1", "port": app.port}]}))
+    resource(
+        "MeshExternalService",
+        "outside",
+        json!({"match": traffic, "endpoints": [{"address": "127.0.0.1", "port": app.port}]}),
+    )
 }
 
 fn calls(local: u16, kind: &str, name: &str, port: u16) -> Value {
@@ -33,69 +37,129 @@ fn named(mut dataplane: Value) -> Value {
 }
 
 fn gate(kind: &str, port: u16) -> Result<Value> {
-    let networking = json!({"address": ADDRESS, "admin": {"port": free_port()?}, "listeners": [{"type": kind, "address": ADDRESS, "port": port}]});
-    Ok(named(json!({"type": "Dataplane", "mesh": "default", "name": "gate", "networking": networking})))
+    let networking = json!({
+        "address": ADDRESS,
+        "admin": {"port": free_port()?},
+        "listeners": [{"type": kind, "address": ADDRESS, "port": port}],
+    });
+    Ok(named(
+        json!({"type": "Dataplane", "mesh": "default", "name": "gate", "networking": networking}),
+    ))
 }
 
 #[tokio::test]
 async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()> {
     let envoy = envoy();
-    let (dir, app, outside) = (tempfile::tempdir()?, App::start("web").await?, App::start("outside").await?);
-    let [server, ingress, egress, to_web, to_any, to_outside] = [(); 6].map(|()| free_port().unwrap());
+    let (dir, app, outside) = (
+        tempfile::tempdir()?,
+        App::start("web").await?,
+        App::start("outside").await?,
+    );
+    let [server, ingress, egress, to_web, to_any, to_outside] =
+        [(); 6].map(|()| free_port().unwrap());
     let global = Global::start(dir.path(), &[]).await?;
     let client = "spiffe://default.east.mesh.local/app/cli";
     let allow = |app: &str, rule: Value| {
         resource(
             "MeshTrafficPermission",
             app,
-            json!({"targetRef": {"kind": "Dataplane", "labels": {"app": app}}, "rules": [{"default": {"allow": [rule]}}]}),
+            json!({
+                "targetRef": {"kind": "Dataplane", "labels": {"app": app}},
+                "rules": [{"default": {"allow": [rule]}}],
+            }),
         )
     };
-    let anywhere = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "web"}}}, "ports": [{"name": "api", "port": server, "appProtocol": "http"}]});
+    let anywhere = json!({
+        "selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "web"}}},
+        "ports": [{"name": "api", "port": server, "appProtocol": "http"}],
+    });
     for written in [
         json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}}),
         identity(),
         external("http", &outside),
         resource("MeshMultiZoneService", "any", anywhere),
-        allow("web", json!({"spiffeID": {"type": "Exact", "value": client}})),
+        allow(
+            "web",
+            json!({"spiffeID": {"type": "Exact", "value": client}}),
+        ),
     ] {
         global.cp.api.apply(&written).await?;
     }
-    let (east, west) = (global.zone(dir.path(), "east", &[]).await?, global.zone(dir.path(), "west", &[]).await?);
+    let (east, west) = (
+        global.zone(dir.path(), "east", &[]).await?,
+        global.zone(dir.path(), "west", &[]).await?,
+    );
     let outbounds = [
         outbound(to_web, "west", "web", server),
         calls(to_any, "MeshMultiZoneService", "any", server),
         calls(to_outside, "MeshExternalService", "outside", 80),
     ];
     let _proxies = [
-        west.sidecar(&envoy, &named(dataplane("web", server, app.port, &[])?)).await?,
+        west.sidecar(&envoy, &named(dataplane("web", server, app.port, &[])?))
+            .await?,
         west.sidecar(&envoy, &gate("ZoneIngress", ingress)?).await?,
-        east.sidecar(&envoy, &named(dataplane("cli", free_port()?, app.port, &outbounds)?)).await?,
+        east.sidecar(
+            &envoy,
+            &named(dataplane("cli", free_port()?, app.port, &outbounds)?),
+        )
+        .await?,
         east.sidecar(&envoy, &gate("ZoneEgress", egress)?).await?,
     ];
-    let mut address = resource("MeshZoneAddress", "gate", json!({"address": ADDRESS, "port": ingress}));
+    let mut address = resource(
+        "MeshZoneAddress",
+        "gate",
+        json!({"address": ADDRESS, "port": ingress}),
+    );
     address["labels"]["kuma.io/origin"] = json!("zone");
     west.cp.api.apply(&address).await?;
 
     // Nobody wrote a MeshTrust.
     for port in [to_web, to_any] {
-        answers(port, 3, |a| a.app == "web" && a.body.contains(&format!("URI={client}"))).await?;
+        answers(port, 3, |a| {
+            a.app == "web" && a.body.contains(&format!("URI={client}"))
+        })
+        .await?;
     }
     answers(to_outside, 1, |a| a.status == 403).await?;
-    global.cp.api.apply(&allow("gate", json!({"sni": {"type": "Exact", "value": "sni.extsvc.default.outside.80"}}))).await?;
+    global
+        .cp
+        .api
+        .apply(&allow(
+            "gate",
+            json!({"sni": {"type": "Exact", "value": "sni.extsvc.default.outside.80"}}),
+        ))
+        .await?;
     answers(to_outside, 1, |a| a.app == "outside").await?;
 
     // Everybody may inspect a configuration, and not everybody may read Secrets.
     let ca = ikada_pki::identity_ca("outside", std::time::SystemTime::now())?.bundle();
     let data = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, ca);
-    global.cp.api.apply(&json!({"type": "Secret", "mesh": "default", "name": "ca-and-key", "data": data})).await?;
-    for (secret, is_ca) in [("ca-and-key", true), ("dataplane-token-signing-key-default-1", false)] {
+    global
+        .cp
+        .api
+        .apply(&json!({"type": "Secret", "mesh": "default", "name": "ca-and-key", "data": data}))
+        .await?;
+    for (secret, is_ca) in [
+        ("ca-and-key", true),
+        ("dataplane-token-signing-key-default-1", false),
+    ] {
         let mut secured = external("http", &outside);
-        secured["spec"]["tls"] = json!({"enabled": true, "verification": {"caCert": {"secret": secret}}});
+        secured["spec"]["tls"] =
+            json!({"enabled": true, "verification": {"caCert": {"secret": secret}}});
         global.cp.api.apply(&secured).await?;
-        let is_hidden =
-            |config: &str| if is_ca { config.contains(r#""trustedCa":{"inlineString":"[redacted]"}"#) } else { !config.contains("outside") };
-        shows(&east.cp, "/meshes/default/dataplanes/gate/_config", |config| is_hidden(&config.to_string())).await?;
+        let is_hidden = |config: &str| {
+            if is_ca {
+                config.contains(r#""trustedCa":{"inlineString":"[redacted]"}"#)
+            } else {
+                !config.contains("outside")
+            }
+        };
+        shows(
+            &east.cp,
+            "/meshes/default/dataplanes/gate/_config",
+            |config| is_hidden(&config.to_string()),
+        )
+        .await?;
     }
     Ok(())
 }
@@ -109,33 +173,57 @@ async fn the_global_replaces_the_ca_of_all_zones() -> Result<()> {
     for written in [mesh(), permission("Allow"), external("tcp", &app)] {
         global.cp.api.apply(&written).await?;
     }
-    let (east, mut west) = (global.zone(dir.path(), "east", &[]).await?, global.zone(dir.path(), "west", &[]).await?);
-    let outbounds = [outbound(to_web, "west", "web", server), calls(to_outside, "MeshExternalService", "outside", 80)];
+    let (east, mut west) = (
+        global.zone(dir.path(), "east", &[]).await?,
+        global.zone(dir.path(), "west", &[]).await?,
+    );
+    let outbounds = [
+        outbound(to_web, "west", "web", server),
+        calls(to_outside, "MeshExternalService", "outside", 80),
+    ];
     let _proxies = [
-        west.sidecar(&envoy, &plain_tcp(dataplane("web", server, app.port, &[])?)).await?,
+        west.sidecar(&envoy, &plain_tcp(dataplane("web", server, app.port, &[])?))
+            .await?,
         west.ingress(&global, &envoy, "in").await?,
-        east.sidecar(&envoy, &dataplane("cli", free_port()?, app.port, &outbounds)?).await?,
+        east.sidecar(
+            &envoy,
+            &dataplane("cli", free_port()?, app.port, &outbounds)?,
+        )
+        .await?,
         east.egress(&global, &envoy, "out").await?,
     ];
     for port in [to_web, to_outside] {
         answers(port, 5, |a| a.status == 200).await?;
     }
     let traffic = [to_web, to_outside].map(Traffic::through);
-    assert!(ikadactl(&east.cp, &["ca", "start"]).await.is_err(), "the Mesh is the global's");
+    assert!(
+        ikadactl(&east.cp, &["ca", "start"]).await.is_err(),
+        "the Mesh is the global's"
+    );
 
     // The proxies of a zone whose control plane is away know the old CA alone.
     west.cp.process.kill();
     ikadactl(&global.cp, &["ca", "start"]).await?;
-    let refusal = ikadactl(&global.cp, &["ca", "switch", "--timeout", "0s"]).await.unwrap_err().to_string();
+    let refusal = ikadactl(&global.cp, &["ca", "switch", "--timeout", "0s"])
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("west/web"), "{refusal}");
     west.cp.restart().await?;
-    shows(&global.cp, "/meshes/default/_ca", |status| status["rotation"]["acknowledged"] == 3).await?;
+    shows(&global.cp, "/meshes/default/_ca", |status| {
+        status["rotation"]["acknowledged"] == 3
+    })
+    .await?;
     for step in ["switch", "finish"] {
         ikadactl(&global.cp, &["ca", step, "--timeout", "90s"]).await?;
     }
     for zone in [&east, &west] {
         let has_one_ca = || async {
-            zone.cp.api.get("/meshes/default/dataplanes/_overview").await.is_ok_and(|a| a.text.contains("ca-2") && !a.text.contains("ca-1"))
+            zone.cp
+                .api
+                .get("/meshes/default/dataplanes/_overview")
+                .await
+                .is_ok_and(|a| a.text.contains("ca-2") && !a.text.contains("ca-1"))
         };
         eventually("the new CA and no other", LIMIT, has_one_ca).await?;
     }

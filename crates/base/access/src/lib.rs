@@ -1,4 +1,5 @@
-//! Access control for the REST API: role-based permissions, the audit log, and login by OpenID Connect.
+//! Access control for the REST API: role-based permissions, the audit log, and login by OpenID
+//! Connect.
 //!
 //! This crate knows no endpoints. `ikada-api` asks it for decisions, and tells it what to record.
 

@@ -24,7 +24,11 @@ pub struct TooLong(Duration);
 impl Limit {
     /// Shortens a lifetime that the caller has not chosen.
     pub fn shorten(self, life: Duration) -> Duration {
-        if self.0.is_zero() { life } else { life.min(self.0) }
+        if self.0.is_zero() {
+            life
+        } else {
+            life.min(self.0)
+        }
     }
 
     /// Checks a lifetime that the caller has chosen.
@@ -32,7 +36,11 @@ impl Limit {
     /// # Errors
     /// It exceeds the limit.
     pub fn check(self, life: Duration) -> Result<(), TooLong> {
-        if self.shorten(life) == life { Ok(()) } else { Err(TooLong(self.0)) }
+        if self.shorten(life) == life {
+            Ok(())
+        } else {
+            Err(TooLong(self.0))
+        }
     }
 }
 

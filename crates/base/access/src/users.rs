@@ -20,7 +20,10 @@ pub struct User {
 impl User {
     /// Nobody in particular.
     pub fn anonymous() -> Self {
-        User { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()] }
+        User {
+            name: ANONYMOUS.into(),
+            groups: vec![UNAUTHENTICATED.into()],
+        }
     }
     /// Administrator.
     pub fn admin() -> Self {
@@ -40,8 +43,8 @@ impl fmt::Display for User {
     }
 }
 
-/// The most that a caller may do who has no token and is not the local administrator. `access.static` applies within it.
-/// The order is from the strictest to the most open.
+/// The most that a caller may do who has no token and is not the local administrator.
+/// `access.static` applies within it. The order is from the strictest to the most open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AnonymousAccess {
     /// Nothing.
@@ -56,7 +59,13 @@ pub enum AnonymousAccess {
 impl AnonymousAccess {
     /// Parses the value of the setting.
     pub fn parse(text: &str) -> Option<AnonymousAccess> {
-        [AnonymousAccess::None, AnonymousAccess::Read, AnonymousAccess::Write].into_iter().find(|access| access.as_str() == text)
+        [
+            AnonymousAccess::None,
+            AnonymousAccess::Read,
+            AnonymousAccess::Write,
+        ]
+        .into_iter()
+        .find(|access| access.as_str() == text)
     }
 
     /// The value of the setting.
@@ -70,11 +79,19 @@ impl AnonymousAccess {
 
     /// Checks that this user may send a request that reads, or one that writes.
     pub fn check(self, user: &User, is_write: bool) -> Result<(), AnonymousDenied> {
-        let needed = if is_write { AnonymousAccess::Write } else { AnonymousAccess::Read };
+        let needed = if is_write {
+            AnonymousAccess::Write
+        } else {
+            AnonymousAccess::Read
+        };
         if self >= needed || user.groups.iter().any(|group| group == AUTHENTICATED) {
             return Ok(());
         }
-        Err(AnonymousDenied { user: user.clone(), needed, allowed: self })
+        Err(AnonymousDenied {
+            user: user.clone(),
+            needed,
+            allowed: self,
+        })
     }
 }
 
@@ -104,10 +121,16 @@ pub struct Allowed {
 impl Allowed {
     /// Only the administrator and its group.
     pub fn admins() -> Self {
-        Allowed { users: vec![ADMIN.into()], groups: vec![ADMIN.into()] }
+        Allowed {
+            users: vec![ADMIN.into()],
+            groups: vec![ADMIN.into()],
+        }
     }
     fn everyone() -> Self {
-        Allowed { users: Vec::new(), groups: vec![UNAUTHENTICATED.into(), AUTHENTICATED.into()] }
+        Allowed {
+            users: Vec::new(),
+            groups: vec![UNAUTHENTICATED.into(), AUTHENTICATED.into()],
+        }
     }
     /// Whether the user is among them.
     pub fn contains(&self, user: &User) -> bool {

@@ -120,7 +120,8 @@ pub struct DestinationPolicies {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AttachedProxy {
-    /// `SidecarDataplane` or `MeshGatewayDataplane`. The proxies of a gateway or of a gateway route do not have it.
+    /// `SidecarDataplane` or `MeshGatewayDataplane`. The proxies of a gateway or of a gateway route
+    /// do not have it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
     /// The proxy.

@@ -59,7 +59,8 @@ pub enum Verdict {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct AccessQuestion {
-    /// A value of `access` in an AccessRole, `INSPECT` or `ADMINISTER_CLUSTER`. With `resource` it is ignored.
+    /// A value of `access` in an AccessRole, `INSPECT` or `ADMINISTER_CLUSTER`. With `resource` it
+    /// is ignored.
     pub access: String,
     /// The resource type, for CREATE, UPDATE, DELETE and READ.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]

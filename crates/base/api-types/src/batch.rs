@@ -6,7 +6,9 @@ use serde_json::Value;
 use std::{collections::BTreeMap, fmt};
 
 /// Names one resource.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 pub struct ResourceId {
     /// The resource's type, such as `MeshTimeout`.
     #[serde(rename = "type")]
@@ -20,7 +22,11 @@ pub struct ResourceId {
 
 impl From<&ikada_model::Key> for ResourceId {
     fn from(key: &ikada_model::Key) -> Self {
-        ResourceId { kind: key.kind.name().to_owned(), mesh: key.mesh.to_string(), name: key.name.to_string() }
+        ResourceId {
+            kind: key.kind.name().to_owned(),
+            mesh: key.mesh.to_string(),
+            name: key.name.to_string(),
+        }
     }
 }
 
@@ -31,8 +37,8 @@ impl fmt::Display for ResourceId {
     }
 }
 
-/// Selects stored resources that are deleted unless the batch contains them. Meshes, zones, proxies, generated resources and resources of
-/// other control planes are never pruned.
+/// Selects stored resources that are deleted unless the batch contains them. Meshes, zones,
+/// proxies, generated resources and resources of other control planes are never pruned.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Prune {
@@ -41,12 +47,18 @@ pub struct Prune {
     /// Limits pruning to one mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<String>,
-    /// Lets the batch replace resources that have one of these labels with another value, and so belong to another folder.
-    #[serde(default, rename = "takeOver", skip_serializing_if = "std::ops::Not::not")]
+    /// Lets the batch replace resources that have one of these labels with another value, and so
+    /// belong to another folder.
+    #[serde(
+        default,
+        rename = "takeOver",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub take_over: bool,
 }
 
-/// What a batch demands of a stored resource, as `If-Match` and `If-None-Match` do for a single write.
+/// What a batch demands of a stored resource, as `If-Match` and `If-None-Match` do for a single
+/// write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Precondition {
     /// A resource that the batch writes or deletes.
@@ -133,7 +145,8 @@ pub struct BatchItem {
 pub struct BatchResult {
     /// Whether anything was written. It is false for a dry run, and when nothing had to change.
     pub written: bool,
-    /// The revision of the write. If nothing was written, the revision that last wrote one of the resources.
+    /// The revision of the write. If nothing was written, the revision that last wrote one of the
+    /// resources.
     pub revision: u64,
     /// For a rollback, the revision that it returns to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -143,7 +156,9 @@ pub struct BatchResult {
 }
 
 /// Why a proxy does not have a revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum ProxyState {
     /// Envoy rejected the configuration.
@@ -204,7 +219,8 @@ pub struct ZoneRollout {
     pub acknowledged: usize,
     /// The number of its proxies that do not have the revision.
     pub pending: usize,
-    /// Why the zone does not have the revision. If it has, a warning about resources that are not synced to it.
+    /// Why the zone does not have the revision. If it has, a warning about resources that are not
+    /// synced to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -213,9 +229,11 @@ pub struct ZoneRollout {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
-    /// The number of proxies that have acknowledged a configuration that the revision changed. Nodes count this for their last 128 changes.
+    /// The number of proxies that have acknowledged a configuration that the revision changed.
+    /// Nodes count this for their last 128 changes.
     pub acknowledged: usize,
-    /// The number of proxies that do not have the revision. The rollout is complete when it is 0 and all `zones` are `applied`.
+    /// The number of proxies that do not have the revision. The rollout is complete when it is 0
+    /// and all `zones` are `applied`.
     pub pending: usize,
     /// The first 100 of them, with rejections and failures first.
     pub proxies: Vec<PendingProxy>,
@@ -227,7 +245,11 @@ pub struct Rollout {
 impl Rollout {
     /// Whether every zone and every affected proxy has the revision.
     pub fn is_complete(&self) -> bool {
-        self.pending == 0 && self.zones.iter().all(|zone| zone.state == ZoneRolloutState::Applied)
+        self.pending == 0
+            && self
+                .zones
+                .iter()
+                .all(|zone| zone.state == ZoneRolloutState::Applied)
     }
 
     /// Adds the proxies of another report.
@@ -244,7 +266,11 @@ impl Rollout {
 impl From<Vec<PendingProxy>> for Rollout {
     fn from(proxies: Vec<PendingProxy>) -> Self {
         let mut rollout = Rollout::default();
-        rollout.merge(Rollout { pending: proxies.len(), proxies, ..Rollout::default() });
+        rollout.merge(Rollout {
+            pending: proxies.len(),
+            proxies,
+            ..Rollout::default()
+        });
         rollout
     }
 }

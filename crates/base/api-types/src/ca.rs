@@ -112,7 +112,8 @@ pub struct RotationProgress {
     pub acknowledged: usize,
     /// The connected proxies that have not.
     pub behind: Awaited,
-    /// The disconnected proxies that have not, and the disconnected zones. They may still serve requests.
+    /// The disconnected proxies that have not, and the disconnected zones. They may still serve
+    /// requests.
     pub offline: Awaited,
 }
 

@@ -12,7 +12,8 @@ macro_rules! causes {
             /// All causes, in the order of their topics.
             pub const ALL: &'static [Cause] = &[$($(Cause::$cause,)*)*];
 
-            /// The `id` of its findings. One that ends in `-unknown` says that something could not be checked.
+            /// The `id` of its findings. One that ends in `-unknown` says that something could not
+            /// be checked.
             pub fn id(self) -> &'static str {
                 match self { $($(Cause::$cause => $id,)*)* }
             }
@@ -121,7 +122,20 @@ causes! {
 
 impl Cause {
     /// A finding with this cause.
-    pub fn finding(self, severity: Severity, subject: impl ToString, message: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding { id: self.id().to_owned(), topic: self.topic(), severity, subject: subject.to_string(), message: message.into(), fix: fix.into() }
+    pub fn finding(
+        self,
+        severity: Severity,
+        subject: impl ToString,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Finding {
+        Finding {
+            id: self.id().to_owned(),
+            topic: self.topic(),
+            severity,
+            subject: subject.to_string(),
+            message: message.into(),
+            fix: fix.into(),
+        }
     }
 }

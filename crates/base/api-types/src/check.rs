@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// How urgent a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum Severity {
     /// Nothing needs to be done.
@@ -17,7 +19,9 @@ pub enum Severity {
 }
 
 /// The subject of a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum Topic {
     /// The API answers. Only a client can report this.
@@ -46,7 +50,8 @@ pub enum Topic {
     Proxies,
     /// Every policy has an effect.
     Policies,
-    /// The API server answers, its resources are accepted, and Pods have their current sidecars. Only a zone on Kubernetes has this check.
+    /// The API server answers, its resources are accepted, and Pods have their current sidecars.
+    /// Only a zone on Kubernetes has this check.
     Kubernetes,
 }
 
@@ -80,7 +85,8 @@ impl fmt::Display for Topic {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
-    /// What kind of problem it is, such as `no-quorum`. It ends in `-unknown` if something could not be checked. Earlier releases leave it empty.
+    /// What kind of problem it is, such as `no-quorum`. It ends in `-unknown` if something could
+    /// not be checked. Earlier releases leave it empty.
     #[serde(default)]
     pub id: String,
     /// The check that found it.
@@ -117,7 +123,8 @@ pub struct CheckReport {
     pub status: Severity,
     /// The time of the answering node, in RFC 3339.
     pub time: String,
-    /// True if the node has no quorum, so that findings about zones, proxies and policies describe an earlier state.
+    /// True if the node has no quorum, so that findings about zones, proxies and policies describe
+    /// an earlier state.
     pub stale: bool,
     /// One entry for each topic that was checked.
     pub checks: Vec<Check>,
@@ -129,27 +136,60 @@ impl CheckReport {
 
     /// A report without any check.
     pub fn new(time: String, stale: bool) -> CheckReport {
-        CheckReport { status: Severity::Ok, time, stale, checks: Vec::new() }
+        CheckReport {
+            status: Severity::Ok,
+            time,
+            stale,
+            checks: Vec::new(),
+        }
     }
 
     /// Records that a topic was checked, and adds those of the findings that belong to it.
     pub fn add(&mut self, topic: Topic, findings: &[Finding]) {
-        let at = self.checks.binary_search_by_key(&topic, |check| check.topic).unwrap_or_else(|at| {
-            self.checks.insert(at, Check { topic, status: Severity::Ok, findings: Vec::new(), omitted: 0 });
-            at
-        });
-        let Some(check) = self.checks.get_mut(at) else { return };
-        check.findings.extend(findings.iter().filter(|finding| finding.topic == topic).cloned());
-        check.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        let at = self
+            .checks
+            .binary_search_by_key(&topic, |check| check.topic)
+            .unwrap_or_else(|at| {
+                self.checks.insert(
+                    at,
+                    Check {
+                        topic,
+                        status: Severity::Ok,
+                        findings: Vec::new(),
+                        omitted: 0,
+                    },
+                );
+                at
+            });
+        let Some(check) = self.checks.get_mut(at) else {
+            return;
+        };
+        check.findings.extend(
+            findings
+                .iter()
+                .filter(|finding| finding.topic == topic)
+                .cloned(),
+        );
+        check
+            .findings
+            .sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         check.omitted += check.findings.len().saturating_sub(Self::LISTED);
         check.findings.truncate(Self::LISTED);
-        check.status = check.findings.first().map_or(Severity::Ok, |worst| worst.severity);
+        check.status = check
+            .findings
+            .first()
+            .map_or(Severity::Ok, |worst| worst.severity);
         self.status = self.status.max(check.status);
     }
 
     /// Drops the checks of these topics.
     pub fn ignore(&mut self, topics: &[Topic]) {
         self.checks.retain(|check| !topics.contains(&check.topic));
-        self.status = self.checks.iter().map(|check| check.status).max().unwrap_or(Severity::Ok);
+        self.status = self
+            .checks
+            .iter()
+            .map(|check| check.status)
+            .max()
+            .unwrap_or(Severity::Ok);
     }
 }

@@ -17,7 +17,11 @@ pub struct JoinTokenRequest {
 
 impl Default for JoinTokenRequest {
     fn default() -> Self {
-        JoinTokenRequest { valid_for: "1h".to_owned(), voter: true, uses: 1 }
+        JoinTokenRequest {
+            valid_for: "1h".to_owned(),
+            voter: true,
+            uses: 1,
+        }
     }
 }
 

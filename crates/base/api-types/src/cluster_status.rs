@@ -69,8 +69,9 @@ impl std::fmt::Display for AbandonedNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "a node of the replaced cluster {} still runs at {}, and can give old policies to proxies. Stop it and move its data directory away. If \
-             this cluster is only a test, create it again with --copy",
+            "a node of the replaced cluster {} still runs at {}, and can give old policies to \
+             proxies. Stop it and move its data directory away. If this cluster is only a test, \
+             create it again with --copy",
             self.cluster, self.address
         )
     }
@@ -170,7 +171,10 @@ pub struct NewToken {
 
 impl std::fmt::Debug for NewToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NewToken").field("info", &self.info).field("addresses", &self.addresses).finish_non_exhaustive()
+        f.debug_struct("NewToken")
+            .field("info", &self.info)
+            .field("addresses", &self.addresses)
+            .finish_non_exhaustive()
     }
 }
 

@@ -19,7 +19,10 @@ pub struct Items<T> {
 
 impl<T> From<Vec<T>> for Items<T> {
     fn from(items: Vec<T>) -> Self {
-        Items { total: items.len(), items }
+        Items {
+            total: items.len(),
+            items,
+        }
     }
 }
 
@@ -67,7 +70,10 @@ pub struct Parameter {
 impl Parameter {
     /// A rejected field.
     pub fn new(field: impl Into<String>, reason: impl Into<String>) -> Self {
-        Parameter { field: field.into(), reason: reason.into() }
+        Parameter {
+            field: field.into(),
+            reason: reason.into(),
+        }
     }
 }
 

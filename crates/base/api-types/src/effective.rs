@@ -29,7 +29,8 @@ pub struct ProxyPorts {
     pub transparent: bool,
     /// The inbounds, then the outbounds.
     pub ports: Vec<ProxyPort>,
-    /// Why the proxy's configuration cannot be generated. The ports then lack their clusters and statistics.
+    /// Why the proxy's configuration cannot be generated. The ports then lack their clusters and
+    /// statistics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -92,7 +93,8 @@ pub struct ProxyPort {
 pub struct EffectiveConfig {
     /// One item for each kind of policy and each condition.
     pub sections: Vec<EffectiveSection>,
-    /// The MeshProxyPatches and ProxyTemplates of the proxy. They are applied last and can change any value.
+    /// The MeshProxyPatches and ProxyTemplates of the proxy. They are applied last and can change
+    /// any value.
     pub patched_by: Vec<NamedResource>,
 }
 

@@ -34,22 +34,27 @@ pub struct EnrollmentRequest {
     pub name: String,
     /// The mesh of a sidecar or gateway. The default is `default`.
     pub mesh: Option<String>,
-    /// The port of a sidecar's service, or of an ingress or egress. The defaults of those two are 10001 and 10002.
+    /// The port of a sidecar's service, or of an ingress or egress. The defaults of those two are
+    /// 10001 and 10002.
     pub port: Option<u16>,
     /// The protocol of a sidecar's service. The default is `http`.
     pub protocol: Option<String>,
     /// More tags of a sidecar or gateway.
     pub tags: BTreeMap<String, String>,
-    /// More labels of a sidecar or gateway. The value `*` lets each machine choose a label or tag of that name. It can have no others.
+    /// More labels of a sidecar or gateway. The value `*` lets each machine choose a label or tag
+    /// of that name. It can have no others.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// How many nodes may join with the token. The default is 1.
     pub uses: Option<u32>,
-    /// How long the token is valid. The default is `1h`, and `8760h` for a zone, which keeps using it.
+    /// How long the token is valid. The default is `1h`, and `8760h` for a zone, which keeps using
+    /// it.
     pub valid_for: Option<String>,
-    /// The lifetime of the token that a proxy gets when it joins, and of each renewal. The default is `720h`, and `validFor` for a zone.
+    /// The lifetime of the token that a proxy gets when it joins, and of each renewal. The default
+    /// is `720h`, and `validFor` for a zone.
     pub renew_for: Option<String>,
-    /// The URLs that a proxy or zone dials instead of those of the nodes, such as that of a load balancer.
+    /// The URLs that a proxy or zone dials instead of those of the nodes, such as that of a load
+    /// balancer.
     pub addresses: Vec<String>,
 }
 

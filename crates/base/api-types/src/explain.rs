@@ -36,7 +36,8 @@ pub struct PreviewedResource {
     /// The resource and what happens to it.
     #[serde(flatten)]
     pub item: BatchItem,
-    /// Its stored labels and spec. They are absent for secrets, for unchanged resources, and if the caller may not read them.
+    /// Its stored labels and spec. They are absent for secrets, for unchanged resources, and if the
+    /// caller may not read them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Value>,
     /// Its labels and spec after the change, under the same conditions.
@@ -50,7 +51,8 @@ pub struct PreviewedResource {
 pub struct Impact {
     /// The number of proxies that the answer covers.
     pub checked: usize,
-    /// The number of proxies whose configuration was generated: one of each group of equal proxies that the change can affect.
+    /// The number of proxies whose configuration was generated: one of each group of equal proxies
+    /// that the change can affect.
     #[serde(default)]
     pub evaluated: usize,
     /// The proxies whose configuration changes.
@@ -62,7 +64,8 @@ pub struct Impact {
     /// Whether any permission changes.
     #[serde(default)]
     pub permissions_outcome: PermissionsOutcome,
-    /// Why it is unknown whether other permissions change too. The answer is complete if this is empty.
+    /// Why it is unknown whether other permissions change too. The answer is complete if this is
+    /// empty.
     pub incomplete: Vec<String>,
 }
 
@@ -75,7 +78,10 @@ impl Impact {
             (true, true) => PermissionsOutcome::Unchanged,
             (true, false) => PermissionsOutcome::Changed,
         };
-        Impact { permissions_outcome, ..self }
+        Impact {
+            permissions_outcome,
+            ..self
+        }
     }
 }
 
@@ -106,7 +112,8 @@ pub struct AffectedProxy {
     /// Why its configuration could no longer be generated. It would keep the one that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The equal proxy whose configuration was generated in its place. The changes have that proxy's name and address.
+    /// The equal proxy whose configuration was generated in its place. The changes have that
+    /// proxy's name and address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_as: Option<String>,
 }
@@ -133,11 +140,12 @@ pub struct EnvoyChange {
     pub name: String,
     /// What happens to it.
     pub outcome: EnvoyOutcome,
-    /// The changed fields. They are absent for secrets, if the caller may not view configuration dumps, and beyond the size limit.
+    /// The changed fields. They are absent for secrets, if the caller may not view configuration
+    /// dumps, and beyond the size limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Vec<FieldChange>>,
-    /// What the resource does differently, apart from permissions. It is present if the change deletes a legacy policy, unless there are too
-    /// many routes to compare.
+    /// What the resource does differently, apart from permissions. It is present if the change
+    /// deletes a legacy policy, unless there are too many routes to compare.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Vec<TrafficChange>>,
 }
@@ -147,17 +155,21 @@ pub struct EnvoyChange {
 pub struct TrafficChange {
     /// The service of the listener or cluster, if it has one.
     pub service: String,
-    /// One of the affected requests. It is empty if all traffic is affected, and if the caller may not view configuration dumps.
+    /// One of the affected requests. It is empty if all traffic is affected, and if the caller may
+    /// not view configuration dumps.
     pub request: String,
-    /// A JSON Pointer to the setting, within the resource or within the route that the request takes.
+    /// A JSON Pointer to the setting, within the resource or within the route that the request
+    /// takes.
     pub path: String,
-    /// Its old value. It is absent for Envoy's default, and if the caller may not view configuration dumps.
+    /// Its old value. It is absent for Envoy's default, and if the caller may not view
+    /// configuration dumps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Value>,
     /// Its new value, under the same conditions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Value>,
-    /// It concerns only logs, traces, the closing of idle connections, or the normalization of paths.
+    /// It concerns only logs, traces, the closing of idle connections, or the normalization of
+    /// paths.
     pub minor: bool,
 }
 
@@ -175,7 +187,9 @@ pub struct FieldChange {
 }
 
 /// Whether a call gets through.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
     /// It is allowed.
@@ -186,7 +200,8 @@ pub enum Verdict {
     Depends,
     /// It fails on its way, or a proxy answers it instead of the service.
     Unreachable,
-    /// The control plane cannot tell, for example because another zone decides or a patch changes the call's listener.
+    /// The control plane cannot tell, for example because another zone decides or a patch changes
+    /// the call's listener.
     Unknown,
 }
 
@@ -211,8 +226,8 @@ pub struct PermissionChange {
     /// If a verdict depends on the request, one request that is decided differently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub example: Option<ChangedRequest>,
-    /// The inbound also accepts calls without mTLS, before or after the change. No permission applies to those, and clients send them until
-    /// all instances have certificates.
+    /// The inbound also accepts calls without mTLS, before or after the change. No permission
+    /// applies to those, and clients send them until all instances have certificates.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub permissive: bool,
 }
@@ -238,7 +253,8 @@ pub struct Why {
     pub zone: String,
     /// The names in its certificate. They are empty without mTLS.
     pub identities: Vec<String>,
-    /// One entry for each port or destination of that name. A gateway has one for each listener and host that leads there.
+    /// One entry for each port or destination of that name. A gateway has one for each listener and
+    /// host that leads there.
     pub calls: Vec<CallPath>,
 }
 
@@ -252,10 +268,12 @@ pub struct CallPath {
     pub verdict: Verdict,
     /// The reason, as a sentence.
     pub reason: String,
-    /// The address of the client's listener. It is absent if the client has no outbound for the destination.
+    /// The address of the client's listener. It is absent if the client has no outbound for the
+    /// destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<String>,
-    /// The request that was followed, such as `GET shop.example/cart`. It is present if a gateway's or another service's route leads to the destination.
+    /// The request that was followed, such as `GET shop.example/cart`. It is present if a gateway's
+    /// or another service's route leads to the destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
     /// The route that the call takes.
@@ -345,7 +363,8 @@ pub struct PermissionDecision {
     pub policy: Option<ResourceId>,
     /// The reason, as a sentence.
     pub reason: String,
-    /// If no permission allows the client, up to ten MeshTrafficPermissions that select the inbound, the most specific first.
+    /// If no permission allows the client, up to ten MeshTrafficPermissions that select the
+    /// inbound, the most specific first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<ResourceId>,
     /// The first 100 proxies that decide so.
@@ -370,7 +389,8 @@ pub struct CallEnd {
     /// The host that the application receives, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The request timeout of the server's proxy, if it has one. It applies beside that of the client's route.
+    /// The request timeout of the server's proxy, if it has one. It applies beside that of the
+    /// client's route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
 }

@@ -1,10 +1,13 @@
-//! The health of proxies, services and policies. Kuma's status fields, such as a MeshService's `spec.state`, keep their own meaning.
+//! The health of proxies, services and policies. Kuma's status fields, such as a MeshService's
+//! `spec.state`, keep their own meaning.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How something is doing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum HealthState {
     /// It works as configured.
@@ -31,7 +34,10 @@ impl HealthState {
 
     /// This state for a reason.
     pub fn because(self, reason: impl Into<String>) -> HealthStatus {
-        HealthStatus { state: self, reason: reason.into() }
+        HealthStatus {
+            state: self,
+            reason: reason.into(),
+        }
     }
 }
 
@@ -46,10 +52,14 @@ pub struct HealthStatus {
 
 impl HealthStatus {
     /// The status of something that works.
-    pub const HEALTHY: HealthStatus = HealthStatus { state: HealthState::Healthy, reason: String::new() };
+    pub const HEALTHY: HealthStatus = HealthStatus {
+        state: HealthState::Healthy,
+        reason: String::new(),
+    };
 }
 
-/// The health of a service in one zone. A `kuma.io/service` and the MeshService of the same name are one service.
+/// The health of a service in one zone. A `kuma.io/service` and the MeshService of the same name
+/// are one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceHealth {
@@ -62,7 +72,8 @@ pub struct ServiceHealth {
     pub mesh_service: Option<String>,
     /// The number of its Dataplanes.
     pub proxies: usize,
-    /// Those that are connected, and whose inbounds for this service are ready at the right address.
+    /// Those that are connected, and whose inbounds for this service are ready at the right
+    /// address.
     pub ready: usize,
     /// Whether a connected proxy lists it as an outbound or as a reachable service.
     pub has_clients: bool,

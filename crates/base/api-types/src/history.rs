@@ -15,7 +15,8 @@ pub enum HistoryChange {
     Updated,
     /// It deleted the resource.
     Deleted,
-    /// It wrote the oldest known version. The history does not have that write, so its author is unknown.
+    /// It wrote the oldest known version. The history does not have that write, so its author is
+    /// unknown.
     Earlier,
 }
 
@@ -68,7 +69,8 @@ pub struct HistoryEntry {
 pub struct HistoryPage {
     /// The changes, newest first. A page never ends within a revision.
     pub items: Vec<HistoryEntry>,
-    /// The oldest revision that a mesh can be rolled back to. It is absent until every member of the cluster is upgraded.
+    /// The oldest revision that a mesh can be rolled back to. It is absent until every member of
+    /// the cluster is upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_revision: Option<u64>,
     /// If there are older changes, the value of `before` for the next page.

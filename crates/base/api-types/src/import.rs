@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct ImportRequest {
-    /// Resources as the other control plane lists them. They keep their names, labels, times and virtual IPs, and nothing is generated for them.
+    /// Resources as the other control plane lists them. They keep their names, labels, times and
+    /// virtual IPs, and nothing is generated for them.
     pub resources: Vec<Value>,
     /// Resources to delete. Those that do not exist are skipped.
     pub delete: Vec<ImportedName>,
@@ -18,7 +19,8 @@ pub struct ImportRequest {
     pub cluster_id: Option<String>,
     /// The virtual IPs of services without a MeshService, by mesh and `kuma.io/service`.
     pub service_vips: BTreeMap<String, BTreeMap<String, String>>,
-    /// The virtual IPs of the host names of ExternalServices, VirtualOutbounds and cross-mesh gateways, by mesh and host name.
+    /// The virtual IPs of the host names of ExternalServices, VirtualOutbounds and cross-mesh
+    /// gateways, by mesh and host name.
     pub host_vips: BTreeMap<String, BTreeMap<String, String>>,
 }
 

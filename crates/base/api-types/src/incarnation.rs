@@ -8,7 +8,8 @@ pub const HEADER: &str = "ikada-incarnation";
 pub const COPY_PREFIX: &str = "copy-";
 const MAX_ID: usize = 64;
 
-/// A recovery or a restore creates a new cluster in the same lineage. The one with the latest `since` is the successor of all others.
+/// A recovery or a restore creates a new cluster in the same lineage. The one with the latest
+/// `since` is the successor of all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Incarnation {
@@ -16,7 +17,8 @@ pub struct Incarnation {
     pub lineage: String,
     /// The id of the Raft cluster.
     pub cluster: String,
-    /// When the cluster took the place of its predecessors, in milliseconds since 1970. It is 0 for the first one.
+    /// When the cluster took the place of its predecessors, in milliseconds since 1970. It is 0 for
+    /// the first one.
     pub since: u64,
     /// Whether `cluster recover` created it.
     pub is_recovery: bool,
@@ -35,15 +37,29 @@ impl Incarnation {
 
     /// The value of [`HEADER`].
     pub fn header(&self) -> String {
-        format!("{}/{}/{}/{}", self.lineage, self.cluster, self.since, self.is_recovery)
+        format!(
+            "{}/{}/{}/{}",
+            self.lineage, self.cluster, self.since, self.is_recovery
+        )
     }
 
     /// Reads the value of [`HEADER`]. Later versions may append parts.
     pub fn from_header(value: &[u8]) -> Option<Incarnation> {
         let mut parts = std::str::from_utf8(value).ok()?.split('/');
-        let is_id = |id: &&str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        let (lineage, cluster) = (parts.next().filter(is_id)?.to_owned(), parts.next().filter(is_id)?.to_owned());
-        Some(Incarnation { lineage, cluster, since: parts.next()?.parse().ok()?, is_recovery: parts.next()?.parse().ok()? })
+        let is_id = |id: &&str| {
+            (1..=MAX_ID).contains(&id.len())
+                && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+        };
+        let (lineage, cluster) = (
+            parts.next().filter(is_id)?.to_owned(),
+            parts.next().filter(is_id)?.to_owned(),
+        );
+        Some(Incarnation {
+            lineage,
+            cluster,
+            since: parts.next()?.parse().ok()?,
+            is_recovery: parts.next()?.parse().ok()?,
+        })
     }
 }
 
@@ -56,10 +72,26 @@ mod tests {
         let read = |text: &str| Incarnation::from_header(text.as_bytes());
         let second = read("l/b/5/true/more").unwrap();
         assert_eq!(second.header(), "l/b/5/true");
-        for (other, replaces) in [("l/c/6/false", true), ("l/a/0/false", false), ("l/b/6/true", false), ("m/c/6/true", false)] {
-            assert_eq!(second.is_replaced_by(&read(other).unwrap()), replaces, "{other}");
+        for (other, replaces) in [
+            ("l/c/6/false", true),
+            ("l/a/0/false", false),
+            ("l/b/6/true", false),
+            ("m/c/6/true", false),
+        ] {
+            assert_eq!(
+                second.is_replaced_by(&read(other).unwrap()),
+                replaces,
+                "{other}"
+            );
         }
-        for odd in ["", "l/b/5", "l//5/true", "l/b/-1/true", "l/b\n/5/true", &format!("{}/b/5/true", "l".repeat(65))] {
+        for odd in [
+            "",
+            "l/b/5",
+            "l//5/true",
+            "l/b/-1/true",
+            "l/b\n/5/true",
+            &format!("{}/b/5/true", "l".repeat(65)),
+        ] {
             assert_eq!(read(odd), None, "{odd}");
         }
     }

@@ -1,4 +1,5 @@
-//! What the control plane counts of its meshes and services, and what it knows about the sync with a zone.
+//! What the control plane counts of its meshes and services, and what it knows about the sync with
+//! a zone.
 
 use crate::common::Total;
 use schemars::JsonSchema;
@@ -52,7 +53,8 @@ pub struct ServiceInsight {
     /// `external`, `gateway_builtin` or `gateway_delegated`. It is absent for an internal service.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service_type: String,
-    /// `online`, `partially_degraded`, `offline` or `not_available`. It is absent for a service without proxies.
+    /// `online`, `partially_degraded`, `offline` or `not_available`. It is absent for a service
+    /// without proxies.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub status: String,
     /// The zones in which it runs.
@@ -163,7 +165,8 @@ pub struct ZoneSync {
     /// The id of the zone's cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// The kinds and fields that the other side has announced. Kuma and earlier releases announce none.
+    /// The kinds and fields that the other side has announced. Kuma and earlier releases announce
+    /// none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
     /// The number of resources that the other side has not acknowledged.
@@ -196,7 +199,8 @@ pub struct ZoneSync {
     /// The changes that wait for an operator on the other side.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by_peer: Option<HeldChanges>,
-    /// Why a restored global sends Kuma zones no meshes, keys or policies until an operator confirms.
+    /// Why a restored global sends Kuma zones no meshes, keys or policies until an operator
+    /// confirms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withheld: Option<String>,
     /// Another cluster has tried to use this zone's name.

@@ -49,7 +49,8 @@ pub struct MergedPolicies {
 /// The merged configuration of one kind of policy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MergedPolicy {
-    /// The configuration, in the form of the kind's `default`. For destinations and routes it is a list of such.
+    /// The configuration, in the form of the kind's `default`. For destinations and routes it is a
+    /// list of such.
     pub conf: Value,
     /// The kind.
     pub kind: String,

@@ -1,6 +1,7 @@
 //! The request and response bodies of the REST API, shared by the server and its clients.
 //!
-//! The doc comments of these types are the descriptions in `/openapi.json`. Fields are written in the order of their declaration.
+//! The doc comments of these types are the descriptions in `/openapi.json`. Fields are written in
+//! the order of their declaration.
 
 pub mod attachments;
 pub mod auth;

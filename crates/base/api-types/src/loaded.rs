@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 /// The proxy loads services at their first use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FirstUseInsight {
-    /// The number of its outbounds that wait for a first use, including the loaded ones. All others are loaded at once.
+    /// The number of its outbounds that wait for a first use, including the loaded ones. All others
+    /// are loaded at once.
     pub known: usize,
-    /// The number of those that it has loaded. This is written with its response counters, so it may be some seconds old.
+    /// The number of those that it has loaded. This is written with its response counters, so it
+    /// may be some seconds old.
     pub loaded: usize,
     /// Why all of its outbounds are loaded at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,6 +26,7 @@ pub struct LoadedListeners {
     /// Why it has loaded all of them even so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The names of its active listeners, in order. The inbounds and outbounds in `_ports` have the same names.
+    /// The names of its active listeners, in order. The inbounds and outbounds in `_ports` have the
+    /// same names.
     pub listeners: Vec<String>,
 }

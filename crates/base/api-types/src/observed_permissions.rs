@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum PermissionStep {
-    /// Stores the proposed permissions as shadow policies, which no proxy gets. Repeating it adds the calls that were seen since.
+    /// Stores the proposed permissions as shadow policies, which no proxy gets. Repeating it adds
+    /// the calls that were seen since.
     #[default]
     Shadow,
     /// Puts the stored permissions in force, and removes what allows every client.
@@ -24,18 +25,21 @@ pub enum PermissionStage {
     /// No proposed permission is stored.
     #[default]
     NotStarted,
-    /// Proposed permissions are stored, but some are shadow policies, or a permission still allows every client.
+    /// Proposed permissions are stored, but some are shadow policies, or a permission still allows
+    /// every client.
     Shadow,
     /// The proposed permissions are in force.
     Enforced,
 }
 
 /// What becomes of an observed call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum CallStatus {
-    /// It is allowed now, and enforcing the stored permissions would deny all or some of its requests. Before any are stored, the proposed
-    /// ones are taken.
+    /// It is allowed now, and enforcing the stored permissions would deny all or some of its
+    /// requests. Before any are stored, the proposed ones are taken.
     WouldBeDenied,
     /// The control plane cannot tell.
     Unknown,
@@ -61,8 +65,9 @@ pub struct ObservedCall {
     pub count: u64,
     /// What becomes of it.
     pub status: CallStatus,
-    /// Whether the shadow step writes a permission for it. It does so only where a permission allows every client now. If a call would be
-    /// denied and this is false, it needs a permission that you write yourself.
+    /// Whether the shadow step writes a permission for it. It does so only where a permission
+    /// allows every client now. If a call would be denied and this is false, it needs a permission
+    /// that you write yourself.
     pub proposed: bool,
 }
 
@@ -93,19 +98,23 @@ pub struct PermissionPlan {
     /// In the shadow stage, the seconds since a proposed permission was last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shadow_seconds: Option<u64>,
-    /// The observed calls, with those that would be denied first. It is empty for a rollback, which reads no proxy.
+    /// The observed calls, with those that would be denied first. It is empty for a rollback, which
+    /// reads no proxy.
     pub calls: Vec<ObservedCall>,
     /// Every proxy of the mesh, with those that were not observed first, and then the youngest.
     pub proxies: Vec<ObservedProxy>,
-    /// The permissions that allow every client. Enforcing deletes them, or removes that part of them.
+    /// The permissions that allow every client. Enforcing deletes them, or removes that part of
+    /// them.
     pub replaced: Vec<ResourceId>,
     /// The other permissions. They stay, with whatever they allow and deny.
     pub kept: Vec<ResourceId>,
-    /// Why enforcing may deny a legitimate call, as sentences. Unless it is empty, the step `enforce` needs `acceptRisks`.
+    /// Why enforcing may deny a legitimate call, as sentences. Unless it is empty, the step
+    /// `enforce` needs `acceptRisks`.
     pub risks: Vec<String>,
     /// What else to know, as sentences.
     pub notes: Vec<String>,
-    /// The write for `POST /_batch`. Its preconditions fail if one of its permissions has changed since.
+    /// The write for `POST /_batch`. Its preconditions fail if one of its permissions has changed
+    /// since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<BatchRequest>,
     /// Why there is no `batch`, as a sentence.
@@ -116,7 +125,8 @@ pub struct PermissionPlan {
 /// The write that allows one client to call one service. Nothing was written.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CallPermission {
-    /// The write for `POST /_batch`. It was checked to allow the call, and has the form that leaves other clients as they are.
+    /// The write for `POST /_batch`. It was checked to allow the call, and has the form that leaves
+    /// other clients as they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<BatchRequest>,
     /// Why there is no `batch`, as a sentence. For example, another permission denies the client.

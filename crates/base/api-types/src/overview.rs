@@ -1,4 +1,5 @@
-//! The parts of overviews that clients read. The complete schemas are those of the kinds, in `ikada-model`.
+//! The parts of overviews that clients read. The complete schemas are those of the kinds, in
+//! `ikada-model`.
 
 use crate::insights::ZoneSync;
 use ikada_model::Dataplane;
@@ -20,7 +21,8 @@ fn or_default<'de, D: Deserializer<'de>>(from: D) -> Result<Insight, D::Error> {
     Option::<Insight>::deserialize(from).map(Option::unwrap_or_default)
 }
 
-/// A Dataplane, Zone, ZoneIngress or ZoneEgress with its insight. The answer of `GET /zone` can be read as one too.
+/// A Dataplane, Zone, ZoneIngress or ZoneEgress with its insight. The answer of `GET /zone` can be
+/// read as one too.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Overview {
@@ -33,7 +35,12 @@ pub struct Overview {
     /// The Zone, if it is one.
     pub zone: ZoneSpec,
     /// The insight, which is empty until the first connection.
-    #[serde(rename = "dataplaneInsight", alias = "zoneInsight", alias = "zoneIngressInsight", alias = "zoneEgressInsight")]
+    #[serde(
+        rename = "dataplaneInsight",
+        alias = "zoneInsight",
+        alias = "zoneIngressInsight",
+        alias = "zoneEgressInsight"
+    )]
     #[serde(deserialize_with = "or_default")]
     pub insight: Insight,
 }
@@ -73,7 +80,9 @@ pub struct Insight {
 impl Insight {
     /// Whether a stream is open.
     pub fn is_online(&self) -> bool {
-        self.subscriptions.iter().any(|stream| stream.connect_time.is_some() && stream.disconnect_time.is_none())
+        self.subscriptions
+            .iter()
+            .any(|stream| stream.connect_time.is_some() && stream.disconnect_time.is_none())
     }
 }
 
@@ -105,7 +114,12 @@ pub struct StreamStatus {
 
 /// Protobuf's JSON has numbers of 64 bits as text.
 fn count<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    Value::deserialize(from).map(|value| value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or(0))
+    Value::deserialize(from).map(|value| {
+        value
+            .as_u64()
+            .or_else(|| value.as_str()?.parse().ok())
+            .unwrap_or(0)
+    })
 }
 
 /// Counts of responses.

@@ -93,7 +93,15 @@ impl WaitingReport {
 
     /// The number of all pending proxies.
     pub fn total(&self) -> usize {
-        [self.generate, self.failed, self.send, self.ack, self.rejected].into_iter().fold(0, usize::saturating_add)
+        [
+            self.generate,
+            self.failed,
+            self.send,
+            self.ack,
+            self.rejected,
+        ]
+        .into_iter()
+        .fold(0, usize::saturating_add)
     }
 }
 

@@ -23,7 +23,8 @@ pub struct ObservedWorkload {
     pub clusters: Vec<String>,
 }
 
-/// The answers for the first workloads of a request, in their order. If the time runs out, ask again for the others.
+/// The answers for the first workloads of a request, in their order. If the time runs out, ask
+/// again for the others.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ReachableProposals {
     /// One for each workload that was answered.
@@ -49,7 +50,8 @@ pub struct ReachableProposal {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ReachableLists {
-    /// Legacy services. An empty list would mean all, so a workload that calls none gets its own service.
+    /// Legacy services. An empty list would mean all, so a workload that calls none gets its own
+    /// service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reachable_services: Vec<String>,
     /// MeshServices, MeshMultiZoneServices and MeshExternalServices.
@@ -60,8 +62,17 @@ pub struct ReachableLists {
 impl ReachableLists {
     /// Replaces both lists in the JSON form of a Dataplane.
     pub fn write_to(&self, dataplane: &mut Value) {
-        let Some(networking) = dataplane.get_mut("networking").and_then(Value::as_object_mut) else { return };
-        let mut fields = networking.get("transparentProxying").and_then(Value::as_object).cloned().unwrap_or_default();
+        let Some(networking) = dataplane
+            .get_mut("networking")
+            .and_then(Value::as_object_mut)
+        else {
+            return;
+        };
+        let mut fields = networking
+            .get("transparentProxying")
+            .and_then(Value::as_object)
+            .cloned()
+            .unwrap_or_default();
         fields.retain(|name, _| name != "reachableServices" && name != "reachableBackends");
         fields.extend(json!(self).as_object().cloned().unwrap_or_default());
         networking.insert("transparentProxying".to_owned(), fields.into());
@@ -76,7 +87,9 @@ pub struct ProposedBackends {
 }
 
 /// One destination, by name or by labels.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(default)]
 pub struct ProposedBackend {
     /// Its kind.

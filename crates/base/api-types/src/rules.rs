@@ -1,4 +1,5 @@
-//! The answer of `_rules`. The server writes it piece by piece, so these types are for clients and for the OpenAPI document.
+//! The answer of `_rules`. The server writes it piece by piece, so these types are for clients and
+//! for the OpenAPI document.
 
 use crate::inspection::ResourceMeta;
 use schemars::JsonSchema;

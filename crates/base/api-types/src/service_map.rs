@@ -16,7 +16,8 @@ pub struct ServiceMap {
     pub nodes: Vec<MapNode>,
     /// The calls.
     pub edges: Vec<MapEdge>,
-    /// The number of edges of the mesh beyond the limit of 25,000. Declared edges are left out first, then the least busy.
+    /// The number of edges of the mesh beyond the limit of 25,000. Declared edges are left out
+    /// first, then the least busy.
     pub omitted_edges: usize,
     /// How many proxies of each zone the rates come from.
     pub zones: Vec<ZoneCoverage>,
@@ -74,7 +75,8 @@ pub struct MapNode {
     pub remote: bool,
     /// Its proxies.
     pub proxies: NodeProxies,
-    /// The health of its proxies, whatever its calls do. It is absent for external services and for those whose proxies are not known here.
+    /// The health of its proxies, whatever its calls do. It is absent for external services and for
+    /// those whose proxies are not known here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
     /// The name of one of its Dataplanes.
@@ -83,8 +85,9 @@ pub struct MapNode {
     /// The ids of the nodes to which it passes its calls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
-    /// What its proxies passed to the application, which excludes denied calls. For a gateway it is what the gateway forwarded, and for a
-    /// node without proxies what its callers sent. It is absent if nothing was measured.
+    /// What its proxies passed to the application, which excludes denied calls. For a gateway it is
+    /// what the gateway forwarded, and for a node without proxies what its callers sent. It is
+    /// absent if nothing was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
 }
@@ -96,12 +99,15 @@ pub struct NodeProxies {
     pub total: usize,
     /// Those that are connected to their control plane.
     pub online: usize,
-    /// Those whose statistics were read. If they are fewer than `online`, the rates are scaled up from them.
+    /// Those whose statistics were read. If they are fewer than `online`, the rates are scaled up
+    /// from them.
     pub read: usize,
 }
 
 /// What is known about the calls of an edge.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum EdgeState {
     /// It has traffic now.
@@ -125,7 +131,8 @@ pub struct MapEdge {
     pub state: EdgeState,
     /// Whether the client lists the service in `networking.outbound`.
     pub declared: bool,
-    /// What the permissions decide. It is absent until they have been evaluated, and for passthrough.
+    /// What the permissions decide. It is absent until they have been evaluated, and for
+    /// passthrough.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
     /// The Dataplane to give to `_why` as the client. It is one that is denied, if there is any.
@@ -192,7 +199,8 @@ pub struct Latency {
 pub struct ZoneCoverage {
     /// The zone.
     pub name: String,
-    /// Whether it is connected to the global. The state of a disconnected zone's proxies is the last that it sent.
+    /// Whether it is connected to the global. The state of a disconnected zone's proxies is the
+    /// last that it sent.
     pub connected: bool,
     /// Its proxies in this mesh.
     pub proxies: usize,

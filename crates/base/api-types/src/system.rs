@@ -79,7 +79,8 @@ pub struct KindInfo {
     /// The form of its spec, if it is a policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicyForm>,
-    /// Whether Kuma lists it as read-only on such a control plane. A zone with a global lists every kind so.
+    /// Whether Kuma lists it as read-only on such a control plane. A zone with a global lists every
+    /// kind so.
     pub read_only: bool,
     /// Where its resources live.
     pub scope: KindScope,

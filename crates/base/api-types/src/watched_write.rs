@@ -26,15 +26,19 @@ pub enum WatchState {
     /// The calls are measured before the write. If the client leaves now, nothing is written.
     #[default]
     Measuring,
-    /// The write is stored, and some proxies have not acknowledged it. From here on the watch continues without its client.
+    /// The write is stored, and some proxies have not acknowledged it. From here on the watch
+    /// continues without its client.
     Waiting,
     /// The calls are compared with the time before.
     Watching,
-    /// No proxy rejected the write, and no call with enough traffic fails more often. The write stays.
+    /// No proxy rejected the write, and no call with enough traffic fails more often. The write
+    /// stays.
     Passed,
-    /// There was too little traffic to judge, some proxies did not acknowledge the write, or the node stopped. The write stays.
+    /// There was too little traffic to judge, some proxies did not acknowledge the write, or the
+    /// node stopped. The write stays.
     Inconclusive,
-    /// A proxy rejected the write, or more calls failed. The write stays, because no rollback was asked for or because it was refused.
+    /// A proxy rejected the write, or more calls failed. The write stays, because no rollback was
+    /// asked for or because it was refused.
     Failed,
     /// A proxy rejected the write, or more calls failed, and the write was undone.
     RolledBack,
@@ -45,7 +49,10 @@ pub enum WatchState {
 impl WatchState {
     /// Whether the watch has ended.
     pub fn is_final(self) -> bool {
-        !matches!(self, WatchState::Measuring | WatchState::Waiting | WatchState::Watching)
+        !matches!(
+            self,
+            WatchState::Measuring | WatchState::Waiting | WatchState::Watching
+        )
     }
 }
 
@@ -54,14 +61,17 @@ impl WatchState {
 pub struct CallCounts {
     /// The requests, or for TCP the connections.
     pub calls: u64,
-    /// Those with a 5xx status or a gRPC status that is a fault of the server, and TCP connections that could not be opened.
+    /// Those with a 5xx status or a gRPC status that is a fault of the server, and TCP connections
+    /// that could not be opened.
     pub errors: u64,
     /// Those with the status 403 or PERMISSION_DENIED.
     pub denials: u64,
 }
 
 /// What a write did to the calls between two services.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum CallVerdict {
     /// Clearly more of them fail.

@@ -12,7 +12,8 @@ pub enum ZoneState {
     /// It has no global.
     #[default]
     Standalone,
-    /// It has a global in its configuration and meshes of its own, so it does not sync until it joins.
+    /// It has a global in its configuration and meshes of its own, so it does not sync until it
+    /// joins.
     Waiting,
     /// It syncs with a global.
     Member,
@@ -47,7 +48,8 @@ pub struct ZoneExport {
     pub digest: String,
     /// The resources.
     pub items: Vec<Value>,
-    /// Those with inline keys once more, with stand-ins for the keys, as a global of an earlier version shows them.
+    /// Those with inline keys once more, with stand-ins for the keys, as a global of an earlier
+    /// version shows them.
     pub without_keys: Vec<Value>,
 }
 
@@ -70,14 +72,16 @@ pub struct GlobalAccess {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JoinRequest {
-    /// The `digest` of the export that was compared with the global. The join fails if the zone has changed since.
+    /// The `digest` of the export that was compared with the global. The join fails if the zone has
+    /// changed since.
     pub digest: String,
     /// The `clusterId` of that global. The zone takes nothing from another one.
     pub global_cluster_id: String,
     /// How to reach it.
     #[serde(default)]
     pub global: GlobalAccess,
-    /// The mesh and name of each Secret that the global's replaces. An empty mesh stands for a GlobalSecret.
+    /// The mesh and name of each Secret that the global's replaces. An empty mesh stands for a
+    /// GlobalSecret.
     #[serde(default)]
     pub replace_secrets: Vec<(String, String)>,
 }
@@ -89,7 +93,8 @@ pub struct ProbeRequest {
     /// How to reach it.
     #[serde(default)]
     pub global: GlobalAccess,
-    /// Allows a call that makes the Zone appear, on a global that has no other way to check a token.
+    /// Allows a call that makes the Zone appear, on a global that has no other way to check a
+    /// token.
     #[serde(default)]
     pub may_register: bool,
 }
@@ -127,10 +132,15 @@ fn even_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Err
 pub struct ConfirmRequest {
     /// The name of the zone. A global needs it.
     pub zone: Option<String>,
-    /// `sync.held` of the ZoneInsight as the operator has seen it, or `null` if there was none. The request fails if it has changed.
-    #[serde(deserialize_with = "even_null", skip_serializing_if = "Option::is_none")]
+    /// `sync.held` of the ZoneInsight as the operator has seen it, or `null` if there was none. The
+    /// request fails if it has changed.
+    #[serde(
+        deserialize_with = "even_null",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub held: Option<Value>,
-    /// The operator has seen `sync.withheld`, and agrees that every Kuma deletes what is missing here.
+    /// The operator has seen `sync.withheld`, and agrees that every Kuma deletes what is missing
+    /// here.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub release: bool,
 }
@@ -160,7 +170,8 @@ pub struct SyncedResource {
     pub name: String,
     /// Its name in the zones.
     pub name_in_zones: String,
-    /// The zone has a secret of its own under this name, and so no copy of the global's. The other fields are then left out.
+    /// The zone has a secret of its own under this name, and so no copy of the global's. The other
+    /// fields are then left out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub own: bool,
     /// Its version on the control plane that answers.
@@ -199,7 +210,8 @@ pub struct RestoreChange {
     pub mesh: String,
     /// Its name.
     pub name: String,
-    /// The version of the global's resource when it was compared, if there was one. The request fails if it is outdated.
+    /// The version of the global's resource when it was compared, if there was one. The request
+    /// fails if it is outdated.
     pub version: Option<u64>,
     /// Its labels.
     #[serde(default)]

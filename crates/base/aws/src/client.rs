@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE: usize = 1 << 20;
 const MAX_MESSAGE_CHARS: usize = 400;
 
-/// It trusts `AWS_CA_BUNDLE`, or else the system's CAs, and follows no redirect. Clones share their connections.
+/// It trusts `AWS_CA_BUNDLE`, or else the system's CAs, and follows no redirect. Clones share their
+/// connections.
 #[derive(Clone)]
 pub struct Client {
     ca_bundle: Option<String>,
@@ -41,7 +42,10 @@ pub struct ServiceError {
 impl fmt::Display for ServiceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AWS answered {}", self.status.as_u16())?;
-        [&self.code, &self.message].into_iter().filter(|part| !part.is_empty()).try_for_each(|part| write!(f, ": {part}"))
+        [&self.code, &self.message]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .try_for_each(|part| write!(f, ": {part}"))
     }
 }
 
@@ -49,7 +53,10 @@ impl std::error::Error for ServiceError {}
 
 impl Client {
     pub fn new(env: &Environment) -> Self {
-        Self { ca_bundle: env.get("AWS_CA_BUNDLE").map(str::to_owned), http: Arc::default() }
+        Self {
+            ca_bundle: env.get("AWS_CA_BUNDLE").map(str::to_owned),
+            http: Arc::default(),
+        }
     }
 
     fn http(&self, tls: bool) -> Result<&reqwest::Client> {
@@ -57,29 +64,56 @@ impl Client {
         if let Some(client) = cell.get() {
             return Ok(client);
         }
-        let bundle = match &self.ca_bundle {
-            _ if !tls => None,
-            Some(path) => Some(std::fs::read_to_string(path).with_context(|| format!("cannot read AWS_CA_BUNDLE, {path}"))?),
-            None => {
-                let system = SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok());
-                Some(system.context("this system has no trusted CAs: install them or set AWS_CA_BUNDLE")?)
-            }
-        };
+        let bundle =
+            match &self.ca_bundle {
+                _ if !tls => None,
+                Some(path) => Some(
+                    std::fs::read_to_string(path)
+                        .with_context(|| format!("cannot read AWS_CA_BUNDLE, {path}"))?,
+                ),
+                None => {
+                    let system = SYSTEM_CA_PATHS
+                        .iter()
+                        .find_map(|path| std::fs::read_to_string(path).ok());
+                    Some(system.context(
+                        "this system has no trusted CAs: install them or set AWS_CA_BUNDLE",
+                    )?)
+                }
+            };
         let config = client_config(bundle.as_deref().map_or(Trust::Anything, Trust::Bundle))?;
-        let client = ikada_http_client::builder(config, "ikada", |_| false).timeout(TIMEOUT).build()?;
+        let client = ikada_http_client::builder(config, "ikada", |_| false)
+            .timeout(TIMEOUT)
+            .build()?;
         Ok(cell.get_or_init(|| client))
     }
 
     /// Sends a request as it is, and returns a response of any status.
     pub async fn send(&self, request: &Request) -> Result<Response> {
-        let mut builder = self.http(request.url.scheme() != "http")?.request(request.method.clone(), request.url.clone());
+        let mut builder = self
+            .http(request.url.scheme() != "http")?
+            .request(request.method.clone(), request.url.clone());
         for (name, value) in &request.headers {
             builder = builder.header(name, value);
         }
-        let failed = || format!("the request to {} failed", request.url.origin().ascii_serialization());
-        let mut response = builder.body(request.body.clone()).send().await.map_err(reqwest::Error::without_url).with_context(failed)?;
-        let body = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await.with_context(failed)?;
-        Ok(Response { status: response.status(), body })
+        let failed = || {
+            format!(
+                "the request to {} failed",
+                request.url.origin().ascii_serialization()
+            )
+        };
+        let mut response = builder
+            .body(request.body.clone())
+            .send()
+            .await
+            .map_err(reqwest::Error::without_url)
+            .with_context(failed)?;
+        let body = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(()))
+            .await
+            .with_context(failed)?;
+        Ok(Response {
+            status: response.status(),
+            body,
+        })
     }
 }
 
@@ -97,8 +131,18 @@ impl Reason {
     /// Services differ in the names of the fields, and some send several.
     fn from_json(text: &str) -> Option<Self> {
         let body: serde_json::Value = serde_json::from_str(text).ok()?;
-        let first = |names: [&str; 2]| names.into_iter().find_map(|name| body[name].as_str()).unwrap_or_default().to_owned();
-        Some(Self { code: first(["__type", "Code"]), message: first(["message", "Message"]), inner: None })
+        let first = |names: [&str; 2]| {
+            names
+                .into_iter()
+                .find_map(|name| body[name].as_str())
+                .unwrap_or_default()
+                .to_owned()
+        };
+        Some(Self {
+            code: first(["__type", "Code"]),
+            message: first(["message", "Message"]),
+            inner: None,
+        })
     }
 }
 
@@ -110,25 +154,45 @@ impl Response {
             return text.context("the response is not UTF-8");
         }
         // The count of tags bounds the depth to which the XML parser recurses.
-        let text = text.ok().filter(|text| text.matches('<').count() < 100).unwrap_or_default();
-        let reason: Reason = Reason::from_json(text).or_else(|| quick_xml::de::from_str(text).ok()).unwrap_or_default();
+        let text = text
+            .ok()
+            .filter(|text| text.matches('<').count() < 100)
+            .unwrap_or_default();
+        let reason: Reason = Reason::from_json(text)
+            .or_else(|| quick_xml::de::from_str(text).ok())
+            .unwrap_or_default();
         let Reason { code, message, .. } = match reason.inner {
             Some(inner) => *inner,
             None => reason,
         };
-        // A rejected signature is answered with the canonical request, which has the session token, after the first line.
-        let line = |text: &str| text.chars().take_while(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect();
-        Err(ServiceError { status: self.status, code: line(code.rsplit('#').next().unwrap_or_default()), message: line(&message) }.into())
+        // A rejected signature is answered with the canonical request, which has the session token,
+        // after the first line.
+        let line = |text: &str| {
+            text.chars()
+                .take_while(|c| !c.is_control())
+                .take(MAX_MESSAGE_CHARS)
+                .collect()
+        };
+        Err(ServiceError {
+            status: self.status,
+            code: line(code.rsplit('#').next().unwrap_or_default()),
+            message: line(&message),
+        }
+        .into())
     }
 
     /// The parser's message is left out, as it may quote a credential.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
-        serde_json::from_str(self.text()?).ok().context("the response is not the expected JSON")
+        serde_json::from_str(self.text()?)
+            .ok()
+            .context("the response is not the expected JSON")
     }
 
     /// `T` stands for the root element.
     pub fn xml<T: DeserializeOwned>(&self) -> Result<T> {
-        quick_xml::de::from_str(self.text()?).ok().context("the response is not the expected XML")
+        quick_xml::de::from_str(self.text()?)
+            .ok()
+            .context("the response is not the expected XML")
     }
 }
 
@@ -138,9 +202,21 @@ mod tests {
 
     #[test]
     fn a_rejection_has_the_first_line_of_its_reason_in_either_protocol() {
-        let reason = |body: &'static str| Response { status: StatusCode::FORBIDDEN, body: body.into() }.text().unwrap_err().to_string();
-        assert_eq!(reason(r#"{"__type": "com.amazon#Denied", "message": "no\nx-amz-security-token:t"}"#), "AWS answered 403: Denied: no");
-        let xml = "<ErrorResponse><Error><Type>Sender</Type><Code>Denied</Code><Message>no</Message></Error></ErrorResponse>";
+        let reason = |body: &'static str| {
+            Response {
+                status: StatusCode::FORBIDDEN,
+                body: body.into(),
+            }
+            .text()
+            .unwrap_err()
+            .to_string()
+        };
+        assert_eq!(
+            reason(r#"{"__type": "com.amazon#Denied", "message": "no\nx-amz-security-token:t"}"#),
+            "AWS answered 403: Denied: no"
+        );
+        let xml = "<ErrorResponse><Error><Type>Sender</Type><Code>Denied</Code><Message>no</\
+                   Message></Error></ErrorResponse>";
         assert_eq!(reason(xml), "AWS answered 403: Denied: no");
         assert_eq!(reason("<html>"), "AWS answered 403");
     }

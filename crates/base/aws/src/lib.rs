@@ -1,6 +1,7 @@
 //! Finds AWS credentials, and signs and sends requests to AWS.
 //!
-//! The standard `AWS_*` variables set every address, including those of the metadata services. See [`Environment`].
+//! The standard `AWS_*` variables set every address, including those of the metadata services. See
+//! [`Environment`].
 
 mod client;
 mod credentials;

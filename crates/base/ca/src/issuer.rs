@@ -25,38 +25,72 @@ impl Issuer {
     pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
         let backend = enabled_backend(world, mesh)?;
         let pair = mesh_ca::load(world, mesh, backend).ok();
-        let chain = mesh_ca::public(world, mesh, backend).ok().and_then(|pem| parse_chain(&pem).ok()).unwrap_or_default();
-        let flaw = pair.and_then(|ca| verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh).err()).map(|e| e.to_string());
-        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), is_external: backend.is_external(), chain, flaw })
+        let chain = mesh_ca::public(world, mesh, backend)
+            .ok()
+            .and_then(|pem| parse_chain(&pem).ok())
+            .unwrap_or_default();
+        let flaw = pair
+            .and_then(|ca| verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh).err())
+            .map(|e| e.to_string());
+        Some(Issuer {
+            mesh: mesh.to_owned(),
+            backend: backend.name.clone(),
+            is_external: backend.is_external(),
+            chain,
+            flaw,
+        })
     }
 
-    /// A certificate that is renewed with its key is no other CA, nor is another intermediate one under the same root.
+    /// A certificate that is renewed with its key is no other CA, nor is another intermediate one
+    /// under the same root.
     fn replaces(&self, before: &Issuer) -> bool {
         // The new root of an external CA is trusted before it is used.
         if self.is_external && before.is_external {
             return false;
         }
-        let is_same = |(a, b): (&CertInfo, &CertInfo)| a.subject == b.subject && a.public_key == b.public_key;
-        let ends = [self.chain.first().zip(before.chain.first()), self.chain.last().zip(before.chain.last())];
-        self.backend == before.backend && !before.chain.is_empty() && !ends.into_iter().flatten().any(is_same)
+        let is_same =
+            |(a, b): (&CertInfo, &CertInfo)| a.subject == b.subject && a.public_key == b.public_key;
+        let ends = [
+            self.chain.first().zip(before.chain.first()),
+            self.chain.last().zip(before.chain.last()),
+        ];
+        self.backend == before.backend
+            && !before.chain.is_empty()
+            && !ends.into_iter().flatten().any(is_same)
     }
 
-    /// About its key and its dates, and that it has taken the place of another one without a rotation.
+    /// About its key and its dates, and that it has taken the place of another one without a
+    /// rotation.
     pub fn warnings(&self, before: Option<&Issuer>, now: Timestamp) -> Vec<String> {
         let now = now.system_time();
-        let untimely = |(i, certificate): (usize, &CertInfo)| match certificate.not_after.duration_since(now) {
-            Err(_) => Some(format!("cert[{i}] has expired, so proxies reject certificates that depend on it")),
-            Ok(_) if now < certificate.not_before => Some(format!("cert[{i}] is not valid yet, so proxies reject certificates that depend on it")),
-            Ok(left) if left < Duration::from_secs(NOTICE_DAYS * 86_400) => {
-                Some(format!("cert[{i}] expires within {NOTICE_DAYS} days: see `ikadactl ca status`"))
-            }
+        let untimely = |(i, certificate): (usize, &CertInfo)| match certificate
+            .not_after
+            .duration_since(now)
+        {
+            Err(_) => Some(format!(
+                "cert[{i}] has expired, so proxies reject certificates that depend on it"
+            )),
+            Ok(_) if now < certificate.not_before => Some(format!(
+                "cert[{i}] is not valid yet, so proxies reject certificates that depend on it"
+            )),
+            Ok(left) if left < Duration::from_secs(NOTICE_DAYS * 86_400) => Some(format!(
+                "cert[{i}] expires within {NOTICE_DAYS} days: see `ikadactl ca status`"
+            )),
             Ok(_) => None,
         };
         let replaced = before.filter(|before| self.replaces(before)).map(|_| {
-            "it is replaced without overlap, so requests fail until all proxies have the new one. `ikadactl ca rotate` avoids that".to_owned()
+            "it is replaced without overlap, so requests fail until all proxies have the new one. \
+             `ikadactl ca rotate` avoids that"
+                .to_owned()
         });
-        let unusable = self.flaw.as_ref().map(|why| format!("it cannot issue, so proxies get no changes and no new certificates: {why}"));
-        let all = unusable.into_iter().chain(replaced).chain(self.chain.iter().enumerate().filter_map(untimely));
-        all.map(|what| format!("CA {:?} of mesh {:?}: {what}", self.backend, self.mesh)).collect()
+        let unusable = self.flaw.as_ref().map(|why| {
+            format!("it cannot issue, so proxies get no changes and no new certificates: {why}")
+        });
+        let all = unusable
+            .into_iter()
+            .chain(replaced)
+            .chain(self.chain.iter().enumerate().filter_map(untimely));
+        all.map(|what| format!("CA {:?} of mesh {:?}: {what}", self.backend, self.mesh))
+            .collect()
     }
 }

@@ -1,5 +1,5 @@
-//! The certificate authorities that are stored in the `World`: where they are kept, how they are generated, and how a mesh rotates its CA.
-//! `ikada-pki` does the cryptography.
+//! The certificate authorities that are stored in the `World`: where they are kept, how they are
+//! generated, and how a mesh rotates its CA. `ikada-pki` does the cryptography.
 
 pub mod external;
 pub mod identity_ca;
@@ -40,13 +40,19 @@ pub enum CaError {
 ///
 /// # Errors
 /// The job failed, or did not get a permit in time.
-pub async fn generate<T: Send + 'static>(job: impl FnOnce() -> ikada_pki::Result<T> + Send + 'static) -> Result<T, CaError> {
-    let Ok(Ok(permit)) = tokio::time::timeout(PERMIT_TIMEOUT, KEYS.acquire()).await else { return Err(CaError::Busy) };
+pub async fn generate<T: Send + 'static>(
+    job: impl FnOnce() -> ikada_pki::Result<T> + Send + 'static,
+) -> Result<T, CaError> {
+    let Ok(Ok(permit)) = tokio::time::timeout(PERMIT_TIMEOUT, KEYS.acquire()).await else {
+        return Err(CaError::Busy);
+    };
     let job = move || {
         // The permit lasts as long as the job, also when the client has gone.
         let _permit = permit;
         job()
     };
-    let done = tokio::task::spawn_blocking(job).await.map_err(|e| CaError::Failed(format!("a key could not be generated: {e}")))?;
+    let done = tokio::task::spawn_blocking(job)
+        .await
+        .map_err(|e| CaError::Failed(format!("a key could not be generated: {e}")))?;
     done.map_err(|e| CaError::Failed(e.to_string()))
 }

@@ -1,4 +1,5 @@
-//! The key that signs the xDS versions of the proxies' certificates. Each zone has one, which all its nodes read.
+//! The key that signs the xDS versions of the proxies' certificates. Each zone has one, which all
+//! its nodes read.
 
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_pki::MacKey;
@@ -16,10 +17,16 @@ pub fn key() -> Key {
 /// The library has no randomness.
 pub fn create() -> ikada_pki::Result<Op> {
     let spec = Json::from_value(&json!({"key": ikada_pki::generate_key()?}));
-    Ok(Op::Put(Put { expect: Expect::Absent, ..Put::new(key(), Labels::new(), spec) }))
+    Ok(Op::Put(Put {
+        expect: Expect::Absent,
+        ..Put::new(key(), Labels::new(), spec)
+    }))
 }
 
 /// It is missing until a node of this release has led the cluster.
 pub fn load(world: &World) -> Option<MacKey> {
-    Some(MacKey::derive(world.get(&key())?.spec.value()["key"].as_str()?.as_bytes(), "ikada: versions of identity certificates, 2"))
+    Some(MacKey::derive(
+        world.get(&key())?.spec.value()["key"].as_str()?.as_bytes(),
+        "ikada: versions of identity certificates, 2",
+    ))
 }

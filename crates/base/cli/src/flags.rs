@@ -1,4 +1,5 @@
-//! Values of flags as `kumactl` and `kuma-dp` read them: lists and pairs separated by commas, with double quotes around what holds a comma.
+//! Values of flags as `kumactl` and `kuma-dp` read them: lists and pairs separated by commas, with
+//! double quotes around what holds a comma.
 
 use clap::{Command, builder::Resettable};
 use std::ffi::OsString;
@@ -8,15 +9,20 @@ use std::ffi::OsString;
 pub struct Pairs(pub Vec<(String, String)>);
 
 impl Pairs {
-    /// What to tell people whose value was split at its commas, though it may have been meant as one: `dsn=user=a,password=b`. Values may be secret.
+    /// What to tell people whose value was split at its commas, though it may have been meant as
+    /// one: `dsn=user=a,password=b`. Values may be secret.
     pub fn split_note(&self, flag: &str) -> Option<String> {
         let keys: Vec<&str> = self.0.iter().map(|(key, _)| key.as_str()).collect();
-        split_note(flag, &keys, "key=a,b").filter(|_| self.0.iter().any(|(_, value)| value.contains('=')))
+        split_note(flag, &keys, "key=a,b")
+            .filter(|_| self.0.iter().any(|(_, value)| value.contains('=')))
     }
 
     /// All pairs of a repeatable flag in their order.
     pub fn all(given: &[Pairs]) -> impl Iterator<Item = (&str, &str)> {
-        given.iter().flat_map(|p| &p.0).map(|(key, value)| (key.as_str(), value.as_str()))
+        given
+            .iter()
+            .flat_map(|p| &p.0)
+            .map(|(key, value)| (key.as_str(), value.as_str()))
     }
 }
 
@@ -37,23 +43,40 @@ impl Items {
 }
 
 fn split_note<T: std::fmt::Debug>(flag: &str, parts: &[T], example: &str) -> Option<String> {
-    let all = || parts.iter().map(|p| format!("{p:?}")).collect::<Vec<_>>().join(" and ");
+    let all = || {
+        parts
+            .iter()
+            .map(|p| format!("{p:?}"))
+            .collect::<Vec<_>>()
+            .join(" and ")
+    };
     (parts.len() > 1).then(|| {
-        format!("{flag}: commas separate values, as in kumactl, so this is {}. To keep a comma in a value, write {flag} '\"{example}\"'", all())
+        format!(
+            "{flag}: commas separate values, as in kumactl, so this is {}. To keep a comma in a \
+             value, write {flag} '\"{example}\"'",
+            all()
+        )
     })
 }
 
-/// `key=value[,key=value]`, for clap. With one `=` everything behind it is the value, commas too; with more, commas separate pairs,
-/// and `"key=a,b"` keeps one.
+/// `key=value[,key=value]`, for clap. With one `=` everything behind it is the value, commas too;
+/// with more, commas separate pairs, and `"key=a,b"` keeps one.
 ///
 /// # Errors
 /// A pair has no `=`, or nothing before it.
 pub fn pairs(text: &str) -> Result<Pairs, String> {
-    let parts = if text.matches('=').count() > 1 { fields(text)? } else { vec![text.trim_matches('"').to_owned()] };
+    let parts = if text.matches('=').count() > 1 {
+        fields(text)?
+    } else {
+        vec![text.trim_matches('"').to_owned()]
+    };
     let split = |part: &String| match part.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ if part == text => Err(format!("{part:?} is not of the form key=value")),
-        _ => Err(format!("{part:?} is not of the form key=value; a pair with a comma in its value needs quotes: '\"key=a,b\",other=c'")),
+        _ => Err(format!(
+            "{part:?} is not of the form key=value; a pair with a comma in its value needs \
+             quotes: '\"key=a,b\",other=c'"
+        )),
     };
     parts.iter().map(split).collect::<Result<_, _>>().map(Pairs)
 }
@@ -63,10 +86,15 @@ pub fn pairs(text: &str) -> Result<Pairs, String> {
 /// # Errors
 /// A quote is not closed.
 pub fn items(text: &str) -> Result<Items, String> {
-    if text.is_empty() { Ok(Items::default()) } else { fields(text).map(Items) }
+    if text.is_empty() {
+        Ok(Items::default())
+    } else {
+        fields(text).map(Items)
+    }
 }
 
-/// The fields of a line of comma-separated values. A field that begins with `"` ends at the next single one; `""` within it is a quote.
+/// The fields of a line of comma-separated values. A field that begins with `"` ends at the next
+/// single one; `""` within it is a quote.
 fn fields(text: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     let mut rest = text;
@@ -75,7 +103,9 @@ fn fields(text: &str) -> Result<Vec<String>, String> {
             let mut field = String::new();
             let mut quoted = quoted;
             loop {
-                let Some((part, after)) = quoted.split_once('"') else { return Err(format!("{text:?} has a quote that is not closed")) };
+                let Some((part, after)) = quoted.split_once('"') else {
+                    return Err(format!("{text:?} has a quote that is not closed"));
+                };
                 field.push_str(part);
                 match after.strip_prefix('"') {
                     Some(more) => {
@@ -94,25 +124,43 @@ fn fields(text: &str) -> Result<Vec<String>, String> {
         if after.is_empty() {
             return Ok(all);
         }
-        rest = after.strip_prefix(',').ok_or_else(|| format!("{text:?}: a comma is missing after the quoted {:?}", all.last()))?;
+        rest = after.strip_prefix(',').ok_or_else(|| {
+            format!(
+                "{text:?}: a comma is missing after the quoted {:?}",
+                all.last()
+            )
+        })?;
     }
 }
 
-/// Lets an empty environment variable count as one that is not set, for every flag of a command and of those below it: a unit or a
-/// compose file may hand through a variable that nobody filled. With `own` a flag reads `IKADA_X` before its `KUMA_X`.
+/// Lets an empty environment variable count as one that is not set, for every flag of a command and
+/// of those below it: a unit or a compose file may hand through a variable that nobody filled. With
+/// `own` a flag reads `IKADA_X` before its `KUMA_X`.
 pub fn environment(command: Command, own: bool) -> Command {
-    let names: Vec<String> = command.get_subcommands().map(|c| c.get_name().to_owned()).collect();
+    let names: Vec<String> = command
+        .get_subcommands()
+        .map(|c| c.get_name().to_owned())
+        .collect();
     let command = command.mut_args(|arg| {
-        let Some(name) = arg.get_env().map(OsString::from) else { return arg };
-        let filled = |name: &OsString| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        let ours = name.to_str().and_then(|n| n.strip_prefix("KUMA_")).filter(|_| own).map(|rest| OsString::from(format!("IKADA_{rest}")));
+        let Some(name) = arg.get_env().map(OsString::from) else {
+            return arg;
+        };
+        let filled =
+            |name: &OsString| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        let ours = name
+            .to_str()
+            .and_then(|n| n.strip_prefix("KUMA_"))
+            .filter(|_| own)
+            .map(|rest| OsString::from(format!("IKADA_{rest}")));
         match ours {
             Some(ours) if filled(&ours) => arg.env(ours),
             _ if std::env::var_os(&name).is_some() && !filled(&name) => arg.env(Resettable::Reset),
             _ => arg,
         }
     });
-    names.into_iter().fold(command, |command, name| command.mut_subcommand(name, |c| environment(c, own)))
+    names.into_iter().fold(command, |command, name| {
+        command.mut_subcommand(name, |c| environment(c, own))
+    })
 }
 
 #[cfg(test)]
@@ -122,13 +170,32 @@ mod tests {
 
     #[test]
     fn commas_separate_pairs_where_there_are_several() {
-        let read = |text: &str| pairs(text).map(|p| p.0.iter().map(|(k, v)| format!("{k}:{v}")).collect::<Vec<_>>().join(" | "));
+        let read = |text: &str| {
+            pairs(text).map(|p| {
+                p.0.iter()
+                    .map(|(k, v)| format!("{k}:{v}"))
+                    .collect::<Vec<_>>()
+                    .join(" | ")
+            })
+        };
         for (text, expected) in [
             ("a=1", "a:1"),
-            ("name=web-1,address=10.0.0.7", "name:web-1 | address:10.0.0.7"),
-            ("kuma.io/service=web,version=v1,env=", "kuma.io/service:web | version:v1 | env:"),
-            ("kuma.io/service=web,web-admin", "kuma.io/service:web,web-admin"),
-            ("\"kuma.io/service=web,web-admin\"", "kuma.io/service:web,web-admin"),
+            (
+                "name=web-1,address=10.0.0.7",
+                "name:web-1 | address:10.0.0.7",
+            ),
+            (
+                "kuma.io/service=web,version=v1,env=",
+                "kuma.io/service:web | version:v1 | env:",
+            ),
+            (
+                "kuma.io/service=web,web-admin",
+                "kuma.io/service:web,web-admin",
+            ),
+            (
+                "\"kuma.io/service=web,web-admin\"",
+                "kuma.io/service:web,web-admin",
+            ),
             ("\"a=x,y\",b=z", "a:x,y | b:z"),
             ("a=\"b\",c=d", "a:\"b\" | c:d"),
             ("\"a=say \"\"hi\"\"\",b=c", "a:say \"hi\" | b:c"),
@@ -163,25 +230,59 @@ mod tests {
 
     #[test]
     fn who_did_not_mean_several_is_told_how_to_write_one() {
-        let note = items("CN=ops,OU=infra").unwrap().split_note("--group").unwrap();
-        assert!(note.contains("this is \"CN=ops\" and \"OU=infra\". ") && note.ends_with("--group '\"a,b\"'"), "{note}");
-        assert_eq!(items("\"CN=ops,OU=infra\"").unwrap().split_note("--group"), None);
-        let note = pairs("dsn=user=a,password=b").unwrap().split_note("-v").unwrap();
-        assert!(note.contains("this is \"dsn\" and \"password\". ") && note.ends_with("-v '\"key=a,b\"'"), "{note}");
-        assert_eq!(pairs("name=a,address=b").unwrap().split_note("-v"), None, "nothing else can be meant");
-        assert_eq!(pairs("\"dsn=user=a,password=b\"").unwrap().0, [("dsn".to_owned(), "user=a,password=b".to_owned())]);
+        let note = items("CN=ops,OU=infra")
+            .unwrap()
+            .split_note("--group")
+            .unwrap();
+        assert!(
+            note.contains("this is \"CN=ops\" and \"OU=infra\". ")
+                && note.ends_with("--group '\"a,b\"'"),
+            "{note}"
+        );
+        assert_eq!(
+            items("\"CN=ops,OU=infra\"").unwrap().split_note("--group"),
+            None
+        );
+        let note = pairs("dsn=user=a,password=b")
+            .unwrap()
+            .split_note("-v")
+            .unwrap();
+        assert!(
+            note.contains("this is \"dsn\" and \"password\". ")
+                && note.ends_with("-v '\"key=a,b\"'"),
+            "{note}"
+        );
+        assert_eq!(
+            pairs("name=a,address=b").unwrap().split_note("-v"),
+            None,
+            "nothing else can be meant"
+        );
+        assert_eq!(
+            pairs("\"dsn=user=a,password=b\"").unwrap().0,
+            [("dsn".to_owned(), "user=a,password=b".to_owned())]
+        );
     }
 
     #[test]
     fn an_empty_variable_is_none() {
-        // Variables of this process that cargo sets; changing the environment is not safe beside other tests.
+        // Variables of this process that cargo sets; changing the environment is not safe beside
+        // other tests.
         let flag = |env: &'static str| Arg::new(env).long(env).env(env).action(ArgAction::Set);
         let full = "CARGO_PKG_NAME";
-        let empty = ["CARGO_PKG_LICENSE_FILE", "CARGO_PKG_README"].into_iter().find(|n| std::env::var_os(n).is_some_and(|v| v.is_empty()));
-        let empty = empty.expect("cargo sets these to empty strings, because the package names neither file");
-        let command = Command::new("a").subcommand(Command::new("b").arg(flag(full)).arg(flag(empty)));
+        let empty = ["CARGO_PKG_LICENSE_FILE", "CARGO_PKG_README"]
+            .into_iter()
+            .find(|n| std::env::var_os(n).is_some_and(|v| v.is_empty()));
+        let empty = empty
+            .expect("cargo sets these to empty strings, because the package names neither file");
+        let command =
+            Command::new("a").subcommand(Command::new("b").arg(flag(full)).arg(flag(empty)));
         let matches = environment(command, true).get_matches_from(["a", "b"]);
-        let of = |name| matches.subcommand_matches("b").and_then(|m| m.get_one::<String>(name)).cloned();
+        let of = |name| {
+            matches
+                .subcommand_matches("b")
+                .and_then(|m| m.get_one::<String>(name))
+                .cloned()
+        };
         assert_eq!(of(full).as_deref(), Some("ikada-cli"));
         assert_eq!(of(empty), None);
     }

@@ -27,45 +27,75 @@ pub fn trust_pem(trust: &ServerTrust) -> anyhow::Result<Option<String>> {
         return Ok(Some(pem.clone()));
     }
     // On Windows these paths lead to folders that any user may create.
-    for path in SYSTEM_CA_PATHS.iter().map(Path::new).filter(|p| cfg!(unix) && p.exists()) {
+    for path in SYSTEM_CA_PATHS
+        .iter()
+        .map(Path::new)
+        .filter(|p| cfg!(unix) && p.exists())
+    {
         if let Ok(pem) = std::fs::read_to_string(path) {
             return Ok(Some(pem));
         }
     }
-    bail!("this system has no CA bundle to verify the control plane's certificate: set --ca-cert-file, or --skip-verify to skip verification")
+    bail!(
+        "this system has no CA bundle to verify the control plane's certificate: set \
+         --ca-cert-file, or --skip-verify to skip verification"
+    )
 }
 
-/// A client for `url`: plain for `http`, with the given trust for `https`. For `unix:PATH`, every request goes to the socket at that path.
-/// `timeout` covers a whole request, including the body.
+/// A client for `url`: plain for `http`, with the given trust for `https`. For `unix:PATH`, every
+/// request goes to the socket at that path. `timeout` covers a whole request, including the body.
 ///
 /// # Errors
 /// The URL has another scheme, or the CA bundle cannot be used.
-pub fn http_client(url: &str, trust: &ServerTrust, timeout: Duration) -> anyhow::Result<reqwest::Client> {
-    client_builder(url, trust, timeout)?.build().context("cannot create an HTTP client")
+pub fn http_client(
+    url: &str,
+    trust: &ServerTrust,
+    timeout: Duration,
+) -> anyhow::Result<reqwest::Client> {
+    client_builder(url, trust, timeout)?
+        .build()
+        .context("cannot create an HTTP client")
 }
 
 /// The builder of [`http_client`], for callers that set more options.
 ///
 /// # Errors
 /// As [`http_client`].
-pub fn client_builder(url: &str, trust: &ServerTrust, timeout: Duration) -> anyhow::Result<reqwest::ClientBuilder> {
-    // The addresses of a name share the connect timeout. Without one, a silent first address would use up the time of the whole request.
-    let builder = reqwest::Client::builder().timeout(timeout).connect_timeout((timeout / 5 * 3).min(MAX_CONNECT_TIMEOUT)).no_proxy();
+pub fn client_builder(
+    url: &str,
+    trust: &ServerTrust,
+    timeout: Duration,
+) -> anyhow::Result<reqwest::ClientBuilder> {
+    // The addresses of a name share the connect timeout. Without one, a silent first address would
+    // use up the time of the whole request.
+    let builder = reqwest::Client::builder()
+        .timeout(timeout)
+        .connect_timeout((timeout / 5 * 3).min(MAX_CONNECT_TIMEOUT))
+        .no_proxy();
     #[cfg(unix)]
     if let Some(path) = url.strip_prefix("unix:") {
-        return Ok(builder.use_preconfigured_tls(client_config(Trust::Anything)?).unix_socket(Path::new(path)));
+        return Ok(builder
+            .use_preconfigured_tls(client_config(Trust::Anything)?)
+            .unix_socket(Path::new(path)));
     }
     match url.split_once("://") {
         // Never used, but reqwest would otherwise look for a process-wide provider.
-        Some(("http", _)) => Ok(builder.use_preconfigured_tls(client_config(Trust::Anything)?).https_only(false)),
+        Some(("http", _)) => Ok(builder
+            .use_preconfigured_tls(client_config(Trust::Anything)?)
+            .https_only(false)),
         Some(("https", _)) => {
             let pem = trust_pem(trust)?;
-            let config = client_config(pem.as_deref().map_or(Trust::Anything, Trust::Bundle)).context("the CA certificate cannot be used")?;
+            let config = client_config(pem.as_deref().map_or(Trust::Anything, Trust::Bundle))
+                .context("the CA certificate cannot be used")?;
             Ok(builder.use_preconfigured_tls(config))
         }
         _ => bail!(
             "{url} is not a valid address: it must begin with {}",
-            if cfg!(unix) { "http://, https:// or unix:" } else { "http:// or https://" }
+            if cfg!(unix) {
+                "http://, https:// or unix:"
+            } else {
+                "http:// or https://"
+            }
         ),
     }
 }

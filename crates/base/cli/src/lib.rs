@@ -1,5 +1,5 @@
-//! Code that the command lines of `ikada-cp`, `ikada-dp` and `ikadactl` share: argument parsing in the style of Kuma's programs, Mustache
-//! templates, YAML input, Go durations and HTTP clients.
+//! Code that the command lines of `ikada-cp`, `ikada-dp` and `ikadactl` share: argument parsing in
+//! the style of Kuma's programs, Mustache templates, YAML input, Go durations and HTTP clients.
 
 mod arguments;
 mod flags;
@@ -23,5 +23,7 @@ use std::time::Duration;
 /// Go's text for the mistake.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let nanos = ikada_model::go::parse_duration(text)?;
-    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| format!("{text} is negative"))
+    u64::try_from(nanos)
+        .map(Duration::from_nanos)
+        .map_err(|_| format!("{text} is negative"))
 }

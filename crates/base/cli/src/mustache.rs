@@ -1,5 +1,6 @@
-//! Mustache templates (mustache(5)) over a tree of strings: variables, unescaped variables, sections, inverted sections, comments and other
-//! delimiters. Partials render nothing: a template here is one file.
+//! Mustache templates (mustache(5)) over a tree of strings: variables, unescaped variables,
+//! sections, inverted sections, comments and other delimiters. Partials render nothing: a template
+//! here is one file.
 //!
 //! Not a crate's: people write these files by hand, and an error has to name its line.
 
@@ -27,7 +28,8 @@ impl std::fmt::Display for MustacheError {
 
 impl std::error::Error for MustacheError {}
 
-/// The tree of `key=value` pairs: dotted keys nest (`a.b=1` → `{{ a.b }}`, also inside `{{#a}}`); a later pair replaces an earlier one.
+/// The tree of `key=value` pairs: dotted keys nest (`a.b=1` → `{{ a.b }}`, also inside `{{#a}}`); a
+/// later pair replaces an earlier one.
 pub fn variables<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Value {
     let mut root = Map::new();
     for (key, value) in pairs {
@@ -52,11 +54,19 @@ pub fn variables<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Val
 #[derive(Debug)]
 enum Node<'t> {
     Text(&'t str),
-    Variable { name: &'t str, raw: bool },
-    Section { name: &'t str, inverted: bool, body: Vec<Node<'t>> },
+    Variable {
+        name: &'t str,
+        raw: bool,
+    },
+    Section {
+        name: &'t str,
+        inverted: bool,
+        body: Vec<Node<'t>>,
+    },
 }
 
-/// Renders a template. Unknown variables are empty; `{{ x }}` is HTML-escaped, `{{{ x }}}` and `{{& x }}` are not.
+/// Renders a template. Unknown variables are empty; `{{ x }}` is HTML-escaped, `{{{ x }}}` and
+/// `{{& x }}` are not.
 ///
 /// # Errors
 /// A tag or section is not closed, or the result is longer than 16 MiB.
@@ -69,7 +79,8 @@ pub fn render(template: &str, variables: &Value) -> Result<String, MustacheError
 pub struct Rendered {
     /// The result.
     pub text: String,
-    /// The first variable that had no value and was left empty. A section without a value is only false, and does not count.
+    /// The first variable that had no value and was left empty. A section without a value is only
+    /// false, and does not count.
     pub undefined: Option<String>,
 }
 
@@ -78,7 +89,10 @@ pub struct Rendered {
 /// # Errors
 /// As for [`render`].
 pub fn render_checked(template: &str, variables: &Value) -> Result<Rendered, MustacheError> {
-    let mut out = Rendered { text: String::with_capacity(template.len()), undefined: None };
+    let mut out = Rendered {
+        text: String::with_capacity(template.len()),
+        undefined: None,
+    };
     write(&parse(template)?, &mut vec![variables], &mut out)?;
     Ok(out)
 }
@@ -94,7 +108,8 @@ fn line_of(template: &str, at: usize) -> usize {
     template.get(..at).unwrap_or(template).matches('\n').count() + 1
 }
 
-/// Whether the tag stands alone on its line: then the whole line goes. Gives the ends of the text before and of the line.
+/// Whether the tag stands alone on its line: then the whole line goes. Gives the ends of the text
+/// before and of the line.
 fn standalone(template: &str, start: usize, end: usize) -> Option<(usize, usize)> {
     let before = template.get(..start)?;
     let after = template.get(end..)?;
@@ -115,7 +130,10 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
     let mut nodes: Vec<Node<'_>> = Vec::new();
     let mut stack: Vec<Open<'_>> = Vec::new();
     let mut pos = 0;
-    let fail = |at: usize, reason: String| MustacheError { line: line_of(template, at), reason };
+    let fail = |at: usize, reason: String| MustacheError {
+        line: line_of(template, at),
+        reason,
+    };
     while let Some(found) = template.get(pos..).and_then(|rest| rest.find(open)) {
         let start = pos + found;
         let after = start + open.len();
@@ -128,16 +146,33 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
             _ => close.to_owned(),
         };
         let inner = usize::from(triple || set);
-        let length = rest.get(inner..).and_then(|r| r.find(&ending)).ok_or_else(|| fail(start, format!("tag {open} is not closed")))?;
+        let length = rest
+            .get(inner..)
+            .and_then(|r| r.find(&ending))
+            .ok_or_else(|| fail(start, format!("tag {open} is not closed")))?;
         let body = rest.get(inner..inner + length).unwrap_or("");
         let end = after + inner + length + ending.len();
         let trimmed = body.trim();
-        let sigil = if triple || set { None } else { trimmed.chars().next().filter(|c| "#^/!>&".contains(*c)) };
-        let name = sigil.map_or(trimmed, |c| trimmed.get(c.len_utf8()..).unwrap_or("").trim());
-        let alone = if set || matches!(sigil, Some('#' | '^' | '/' | '!' | '>')) { standalone(template, start, end) } else { None };
+        let sigil = if triple || set {
+            None
+        } else {
+            trimmed.chars().next().filter(|c| "#^/!>&".contains(*c))
+        };
+        let name = sigil.map_or(trimmed, |c| {
+            trimmed.get(c.len_utf8()..).unwrap_or("").trim()
+        });
+        let alone = if set || matches!(sigil, Some('#' | '^' | '/' | '!' | '>')) {
+            standalone(template, start, end)
+        } else {
+            None
+        };
         let (text_end, next) = alone.unwrap_or((start, end));
-        // A standalone tag directly after another one on the same line cannot be: `text_end` never lies before `pos` then.
-        if let Some(text) = template.get(pos..text_end.max(pos)).filter(|t| !t.is_empty()) {
+        // A standalone tag directly after another one on the same line cannot be: `text_end` never
+        // lies before `pos` then.
+        if let Some(text) = template
+            .get(pos..text_end.max(pos))
+            .filter(|t| !t.is_empty())
+        {
             nodes.push(Node::Text(text));
         }
         pos = next;
@@ -145,7 +180,12 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
             let mut parts = trimmed.split_whitespace();
             match (parts.next(), parts.next(), parts.next()) {
                 (Some(o), Some(c), None) => (open, close) = (o, c),
-                _ => return Err(fail(start, "a delimiter tag must set an opening and a closing delimiter".to_owned())),
+                _ => {
+                    return Err(fail(
+                        start,
+                        "a delimiter tag must set an opening and a closing delimiter".to_owned(),
+                    ));
+                }
             }
             continue;
         }
@@ -154,25 +194,48 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
             Some('&') => nodes.push(Node::Variable { name, raw: true }),
             Some('#' | '^') => {
                 if stack.len() >= MAX_DEPTH {
-                    return Err(fail(start, format!("more than {MAX_DEPTH} nested sections")));
+                    return Err(fail(
+                        start,
+                        format!("more than {MAX_DEPTH} nested sections"),
+                    ));
                 }
                 let before = std::mem::take(&mut nodes);
-                stack.push(Open { name, inverted: sigil == Some('^'), line: line_of(template, start), before });
+                stack.push(Open {
+                    name,
+                    inverted: sigil == Some('^'),
+                    line: line_of(template, start),
+                    before,
+                });
             }
             Some('/') => {
-                let section = stack.pop().ok_or_else(|| fail(start, format!("section {name} is closed but was not opened")))?;
+                let section = stack.pop().ok_or_else(|| {
+                    fail(
+                        start,
+                        format!("section {name} is closed but was not opened"),
+                    )
+                })?;
                 if section.name != name {
-                    return Err(fail(start, format!("section {} is closed as {name}", section.name)));
+                    return Err(fail(
+                        start,
+                        format!("section {} is closed as {name}", section.name),
+                    ));
                 }
                 let body = std::mem::replace(&mut nodes, section.before);
-                nodes.push(Node::Section { name, inverted: section.inverted, body });
+                nodes.push(Node::Section {
+                    name,
+                    inverted: section.inverted,
+                    body,
+                });
             }
             // Comments say nothing; there are no partials.
             Some(_) => {}
         }
     }
     if let Some(section) = stack.pop() {
-        return Err(MustacheError { line: section.line, reason: format!("section {} is not closed", section.name) });
+        return Err(MustacheError {
+            line: section.line,
+            reason: format!("section {} is not closed", section.name),
+        });
     }
     if let Some(text) = template.get(pos..).filter(|t| !t.is_empty()) {
         nodes.push(Node::Text(text));
@@ -206,10 +269,17 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
-fn write(nodes: &[Node<'_>], stack: &mut Vec<&Value>, out: &mut Rendered) -> Result<(), MustacheError> {
+fn write(
+    nodes: &[Node<'_>],
+    stack: &mut Vec<&Value>,
+    out: &mut Rendered,
+) -> Result<(), MustacheError> {
     for node in nodes {
         if out.text.len() > MAX_OUTPUT {
-            return Err(MustacheError { line: 1, reason: format!("the result is longer than {MAX_OUTPUT} bytes") });
+            return Err(MustacheError {
+                line: 1,
+                reason: format!("the result is longer than {MAX_OUTPUT} bytes"),
+            });
         }
         match node {
             Node::Text(text) => out.text.push_str(text),
@@ -218,7 +288,11 @@ fn write(nodes: &[Node<'_>], stack: &mut Vec<&Value>, out: &mut Rendered) -> Res
                 Some(Value::String(text)) => escape(text, &mut out.text),
                 _ => out.undefined = out.undefined.take().or_else(|| Some((*name).to_owned())),
             },
-            Node::Section { name, inverted, body } => {
+            Node::Section {
+                name,
+                inverted,
+                body,
+            } => {
                 let value = lookup(stack, name).filter(|v| v.as_str() != Some(""));
                 match value {
                     Some(value) if !inverted => {
@@ -246,21 +320,45 @@ mod tests {
     #[test]
     fn variables_and_escaping() {
         let vars = [("name", "a&b<c>\"d\"'e'"), ("a.b", "nested"), ("a.c", "2")];
-        assert_eq!(with("x {{ name }} y", &vars), "x a&amp;b&lt;c&gt;&#34;d&#34;&#39;e&#39; y");
-        assert_eq!(with("{{{ name }}}|{{& name}}", &vars), "a&b<c>\"d\"'e'|a&b<c>\"d\"'e'");
-        assert_eq!(with("{{a.b}} {{a.c}} [{{missing}}] [{{a}}] [{{a.x.y}}]", &vars), "nested 2 [] [] []");
+        assert_eq!(
+            with("x {{ name }} y", &vars),
+            "x a&amp;b&lt;c&gt;&#34;d&#34;&#39;e&#39; y"
+        );
+        assert_eq!(
+            with("{{{ name }}}|{{& name}}", &vars),
+            "a&b<c>\"d\"'e'|a&b<c>\"d\"'e'"
+        );
+        assert_eq!(
+            with("{{a.b}} {{a.c}} [{{missing}}] [{{a}}] [{{a.x.y}}]", &vars),
+            "nested 2 [] [] []"
+        );
         assert_eq!(with("no tags: { } }}", &vars), "no tags: { } }}");
     }
 
     #[test]
     fn sections_comments_and_delimiters() {
         let vars = [("on", "yes"), ("off", ""), ("a.b", "1")];
-        assert_eq!(with("{{#on}}A{{/on}}{{^on}}B{{/on}}{{#off}}C{{/off}}{{^off}}D{{/off}}", &vars), "AD");
+        assert_eq!(
+            with(
+                "{{#on}}A{{/on}}{{^on}}B{{/on}}{{#off}}C{{/off}}{{^off}}D{{/off}}",
+                &vars
+            ),
+            "AD"
+        );
         assert_eq!(with("{{#a}}{{b}}{{on}}{{/a}}", &vars), "1yes");
         assert_eq!(with("{{#on}}{{.}}{{/on}}", &vars), "yes");
-        assert_eq!(with("a\n  {{! a comment }}\nb {{! inline }}c\n", &vars), "a\nb c\n");
-        assert_eq!(with("list:\n{{#on}}\n- x\n{{/on}}\nend", &vars), "list:\n- x\nend");
-        assert_eq!(with("{{=<% %>=}}<% on %> {{on}} <%={{ }}=%>{{on}}", &vars), "yes {{on}} yes");
+        assert_eq!(
+            with("a\n  {{! a comment }}\nb {{! inline }}c\n", &vars),
+            "a\nb c\n"
+        );
+        assert_eq!(
+            with("list:\n{{#on}}\n- x\n{{/on}}\nend", &vars),
+            "list:\n- x\nend"
+        );
+        assert_eq!(
+            with("{{=<% %>=}}<% on %> {{on}} <%={{ }}=%>{{on}}", &vars),
+            "yes {{on}} yes"
+        );
         assert_eq!(with("{{> partial}}x", &vars), "x");
     }
 
@@ -268,16 +366,39 @@ mod tests {
     fn mistakes_name_the_line() {
         let fail = |template: &str| render(template, &Value::Null).unwrap_err().to_string();
         assert_eq!(fail("a\n{{ b"), "template line 2: tag {{ is not closed");
-        assert_eq!(fail("{{#a}}\nx"), "template line 1: section a is not closed");
-        assert_eq!(fail("{{/a}}"), "template line 1: section a is closed but was not opened");
-        assert_eq!(fail("{{#a}}{{/b}}"), "template line 1: section a is closed as b");
+        assert_eq!(
+            fail("{{#a}}\nx"),
+            "template line 1: section a is not closed"
+        );
+        assert_eq!(
+            fail("{{/a}}"),
+            "template line 1: section a is closed but was not opened"
+        );
+        assert_eq!(
+            fail("{{#a}}{{/b}}"),
+            "template line 1: section a is closed as b"
+        );
         assert!(fail(&"{{#a}}".repeat(1000)).contains("nested"));
     }
 
     #[test]
     fn odd_input_never_panics() {
-        for template in ["{{", "{{}}", "{{{}}}", "{{{", "{{=", "{{= =}}", "{{#}}{{/}}", "ä{{ö}}ü", "{{#a}}{{#a}}{{/a}}{{/a}}", "{{=| |=}}|x|"] {
-            let _ = render(template, &variables([("a", "b"), ("a.b.c", "d"), ("", "x"), (".", "y")]));
+        for template in [
+            "{{",
+            "{{}}",
+            "{{{}}}",
+            "{{{",
+            "{{=",
+            "{{= =}}",
+            "{{#}}{{/}}",
+            "ä{{ö}}ü",
+            "{{#a}}{{#a}}{{/a}}{{/a}}",
+            "{{=| |=}}|x|",
+        ] {
+            let _ = render(
+                template,
+                &variables([("a", "b"), ("a.b.c", "d"), ("", "x"), (".", "y")]),
+            );
         }
     }
 }

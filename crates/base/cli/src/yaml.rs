@@ -3,7 +3,8 @@
 use ikada_model::yaml::{YamlError, parse_file};
 use serde_json::{Map, Value};
 
-/// One YAML or JSON document as JSON, by the rules of Kuma's tools: `yes` is true, `010` is 8. A repeated key is an error.
+/// One YAML or JSON document as JSON, by the rules of Kuma's tools: `yes` is true, `010` is 8. A
+/// repeated key is an error.
 ///
 /// # Errors
 /// The mistake with its line; prints as one line.
@@ -19,7 +20,9 @@ pub fn text_field<'f>(fields: &'f Map<String, Value>, name: &str) -> Result<&'f 
     match fields.get(name) {
         None | Some(Value::Null) => Ok(""),
         Some(Value::String(text)) => Ok(text),
-        Some(other @ (Value::Bool(_) | Value::Number(_))) => Err(format!("{name}: must be a string, not {other}: put it in quotes")),
+        Some(other @ (Value::Bool(_) | Value::Number(_))) => Err(format!(
+            "{name}: must be a string, not {other}: put it in quotes"
+        )),
         Some(_) => Err(format!("{name}: must be a string")),
     }
 }
@@ -32,7 +35,8 @@ mod tests {
     #[test]
     fn scalars_become_json() {
         let read = |text: &str| parse_yaml(text).unwrap();
-        let text = "a: 1\nb: \"1\"\nc: true\nd: 1.5\ne: null\nf: [x, {k: z}]\ng: 10s\nh: 0777\ni: 2020-01-01\n";
+        let text = "a: 1\nb: \"1\"\nc: true\nd: 1.5\ne: null\nf: [x, {k: z}]\ng: 10s\nh: 0777\ni: \
+                    2020-01-01\n";
         let value = read(text);
         assert_eq!(value["a"], json!(1));
         assert_eq!(value["b"], json!("1"));
@@ -42,9 +46,15 @@ mod tests {
         assert_eq!(value["f"], json!(["x", {"k": "z"}]));
         assert_eq!(value["g"], json!("10s"));
         assert_eq!(value["h"], json!(511));
-        assert_eq!(read("a: yes\nb: off\nc: \"yes\"\n"), json!({"a": true, "b": false, "c": "yes"}));
+        assert_eq!(
+            read("a: yes\nb: off\nc: \"yes\"\n"),
+            json!({"a": true, "b": false, "c": "yes"})
+        );
         assert_eq!(value["i"], json!("2020-01-01"));
-        assert_eq!(read("{\"type\": \"Mesh\", \"name\": \"a\"}"), json!({"type": "Mesh", "name": "a"}));
+        assert_eq!(
+            read("{\"type\": \"Mesh\", \"name\": \"a\"}"),
+            json!({"type": "Mesh", "name": "a"})
+        );
     }
 
     #[test]

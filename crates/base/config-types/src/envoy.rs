@@ -3,7 +3,15 @@
 use std::time::Duration;
 
 /// Kuma's default of `ipam.knownInternalCIDRs`.
-pub const KNOWN_INTERNAL_CIDRS: [&str; 7] = ["10.0.0.0/8", "192.168.0.0/16", "172.16.0.0/12", "fc00::/7", "fd00::/8", "127.0.0.1/32", "::1/128"];
+pub const KNOWN_INTERNAL_CIDRS: [&str; 7] = [
+    "10.0.0.0/8",
+    "192.168.0.0/16",
+    "172.16.0.0/12",
+    "fc00::/7",
+    "fd00::/8",
+    "127.0.0.1/32",
+    "::1/128",
+];
 
 /// Settings (`bootstrapServer.params.*` and what else bootstraps depend on).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,8 @@ use std::{
 
 const DEFAULT_PORT: u16 = 5685;
 
-/// Allows one zone to connect without a token from one network. A stock Kuma zone cannot send a token.
+/// Allows one zone to connect without a token from one network. A stock Kuma zone cannot send a
+/// token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Exemption {
     /// The name of the zone.
@@ -27,10 +28,21 @@ impl FromStr for Exemption {
     fn from_str(text: &str) -> Result<Self, InvalidExemption> {
         let parse = |(zone, sources): (&str, &str)| {
             let (zone, sources) = (zone.trim(), sources.trim());
-            let sources = sources.parse::<IpNet>().or_else(|_| sources.parse::<IpAddr>().map(IpNet::from)).ok()?.trunc();
-            (!zone.is_empty() && ikada_model::ident::mesh_error(zone).is_none()).then(|| Exemption { zone: zone.to_owned(), sources })
+            let sources = sources
+                .parse::<IpNet>()
+                .or_else(|_| sources.parse::<IpAddr>().map(IpNet::from))
+                .ok()?
+                .trunc();
+            (!zone.is_empty() && ikada_model::ident::mesh_error(zone).is_none()).then(|| {
+                Exemption {
+                    zone: zone.to_owned(),
+                    sources,
+                }
+            })
         };
-        text.split_once('=').and_then(parse).ok_or_else(|| InvalidExemption(text.to_owned()))
+        text.split_once('=')
+            .and_then(parse)
+            .ok_or_else(|| InvalidExemption(text.to_owned()))
     }
 }
 
@@ -58,13 +70,16 @@ pub struct Dialing {
     pub token_file: Option<PathBuf>,
     /// In place of the file.
     pub token: Option<String>,
-    /// What other nodes of the cluster have in their configuration. It applies where this node has nothing.
+    /// What other nodes of the cluster have in their configuration. It applies where this node has
+    /// nothing.
     pub inherited: GlobalAccess,
 }
 
 impl fmt::Debug for Dialing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dialing").field("addresses", &self.addresses).finish_non_exhaustive()
+        f.debug_struct("Dialing")
+            .field("addresses", &self.addresses)
+            .finish_non_exhaustive()
     }
 }
 
@@ -77,21 +92,42 @@ pub struct UnreadableFile {
 }
 
 fn read(path: &Path) -> Result<String, UnreadableFile> {
-    ikada_model::text::read(path).map_err(|e| UnreadableFile { path: path.to_owned(), cause: e })
+    ikada_model::text::read(path).map_err(|e| UnreadableFile {
+        path: path.to_owned(),
+        cause: e,
+    })
 }
 
 impl Dialing {
-    /// Each part from the first source that has it: this node's configuration, that of the other nodes, `joined`.
+    /// Each part from the first source that has it: this node's configuration, that of the other
+    /// nodes, `joined`.
     pub fn over(&self, joined: GlobalAccess) -> Result<GlobalAccess, UnreadableFile> {
         let (own, others) = (self.configured()?, self.inherited.clone());
         let has_configured_ca = self.ca_file.is_some() || !others.ca_pem.is_empty();
-        let first = |all: [String; 2]| all.into_iter().find(|text| !text.is_empty()).unwrap_or_default();
+        let first = |all: [String; 2]| {
+            all.into_iter()
+                .find(|text| !text.is_empty())
+                .unwrap_or_default()
+        };
         let has_own_token = self.token_file.is_some() || self.token.is_some();
         Ok(GlobalAccess {
-            addresses: [own.addresses, others.addresses, joined.addresses].into_iter().find(|all| !all.is_empty()).unwrap_or_default(),
-            ca_pem: if self.ca_file.is_some() { own.ca_pem } else { first([others.ca_pem, joined.ca_pem]) },
-            token: if has_own_token { own.token } else { first([others.token, joined.token]).trim().to_owned() },
-            skip_verify: self.skip_verify || others.skip_verify || (joined.skip_verify && !has_configured_ca),
+            addresses: [own.addresses, others.addresses, joined.addresses]
+                .into_iter()
+                .find(|all| !all.is_empty())
+                .unwrap_or_default(),
+            ca_pem: if self.ca_file.is_some() {
+                own.ca_pem
+            } else {
+                first([others.ca_pem, joined.ca_pem])
+            },
+            token: if has_own_token {
+                own.token
+            } else {
+                first([others.token, joined.token]).trim().to_owned()
+            },
+            skip_verify: self.skip_verify
+                || others.skip_verify
+                || (joined.skip_verify && !has_configured_ca),
         })
     }
 
@@ -100,10 +136,21 @@ impl Dialing {
     /// # Errors
     /// A file cannot be read.
     pub fn configured(&self) -> Result<GlobalAccess, UnreadableFile> {
-        let token = self.token_file.as_deref().map(read).transpose()?.or_else(|| self.token.clone()).unwrap_or_default();
+        let token = self
+            .token_file
+            .as_deref()
+            .map(read)
+            .transpose()?
+            .or_else(|| self.token.clone())
+            .unwrap_or_default();
         Ok(GlobalAccess {
             addresses: self.addresses.clone(),
-            ca_pem: self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
+            ca_pem: self
+                .ca_file
+                .as_deref()
+                .map(read)
+                .transpose()?
+                .unwrap_or_default(),
             token: token.trim().to_owned(),
             skip_verify: self.skip_verify,
         })
@@ -134,12 +181,25 @@ pub struct InvalidAddress(String);
 /// Parses one entry of `multizone.zone.globalAddress`.
 pub fn parse_address(address: &str) -> Result<GlobalAddress, InvalidAddress> {
     let parts = |uri: Uri| {
-        let is_secure = uri.scheme_str().filter(|scheme| ["grpc", "grpcs"].contains(scheme))? == "grpcs";
+        let is_secure = uri
+            .scheme_str()
+            .filter(|scheme| ["grpc", "grpcs"].contains(scheme))?
+            == "grpcs";
         let host = uri.host().filter(|host| !host.is_empty())?;
-        let port = uri.port_u16().or((uri.authority()?.as_str() == host).then_some(DEFAULT_PORT))?;
-        Some(GlobalAddress { is_secure, host: host.to_owned(), port })
+        let port = uri
+            .port_u16()
+            .or((uri.authority()?.as_str() == host).then_some(DEFAULT_PORT))?;
+        Some(GlobalAddress {
+            is_secure,
+            host: host.to_owned(),
+            port,
+        })
     };
-    address.parse().ok().and_then(parts).ok_or_else(|| InvalidAddress(address.to_owned()))
+    address
+        .parse()
+        .ok()
+        .and_then(parts)
+        .ok_or_else(|| InvalidAddress(address.to_owned()))
 }
 
 #[cfg(test)]
@@ -148,20 +208,58 @@ mod tests {
 
     #[test]
     fn addresses() {
-        assert_eq!(parse_address("grpcs://global").unwrap(), GlobalAddress { is_secure: true, host: "global".to_owned(), port: 5685 });
-        assert_eq!(parse_address("grpc://[::1]:7/").unwrap(), GlobalAddress { is_secure: false, host: "[::1]".to_owned(), port: 7 });
-        for odd in ["", "global:5685", "https://global:5682", "grpcs://", "grpcs://global:99999", "grpcs://:1"] {
+        assert_eq!(
+            parse_address("grpcs://global").unwrap(),
+            GlobalAddress {
+                is_secure: true,
+                host: "global".to_owned(),
+                port: 5685
+            }
+        );
+        assert_eq!(
+            parse_address("grpc://[::1]:7/").unwrap(),
+            GlobalAddress {
+                is_secure: false,
+                host: "[::1]".to_owned(),
+                port: 7
+            }
+        );
+        for odd in [
+            "",
+            "global:5685",
+            "https://global:5682",
+            "grpcs://",
+            "grpcs://global:99999",
+            "grpcs://:1",
+        ] {
             assert!(parse_address(odd).is_err(), "{odd}");
         }
     }
 
     #[test]
     fn own_settings_come_before_those_of_other_nodes_and_of_the_join() {
-        let access =
-            |from: &str| GlobalAccess { addresses: vec![from.to_owned()], ca_pem: from.to_owned(), token: from.to_owned(), skip_verify: false };
-        let joined = || GlobalAccess { skip_verify: true, ..access("join") };
-        let dialing = Dialing { token: Some("own\n".to_owned()), inherited: access("other"), ..Dialing::default() };
-        assert!(dialing.over(joined()).unwrap() == GlobalAccess { token: "own".to_owned(), ..access("other") });
+        let access = |from: &str| GlobalAccess {
+            addresses: vec![from.to_owned()],
+            ca_pem: from.to_owned(),
+            token: from.to_owned(),
+            skip_verify: false,
+        };
+        let joined = || GlobalAccess {
+            skip_verify: true,
+            ..access("join")
+        };
+        let dialing = Dialing {
+            token: Some("own\n".to_owned()),
+            inherited: access("other"),
+            ..Dialing::default()
+        };
+        assert!(
+            dialing.over(joined()).unwrap()
+                == GlobalAccess {
+                    token: "own".to_owned(),
+                    ..access("other")
+                }
+        );
         assert!(Dialing::default().over(joined()).unwrap() == joined());
     }
 }

@@ -1,4 +1,5 @@
-//! Settings of Raft, by profile: what each is, what follows from them, and which fit a measured network and disk.
+//! Settings of Raft, by profile: what each is, what follows from them, and which fit a measured
+//! network and disk.
 //!
 //! `ikada-raft` describes how the times depend on each other, where it turns them into timeouts.
 
@@ -31,10 +32,12 @@ impl fmt::Display for Profile {
     }
 }
 
-/// Values of a profile. Why each is what it is stands beside [`Settings::lan`] and [`Settings::wan`].
+/// Values of a profile. Why each is what it is stands beside [`Settings::lan`] and
+/// [`Settings::wan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// A leader speaks up this often. Also the budget of one append: round trip, sync of the follower, transfer.
+    /// A leader speaks up this often. Also the budget of one append: round trip, sync of the
+    /// follower, transfer.
     pub heartbeat: Duration,
     /// A follower stands after the lease, which is `election.1`, plus a random time in this range.
     pub election: (Duration, Duration),
@@ -42,7 +45,8 @@ pub struct Settings {
     pub proposal_deadline: Duration,
     /// A snapshot that is sent to another node must have arrived by then.
     pub snapshot_deadline: Duration,
-    /// How long a leader collects writes before it appends them; zero: no longer than the sync before takes.
+    /// How long a leader collects writes before it appends them; zero: no longer than the sync
+    /// before takes.
     pub batch_linger: Duration,
     /// Most entries of one append message; its bytes are bounded as well.
     pub append_entries: u64,
@@ -61,12 +65,14 @@ pub struct Settings {
 /// What follows from settings. Printed at start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Derived {
-    /// For so long after a leader's last word nobody else stands, and for so long after the last answer of a majority it leads.
+    /// For so long after a leader's last word nobody else stands, and for so long after the last
+    /// answer of a majority it leads.
     pub lease: Duration,
-    /// From the death of a leader until another one takes writes, with two rounds of votes within their time: the lease, the longest
-    /// election timeout, a tick, and a heartbeat per round.
+    /// From the death of a leader until another one takes writes, with two rounds of votes within
+    /// their time: the lease, the longest election timeout, a tick, and a heartbeat per round.
     pub worst_failover: Duration,
-    /// Most that an append may take: one heartbeat interval, of which the transport gets three quarters.
+    /// Most that an append may take: one heartbeat interval, of which the transport gets three
+    /// quarters.
     pub append_budget: Duration,
     /// How often Raft looks at its clock.
     pub tick: Duration,
@@ -74,16 +80,26 @@ pub struct Derived {
     pub vote_budget: Duration,
     /// Most that the transfer of a snapshot may take.
     pub snapshot_budget: Duration,
-    /// A leader that a majority does not answer falls silent for so long, so that those which can reach each other elect.
+    /// A leader that a majority does not answer falls silent for so long, so that those which can
+    /// reach each other elect.
     pub silence: Duration,
 }
 
 impl fmt::Display for Derived {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Derived { lease, worst_failover, append_budget, tick, vote_budget, snapshot_budget, silence } = *self;
+        let Derived {
+            lease,
+            worst_failover,
+            append_budget,
+            tick,
+            vote_budget,
+            snapshot_budget,
+            silence,
+        } = *self;
         write!(
             f,
-            "lease {}, worst failover {}, append budget {}, vote budget {}, snapshot budget {}, tick {}, step-down after losing the quorum {}",
+            "lease {}, worst failover {}, append budget {}, vote budget {}, snapshot budget {}, \
+             tick {}, step-down after losing the quorum {}",
             Text(lease),
             Text(worst_failover),
             Text(append_budget),
@@ -108,7 +124,11 @@ impl fmt::Display for Text {
             _ => 2,
         };
         let text = format!("{value:.places$}");
-        let text = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
+        let text = if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.')
+        } else {
+            &text
+        };
         write!(f, "{text} {unit}")
     }
 }
@@ -140,7 +160,8 @@ impl Settings {
     /// For one data centre.
     pub fn lan() -> Self {
         Settings {
-            // Well above a sync of a good disk, so that a slow one does not look like a dead leader.
+            // Well above a sync of a good disk, so that a slow one does not look like a dead
+            // leader.
             heartbeat: ms(100),
             election: (ms(400), ms(600)),
             // Above the longest failover (two leases and the votes) and one retry.
@@ -150,7 +171,8 @@ impl Settings {
             // One sync already serves all that queued up during the one before.
             batch_linger: Duration::ZERO,
             append_entries: 256,
-            // Replaying as many takes a second. A snapshot has the whole state: under load it must not be written every second.
+            // Replaying as many takes a second. A snapshot has the whole state: under load it must
+            // not be written every second.
             snapshot_every: 100_000,
             snapshot_bytes: 32 << 20,
             // A follower that was away for minutes catches up by log.
@@ -188,9 +210,14 @@ impl Settings {
         let tick = self.heartbeat.saturating_mul(13) / 64;
         Derived {
             lease,
-            worst_failover: [lease, self.election.1, tick, self.heartbeat.saturating_mul(2)]
-                .into_iter()
-                .fold(Duration::ZERO, Duration::saturating_add),
+            worst_failover: [
+                lease,
+                self.election.1,
+                tick,
+                self.heartbeat.saturating_mul(2),
+            ]
+            .into_iter()
+            .fold(Duration::ZERO, Duration::saturating_add),
             append_budget: self.heartbeat,
             tick,
             vote_budget: self.election.0,
@@ -208,21 +235,80 @@ impl Settings {
                 wrong.push(what);
             }
         };
-        let Settings { heartbeat, election: (min, max), proposal_deadline, .. } = self;
+        let Settings {
+            heartbeat,
+            election: (min, max),
+            proposal_deadline,
+            ..
+        } = self;
         let d = |d: &Duration| Text(*d).to_string();
         let whole = |d: &Duration| d.subsec_nanos().is_multiple_of(1_000_000);
-        let times = [("heartbeat", heartbeat), ("electionMin", min), ("electionMax", max), ("proposalDeadline", proposal_deadline)];
-        for (name, time) in times.into_iter().chain([("snapshotDeadline", &self.snapshot_deadline), ("batchLinger", &self.batch_linger)]) {
-            must(*time <= LONGEST, format!("{name} {} must be at most {}", d(time), Text(LONGEST)));
-            must(whole(time), format!("{name} {time:?} must be whole milliseconds"));
+        let times = [
+            ("heartbeat", heartbeat),
+            ("electionMin", min),
+            ("electionMax", max),
+            ("proposalDeadline", proposal_deadline),
+        ];
+        for (name, time) in times.into_iter().chain([
+            ("snapshotDeadline", &self.snapshot_deadline),
+            ("batchLinger", &self.batch_linger),
+        ]) {
+            must(
+                *time <= LONGEST,
+                format!("{name} {} must be at most {}", d(time), Text(LONGEST)),
+            );
+            must(
+                whole(time),
+                format!("{name} {time:?} must be whole milliseconds"),
+            );
         }
-        must(*heartbeat >= LEAST_HEARTBEAT, format!("heartbeat {} must be at least {}", d(heartbeat), Text(LEAST_HEARTBEAT)));
+        must(
+            *heartbeat >= LEAST_HEARTBEAT,
+            format!(
+                "heartbeat {} must be at least {}",
+                d(heartbeat),
+                Text(LEAST_HEARTBEAT)
+            ),
+        );
         let twice = heartbeat.saturating_mul(2);
-        must(*min >= twice, format!("electionMin {} must be at least two heartbeats, {}", d(min), Text(twice)));
-        must(max > min, format!("electionMax {} must be above electionMin {}", d(max), d(min)));
-        must(proposal_deadline > max, format!("proposalDeadline {} must be above electionMax {}", d(proposal_deadline), d(max)));
-        must(self.snapshot_deadline >= Duration::from_secs(1), format!("snapshotDeadline {} must be at least 1 s", d(&self.snapshot_deadline)));
-        must(self.batch_linger < *heartbeat, format!("batchLinger {} must be below a heartbeat", d(&self.batch_linger)));
+        must(
+            *min >= twice,
+            format!(
+                "electionMin {} must be at least two heartbeats, {}",
+                d(min),
+                Text(twice)
+            ),
+        );
+        must(
+            max > min,
+            format!(
+                "electionMax {} must be above electionMin {}",
+                d(max),
+                d(min)
+            ),
+        );
+        must(
+            proposal_deadline > max,
+            format!(
+                "proposalDeadline {} must be above electionMax {}",
+                d(proposal_deadline),
+                d(max)
+            ),
+        );
+        must(
+            self.snapshot_deadline >= Duration::from_secs(1),
+            format!(
+                "snapshotDeadline {} must be at least 1 s",
+                d(&self.snapshot_deadline)
+            ),
+        );
+        must(
+            self.batch_linger < *heartbeat,
+            format!(
+                "batchLinger {} must be below a heartbeat",
+                d(&self.batch_linger)
+            ),
+        );
         let sizes = [
             ("appendEntries", self.append_entries, 1, 65_536),
             ("snapshotEvery", self.snapshot_every, 1, 10_000_000),
@@ -232,9 +318,16 @@ impl Settings {
             ("segmentBytes", self.segment_bytes, 1 << 10, 1 << 30),
         ];
         for (name, value, least, most) in sizes {
-            must((least..=most).contains(&value), format!("{name} {value} must be between {least} and {most}"));
+            must(
+                (least..=most).contains(&value),
+                format!("{name} {value} must be between {least} and {most}"),
+            );
         }
-        if wrong.is_empty() { Ok(()) } else { Err(SettingsError(wrong.join("; "))) }
+        if wrong.is_empty() {
+            Ok(())
+        } else {
+            Err(SettingsError(wrong.join("; ")))
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Limits the connections of a server, in total and for each client address.
 //!
-//! Without the second limit, one client could take every connection, even without sending anything. A connection whose task is
-//! [registered](Permit::set_task) is closed when it has no request and its address needs the permit for a new one.
+//! Without the second limit, one client could take every connection, even without sending anything.
+//! A connection whose task is [registered](Permit::set_task) is closed when it has no request and
+//! its address needs the permit for a new one.
 
 use parking_lot::Mutex;
 use std::{
@@ -36,7 +37,8 @@ struct Origin {
     idle: BTreeMap<u64, AbortHandle>,
 }
 
-/// The clients that share a limit: an IPv4 address, or an IPv6 /64 network, because one client can use all of its addresses.
+/// The clients that share a limit: an IPv4 address, or an IPv6 /64 network, because one client can
+/// use all of its addresses.
 fn origin(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
@@ -87,38 +89,77 @@ pub struct Permit {
 }
 
 impl ConnectionLimiter {
-    /// `per_address` is kept below `total`, so that another client can always connect. It defaults to nine tenths of `total`, which leaves room
-    /// for many proxies behind one NAT.
+    /// `per_address` is kept below `total`, so that another client can always connect. It defaults
+    /// to nine tenths of `total`, which leaves room for many proxies behind one NAT.
     pub fn new(total: usize, per_address: Option<usize>) -> Arc<ConnectionLimiter> {
-        let per_address = per_address.unwrap_or(total - total / 10).min(total.saturating_sub(1)).max(1);
-        Arc::new(ConnectionLimiter { total: Arc::new(Semaphore::new(total)), per_address, connections: Mutex::default() })
+        let per_address = per_address
+            .unwrap_or(total - total / 10)
+            .min(total.saturating_sub(1))
+            .max(1);
+        Arc::new(ConnectionLimiter {
+            total: Arc::new(Semaphore::new(total)),
+            per_address,
+            connections: Mutex::default(),
+        })
     }
 
-    /// Waits until the total limit allows another connection. A listener calls this before it accepts, so clients wait in the kernel's queue.
+    /// Waits until the total limit allows another connection. A listener calls this before it
+    /// accepts, so clients wait in the kernel's queue.
     pub async fn reserve(&self) -> Reservation {
-        Reservation { _permit: self.total.clone().acquire_owned().await.expect("the semaphore is never closed") }
+        Reservation {
+            _permit: self
+                .total
+                .clone()
+                .acquire_owned()
+                .await
+                .expect("the semaphore is never closed"),
+        }
     }
 
-    /// Admits a connection. If its address is at the limit, this closes the connection of that address that has been idle for the longest time.
+    /// Admits a connection. If its address is at the limit, this closes the connection of that
+    /// address that has been idle for the longest time.
     ///
     /// # Errors
     /// The address is at the limit and has no idle connection.
-    pub fn admit(self: &Arc<Self>, client: SocketAddr, reservation: Reservation) -> Result<Permit, AddressLimitReached> {
+    pub fn admit(
+        self: &Arc<Self>,
+        client: SocketAddr,
+        reservation: Reservation,
+    ) -> Result<Permit, AddressLimitReached> {
         let origin = origin(client.ip());
         let mut connections = self.connections.lock();
         let of_origin = connections.by_origin.entry(origin).or_default();
         if of_origin.open >= self.per_address {
-            let (_, task) = of_origin.idle.pop_first().ok_or(AddressLimitReached { address: origin, limit: self.per_address })?;
+            let (_, task) = of_origin.idle.pop_first().ok_or(AddressLimitReached {
+                address: origin,
+                limit: self.per_address,
+            })?;
             task.abort();
         }
         of_origin.open += 1;
-        let state = Mutex::new(State { stage: Stage::Head, idle_key: 0, task: None });
-        Ok(Permit { limiter: self.clone(), client, origin, state, _reservation: reservation })
+        let state = Mutex::new(State {
+            stage: Stage::Head,
+            idle_key: 0,
+            task: None,
+        });
+        Ok(Permit {
+            limiter: self.clone(),
+            client,
+            origin,
+            state,
+            _reservation: reservation,
+        })
     }
 
     /// Admits a connection without waiting. It returns `None` if either limit is reached.
     pub fn try_admit(self: &Arc<Self>, client: SocketAddr) -> Option<Permit> {
-        self.admit(client, Reservation { _permit: self.total.clone().try_acquire_owned().ok()? }).ok()
+        self.admit(
+            client,
+            Reservation {
+                _permit: self.total.clone().try_acquire_owned().ok()?,
+            },
+        )
+        .ok()
     }
 
     /// Closes the connection of a client at once, with all its streams.
@@ -129,9 +170,14 @@ impl ConnectionLimiter {
 }
 
 impl Permit {
-    /// Registers the task that serves the connection. The limiter closes the connection by aborting it.
+    /// Registers the task that serves the connection. The limiter closes the connection by aborting
+    /// it.
     pub fn set_task(&self, task: AbortHandle) {
-        self.limiter.connections.lock().tasks.insert(self.client, task.clone());
+        self.limiter
+            .connections
+            .lock()
+            .tasks
+            .insert(self.client, task.clone());
         let mut state = self.state.lock();
         state.task = Some(task);
         if state.stage != Stage::Request {
@@ -140,7 +186,9 @@ impl Permit {
     }
 
     fn add_to_idle(&self, state: &mut State) {
-        let Some(task) = state.task.take() else { return };
+        let Some(task) = state.task.take() else {
+            return;
+        };
         let connections = &mut *self.limiter.connections.lock();
         connections.last_idle_key += 1;
         state.idle_key = connections.last_idle_key;
@@ -159,12 +207,19 @@ impl Permit {
         self.state.lock().stage = Stage::Head;
     }
 
-    /// A request has arrived. The connection is not closed for another one until the request is answered.
+    /// A request has arrived. The connection is not closed for another one until the request is
+    /// answered.
     pub fn request_started(&self) {
         let mut state = self.state.lock();
         if state.stage != Stage::Request {
             state.stage = Stage::Request;
-            let task = self.limiter.connections.lock().by_origin.get_mut(&self.origin).and_then(|origin| origin.idle.remove(&state.idle_key));
+            let task = self
+                .limiter
+                .connections
+                .lock()
+                .by_origin
+                .get_mut(&self.origin)
+                .and_then(|origin| origin.idle.remove(&state.idle_key));
             state.task = task.or(state.task.take());
         }
     }
@@ -200,7 +255,10 @@ mod tests {
         SocketAddr::new(ip.parse().unwrap(), 1)
     }
 
-    async fn connect(limiter: &Arc<ConnectionLimiter>, ip: &str) -> Option<(Permit, tokio::task::JoinHandle<()>)> {
+    async fn connect(
+        limiter: &Arc<ConnectionLimiter>,
+        ip: &str,
+    ) -> Option<(Permit, tokio::task::JoinHandle<()>)> {
         let permit = limiter.admit(client(ip), limiter.reserve().await).ok()?;
         let task = tokio::spawn(std::future::pending());
         permit.set_task(task.abort_handle());
@@ -214,7 +272,8 @@ mod tests {
         for _ in 0..9 {
             mine.push(connect(&limiter, "10.0.0.1").await.unwrap());
         }
-        // Connections with a request stay open. Of the others, the one that has been idle for the longest time is closed first.
+        // Connections with a request stay open. Of the others, the one that has been idle for the
+        // longest time is closed first.
         mine.iter().for_each(|(permit, _)| permit.request_started());
         assert!(connect(&limiter, "10.0.0.1").await.is_none());
         drop(connect(&limiter, "10.0.0.2").await.unwrap());
@@ -237,9 +296,18 @@ mod tests {
     #[test]
     fn without_waiting_both_limits_reject_and_an_ipv6_network_counts_as_one_address() {
         let limiter = ConnectionLimiter::new(3, Some(1));
-        let clients = ["2001:db8::1", "2001:db8::ffff:1:2:3", "2001:db8:0:1::1", "10.0.0.1", "10.0.0.2"];
+        let clients = [
+            "2001:db8::1",
+            "2001:db8::ffff:1:2:3",
+            "2001:db8:0:1::1",
+            "10.0.0.1",
+            "10.0.0.2",
+        ];
         let permits = clients.map(|ip| limiter.try_admit(client(ip)));
-        assert_eq!(permits.each_ref().map(Option::is_some), [true, false, true, true, false]);
+        assert_eq!(
+            permits.each_ref().map(Option::is_some),
+            [true, false, true, true, false]
+        );
         drop(permits);
         assert!(limiter.try_admit(client("10.0.0.2")).is_some());
     }

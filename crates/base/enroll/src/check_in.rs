@@ -1,12 +1,15 @@
-//! The requests that `ikada-dp` sends to the data plane server besides bootstrap and xDS. Kuma answers them with 404.
+//! The requests that `ikada-dp` sends to the data plane server besides bootstrap and xDS. Kuma
+//! answers them with 404.
 
 use serde::{Deserialize, Serialize};
 
-/// `GET` returns the CA of the server's certificate as PEM, without authentication. A joining proxy compares it with the hash in its token.
+/// `GET` returns the CA of the server's certificate as PEM, without authentication. A joining proxy
+/// compares it with the hash in its token.
 pub const CA_PATH: &str = "/ikada/ca";
 /// `POST` takes a [`Request`] and the proxy's token in `authorization`, and returns a [`Response`].
 pub const PATH: &str = "/ikada/check-in";
-/// The claim that makes a token renewable. Its value is the lifetime of each renewed token, in seconds.
+/// The claim that makes a token renewable. Its value is the lifetime of each renewed token, in
+/// seconds.
 pub const RENEW_FOR: &str = "RenewFor";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -46,17 +49,30 @@ const CLONE: &str = "-clone-";
 
 /// The name of the proxy that this one is a clone of, or else the name itself.
 pub fn original_name(name: &str) -> &str {
-    let is_suffix = |text: &str| text.len() == 8 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    name.rsplit_once(CLONE).filter(|(original, suffix)| !original.is_empty() && is_suffix(suffix)).map_or(name, |(original, _)| original)
+    let is_suffix = |text: &str| {
+        text.len() == 8
+            && text
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    name.rsplit_once(CLONE)
+        .filter(|(original, suffix)| !original.is_empty() && is_suffix(suffix))
+        .map_or(name, |(original, _)| original)
 }
 
-/// The name of a clone of the proxy `name`. `machine` is any text that tells the clone's machine from others.
+/// The name of a clone of the proxy `name`. `machine` is any text that tells the clone's machine
+/// from others.
 pub fn clone_name(name: &str, machine: &str) -> String {
     let [a, b, c, d, ..] = ikada_pki::sha256(machine.as_bytes());
-    format!("{}{CLONE}{:08x}", original_name(name), u32::from_be_bytes([a, b, c, d]))
+    format!(
+        "{}{CLONE}{:08x}",
+        original_name(name),
+        u32::from_be_bytes([a, b, c, d])
+    )
 }
 
-/// Whether a token of the proxy `bound` may be renewed for `name`: its own name, or that of a clone. A clone never gets its original's.
+/// Whether a token of the proxy `bound` may be renewed for `name`: its own name, or that of a
+/// clone. A clone never gets its original's.
 pub fn may_renew_as(bound: &str, name: &str) -> bool {
     bound == name || (original_name(name) != name && original_name(name) == original_name(bound))
 }
@@ -67,10 +83,24 @@ mod tests {
 
     #[test]
     fn a_token_reaches_only_the_clones_of_its_proxy() {
-        let (first, second) = (clone_name("db-1", "a"), clone_name(&clone_name("db-1", "a"), "b"));
+        let (first, second) = (
+            clone_name("db-1", "a"),
+            clone_name(&clone_name("db-1", "a"), "b"),
+        );
         assert!(first != second && first.len() == second.len() && original_name(&second) == "db-1");
-        assert!(may_renew_as("db-1", "db-1") && may_renew_as("db-1", &first) && may_renew_as(&first, &second));
-        for name in ["db-2", "db-1-clone-1", "db-1-clone-0123456g", "db-1-0123abcd", &clone_name("db", "a"), &clone_name("db-10", "a")] {
+        assert!(
+            may_renew_as("db-1", "db-1")
+                && may_renew_as("db-1", &first)
+                && may_renew_as(&first, &second)
+        );
+        for name in [
+            "db-2",
+            "db-1-clone-1",
+            "db-1-clone-0123456g",
+            "db-1-0123abcd",
+            &clone_name("db", "a"),
+            &clone_name("db-10", "a"),
+        ] {
             assert!(!may_renew_as("db-1", name), "{name}");
         }
         assert!(!may_renew_as(&first, "db-1"));

@@ -1,4 +1,5 @@
-//! A file for systemd's `EnvironmentFile=`. Changing a variable keeps the operator's other lines as they are.
+//! A file for systemd's `EnvironmentFile=`. Changing a variable keeps the operator's other lines as
+//! they are.
 
 use crate::SetupError;
 
@@ -6,9 +7,13 @@ use crate::SetupError;
 pub struct Environment(Vec<String>);
 
 fn variable(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.split_once('=').filter(|_| !line.trim_start().starts_with(['#', ';']))?;
+    let (name, value) = line
+        .split_once('=')
+        .filter(|_| !line.trim_start().starts_with(['#', ';']))?;
     let value = value.trim();
-    let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    let unquoted = ['"', '\'']
+        .into_iter()
+        .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     Some((name.trim(), unquoted.unwrap_or(value)))
 }
 
@@ -18,31 +23,52 @@ impl Environment {
     }
 
     pub fn variables(&self) -> impl Iterator<Item = (String, String)> {
-        self.0.iter().filter_map(|line| variable(line)).map(|(name, value)| (name.to_owned(), value.to_owned()))
+        self.0
+            .iter()
+            .filter_map(|line| variable(line))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().rev().filter_map(|line| variable(line)).find(|(known, _)| *known == name).map(|(_, value)| value)
+        self.0
+            .iter()
+            .rev()
+            .filter_map(|line| variable(line))
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value)
     }
 
     /// Fails for a value that could add a line or end its quotes.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), SetupError> {
-        if value.chars().any(|c| c.is_control() || "\"'\\$`".contains(c)) {
-            return Err(SetupError::Value { name: name.to_owned() });
+        if value
+            .chars()
+            .any(|c| c.is_control() || "\"'\\$`".contains(c))
+        {
+            return Err(SetupError::Value {
+                name: name.to_owned(),
+            });
         }
         if self.get(name) != Some(value) {
             self.remove(name);
-            self.0.push(if value.contains(' ') { format!("{name}=\"{value}\"") } else { format!("{name}={value}") });
+            self.0.push(if value.contains(' ') {
+                format!("{name}=\"{value}\"")
+            } else {
+                format!("{name}={value}")
+            });
         }
         Ok(())
     }
 
     pub fn remove(&mut self, name: &str) {
-        self.0.retain(|line| variable(line).is_none_or(|(known, _)| known != name));
+        self.0
+            .retain(|line| variable(line).is_none_or(|(known, _)| known != name));
     }
 
     pub fn text(&self) -> String {
-        self.0.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
+        self.0
+            .iter()
+            .flat_map(|line| [line.as_str(), "\n"])
+            .collect()
     }
 }
 

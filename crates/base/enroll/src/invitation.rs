@@ -1,4 +1,5 @@
-//! The token that `ikadactl enroll` prints: `ikada1-`, then zlib-compressed JSON in base64url. zlib's checksum detects a damaged copy.
+//! The token that `ikadactl enroll` prints: `ikada1-`, then zlib-compressed JSON in base64url.
+//! zlib's checksum detects a damaged copy.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,8 @@ pub struct ClusterSettings {
     pub zone: Option<String>,
     pub tls_names: Vec<String>,
     pub profile: Option<String>,
-    /// The cluster's values of the settings that must agree, where they differ from those of `ikada-cp init`.
+    /// The cluster's values of the settings that must agree, where they differ from those of
+    /// `ikada-cp init`.
     pub shared: BTreeMap<String, serde_json::Value>,
     /// Whether `shared` covers all those settings. Earlier versions send only some.
     pub is_complete: bool,
@@ -80,10 +82,20 @@ pub struct ProxyInvitation {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ProxyRole {
-    Sidecar { workload: Workload, port: u16, protocol: String },
-    Gateway { workload: Workload },
-    Ingress { port: u16 },
-    Egress { port: u16 },
+    Sidecar {
+        workload: Workload,
+        port: u16,
+        protocol: String,
+    },
+    Gateway {
+        workload: Workload,
+    },
+    Ingress {
+        port: u16,
+    },
+    Egress {
+        port: u16,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -100,11 +112,20 @@ pub struct Workload {
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum InvitationError {
-    #[error("this is a token for `ikada-cp run --join`: create one for this command with `ikadactl enroll --node`")]
+    #[error(
+        "this is a token for `ikada-cp run --join`: create one for this command with `ikadactl \
+         enroll --node`"
+    )]
     RaftToken,
-    #[error("the token does not begin with {PREFIX:?}: copy the whole line that `ikadactl enroll` printed")]
+    #[error(
+        "the token does not begin with {PREFIX:?}: copy the whole line that `ikadactl enroll` \
+         printed"
+    )]
     NotAToken,
-    #[error("the token is incomplete or was changed: copy the whole line that `ikadactl enroll` printed")]
+    #[error(
+        "the token is incomplete or was changed: copy the whole line that `ikadactl enroll` \
+         printed"
+    )]
     Damaged,
     #[error("the token is from a newer version of Ikada: upgrade this program")]
     Newer,
@@ -122,7 +143,10 @@ impl Invitation {
     pub fn encode(&self) -> std::io::Result<String> {
         let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::best());
         encoder.write_all(&serde_json::to_vec(self)?)?;
-        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(encoder.finish()?)))
+        Ok(format!(
+            "{PREFIX}{}",
+            URL_SAFE_NO_PAD.encode(encoder.finish()?)
+        ))
     }
 
     /// Reads a token. White space is ignored, because terminals and mail break long lines.
@@ -131,11 +155,20 @@ impl Invitation {
         if text.starts_with("ikada-join-") {
             return Err(InvitationError::RaftToken);
         }
-        let body = text.strip_prefix(PREFIX).ok_or(InvitationError::NotAToken)?;
-        let packed = URL_SAFE_NO_PAD.decode(body).map_err(|_| InvitationError::Damaged)?;
-        let (mut inflater, mut json) = (flate2::Decompress::new(true), Vec::with_capacity(MAX_BYTES as usize));
+        let body = text
+            .strip_prefix(PREFIX)
+            .ok_or(InvitationError::NotAToken)?;
+        let packed = URL_SAFE_NO_PAD
+            .decode(body)
+            .map_err(|_| InvitationError::Damaged)?;
+        let (mut inflater, mut json) = (
+            flate2::Decompress::new(true),
+            Vec::with_capacity(MAX_BYTES as usize),
+        );
         match inflater.decompress_vec(&packed, &mut json, flate2::FlushDecompress::Finish) {
-            Ok(flate2::Status::StreamEnd) => serde_json::from_slice(&json).map_err(|_| InvitationError::Newer),
+            Ok(flate2::Status::StreamEnd) => {
+                serde_json::from_slice(&json).map_err(|_| InvitationError::Newer)
+            }
             _ => Err(InvitationError::Damaged),
         }
     }
@@ -145,15 +178,23 @@ impl Invitation {
         if argument != "-" {
             return Invitation::decode(argument);
         }
-        let text = ikada_cli::read_bounded(std::io::stdin().lock(), "the token on standard input", MAX_BYTES);
+        let text = ikada_cli::read_bounded(
+            std::io::stdin().lock(),
+            "the token on standard input",
+            MAX_BYTES,
+        );
         Invitation::decode(&text.map_err(InvitationError::Unreadable)?)
     }
 
     /// The error for a token that was given to the wrong command.
     pub fn wrong_command(&self) -> &'static str {
         match self {
-            Invitation::Node(_) => "this token is for another node of a cluster: run `ikada-cp join TOKEN`",
-            Invitation::Zone(_) => "this token is for the first node of a zone: run `ikada-cp init TOKEN`",
+            Invitation::Node(_) => {
+                "this token is for another node of a cluster: run `ikada-cp join TOKEN`"
+            }
+            Invitation::Zone(_) => {
+                "this token is for the first node of a zone: run `ikada-cp init TOKEN`"
+            }
             Invitation::Proxy(_) => "this token is for a proxy: run `ikada-dp join TOKEN`",
         }
     }
@@ -166,26 +207,50 @@ mod tests {
 
     fn invitation(join_token: &str) -> Invitation {
         let peers = vec!["cp-1:5690".to_owned()];
-        Invitation::Node(NodeInvitation { cluster: "c".into(), peers, join_token: join_token.into(), settings: ClusterSettings::default() })
+        Invitation::Node(NodeInvitation {
+            cluster: "c".into(),
+            peers,
+            join_token: join_token.into(),
+            settings: ClusterSettings::default(),
+        })
     }
 
     #[test]
     fn a_token_survives_line_breaks_and_no_other_damage() {
         let text = invitation("secret").encode().unwrap();
-        assert!(Invitation::decode(&format!(" {}\r\n{}\n", &text[..40], &text[40..])) == Ok(invitation("secret")));
+        assert!(
+            Invitation::decode(&format!(" {}\r\n{}\n", &text[..40], &text[40..]))
+                == Ok(invitation("secret"))
+        );
         for end in 0..text.len() {
             assert!(Invitation::decode(&text[..end]).is_err(), "cut at {end}");
-            let changed = format!("{}{}{}", &text[..end], if &text[end..=end] == "x" { "y" } else { "x" }, &text[end + 1..]);
-            assert!(Invitation::decode(&changed).ok().is_none_or(|read| read == invitation("secret")), "changed at {end}");
+            let changed = format!(
+                "{}{}{}",
+                &text[..end],
+                if &text[end..=end] == "x" { "y" } else { "x" },
+                &text[end + 1..]
+            );
+            assert!(
+                Invitation::decode(&changed)
+                    .ok()
+                    .is_none_or(|read| read == invitation("secret")),
+                "changed at {end}"
+            );
         }
-        assert_eq!(Invitation::decode("ikada-join-AQ").err(), Some(InvitationError::RaftToken));
+        assert_eq!(
+            Invitation::decode("ikada-join-AQ").err(),
+            Some(InvitationError::RaftToken)
+        );
     }
 
     #[test]
     fn a_small_token_cannot_expand_without_limit() {
         let bomb = invitation(&"a".repeat(1 << 20)).encode().unwrap();
         assert!(bomb.len() < 4096);
-        assert_eq!(Invitation::decode(&bomb).err(), Some(InvitationError::Damaged));
+        assert_eq!(
+            Invitation::decode(&bomb).err(),
+            Some(InvitationError::Damaged)
+        );
     }
 
     proptest! {

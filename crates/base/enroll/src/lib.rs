@@ -1,5 +1,6 @@
-//! Sets up a machine with one command. `ikadactl enroll` prints an [`Invitation`] as a token, and `ikada-cp init`, `ikada-cp join` and
-//! `ikada-dp join` turn it into files and a running service on a [`Machine`]. A proxy then stays in touch through [`check_in`].
+//! Sets up a machine with one command. `ikadactl enroll` prints an [`Invitation`] as a token, and
+//! `ikada-cp init`, `ikada-cp join` and `ikada-dp join` turn it into files and a running service on
+//! a [`Machine`]. A proxy then stays in touch through [`check_in`].
 
 pub mod check_in;
 mod environment;
@@ -10,7 +11,8 @@ mod service;
 
 pub use environment::Environment;
 pub use invitation::{
-    ClusterSettings, Invitation, InvitationError, NodeInvitation, ProxyInvitation, ProxyRole, Workload, ZoneInvitation, fingerprint,
+    ClusterSettings, Invitation, InvitationError, NodeInvitation, ProxyInvitation, ProxyRole,
+    Workload, ZoneInvitation, fingerprint,
 };
 pub use machine::{API_SOCKET, Machine, MachineArgs, SetupError, to_yaml};
 pub use service::Wait;

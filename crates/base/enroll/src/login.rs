@@ -1,4 +1,5 @@
-//! The requests with which a proxy exchanges the identity that its cloud gives it for a short-lived token.
+//! The requests with which a proxy exchanges the identity that its cloud gives it for a short-lived
+//! token.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,10 +7,12 @@ use serde::{Deserialize, Serialize};
 pub const PATH: &str = "/ikada/login";
 /// The claim of such a token that names who has proved its identity.
 pub const PRINCIPAL: &str = "Principal";
-/// The signed header that binds a `GetCallerIdentity` to one control plane. Its value is an [`audience`].
+/// The signed header that binds a `GetCallerIdentity` to one control plane. Its value is an
+/// [`audience`].
 pub const AUDIENCE_HEADER: &str = "x-ikada-audience";
 /// The fields of that request.
-pub const GET_CALLER_IDENTITY: [(&str, &str); 2] = [("Action", "GetCallerIdentity"), ("Version", "2011-06-15")];
+pub const GET_CALLER_IDENTITY: [(&str, &str); 2] =
+    [("Action", "GetCallerIdentity"), ("Version", "2011-06-15")];
 
 /// What a proxy needs to sign a request that the control plane will send to AWS.
 #[derive(Serialize, Deserialize)]
@@ -29,7 +32,8 @@ pub enum Proof {
     Jwt(String),
 }
 
-/// The headers that signing has added to a `GetCallerIdentity`. The control plane supplies the rest of the request.
+/// The headers that signing has added to a `GetCallerIdentity`. The control plane supplies the rest
+/// of the request.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AwsProof {
@@ -45,8 +49,14 @@ pub struct Response {
     pub token: String,
 }
 
-/// Names a cluster, and the certificate (DER) that its node has shown to the proxy. The id alone would not do, because a control plane could
-/// claim that of another cluster, and then replay the proof there.
+/// Names a cluster, and the certificate (DER) that its node has shown to the proxy. The id alone
+/// would not do, because a control plane could claim that of another cluster, and then replay the
+/// proof there.
 pub fn audience(cluster: &str, certificate: &[u8]) -> String {
-    format!("{cluster}/{}", ikada_pki::sha256(certificate).map(|byte| format!("{byte:02x}")).concat())
+    format!(
+        "{cluster}/{}",
+        ikada_pki::sha256(certificate)
+            .map(|byte| format!("{byte:02x}"))
+            .concat()
+    )
 }

@@ -1,4 +1,5 @@
-//! The files of the machine that is being set up. Paths are absolute, and `--root` moves all of them below another directory.
+//! The files of the machine that is being set up. Paths are absolute, and `--root` moves all of
+//! them below another directory.
 
 use crate::Environment;
 use clap::Args;
@@ -39,7 +40,11 @@ pub enum SetupError {
     #[error("another command is setting up this machine: wait until it has finished")]
     Busy,
     #[error("cannot {action} {}: {cause}", path.display())]
-    File { action: &'static str, path: PathBuf, cause: io::Error },
+    File {
+        action: &'static str,
+        path: PathBuf,
+        cause: io::Error,
+    },
     #[error("the value for {name} has quotes or control characters")]
     Value { name: String },
     #[error("cannot write YAML: {0}")]
@@ -54,7 +59,11 @@ pub enum SetupError {
 
 pub(crate) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> SetupError {
     let path = path.to_owned();
-    move |cause| SetupError::File { action, path: path.clone(), cause }
+    move |cause| SetupError::File {
+        action,
+        path: path.clone(),
+        cause,
+    }
 }
 
 pub fn to_yaml(value: &Value) -> Result<String, SetupError> {
@@ -84,9 +93,20 @@ impl Machine {
         }
         let path = root.join("run/ikada-setup.lock");
         create_parent(&path)?;
-        let lock = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&path).map_err(failed("open", &path))?;
+        let lock = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(failed("open", &path))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Machine { root, timeout: args.timeout, has_systemd, has_changed: Cell::new(false), _lock: lock }),
+            Ok(()) => Ok(Machine {
+                root,
+                timeout: args.timeout,
+                has_systemd,
+                has_changed: Cell::new(false),
+                _lock: lock,
+            }),
             Err(fs::TryLockError::WouldBlock) => Err(SetupError::Busy),
             Err(fs::TryLockError::Error(cause)) => Err(failed("lock", &path)(cause)),
         }
@@ -115,7 +135,14 @@ impl Machine {
 
     /// Prints the command's last line. Scripts recognize a run without effect by it.
     pub fn finish(&self, text: &str) {
-        self.say(&format!("{text}{}", if self.has_changed.get() { "" } else { " Nothing was changed." }));
+        self.say(&format!(
+            "{text}{}",
+            if self.has_changed.get() {
+                ""
+            } else {
+                " Nothing was changed."
+            }
+        ));
     }
 
     /// Returns `None` if there is no such file.
@@ -130,7 +157,8 @@ impl Machine {
         Ok(Environment::parse(&self.read(path)?.unwrap_or_default()))
     }
 
-    /// Replaces a file atomically and durably, unless it has this content already. Returns whether it did.
+    /// Replaces a file atomically and durably, unless it has this content already. Returns whether
+    /// it did.
     pub fn write(&self, path: &str, content: &str, mode: u32) -> Result<bool, SetupError> {
         if self.read(path)?.as_deref() == Some(content) {
             return Ok(false);
@@ -140,7 +168,8 @@ impl Machine {
         let write = || {
             let mut file = tempfile::NamedTempFile::new_in(directory)?;
             file.write_all(content.as_bytes())?;
-            file.as_file().set_permissions(fs::Permissions::from_mode(mode))?;
+            file.as_file()
+                .set_permissions(fs::Permissions::from_mode(mode))?;
             file.as_file().sync_all()?;
             file.persist(&path)?;
             fs::File::open(directory)?.sync_all()
@@ -154,14 +183,22 @@ impl Machine {
     pub fn mark(&self, path: &str) -> Result<(), SetupError> {
         let path = self.path(path);
         create_parent(&path)?;
-        fs::File::create(&path).and_then(|file| file.sync_all()).map_err(failed("write", &path))
+        fs::File::create(&path)
+            .and_then(|file| file.sync_all())
+            .map_err(failed("write", &path))
     }
 
     /// Removes a file, a link, or a directory with its content, if it exists.
     pub fn remove(&self, path: &str) -> Result<(), SetupError> {
         let path = self.path(path);
-        let Ok(found) = path.symlink_metadata() else { return Ok(()) };
-        let removed = if found.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        let Ok(found) = path.symlink_metadata() else {
+            return Ok(());
+        };
+        let removed = if found.is_dir() {
+            fs::remove_dir_all(&path)
+        } else {
+            fs::remove_file(&path)
+        };
         removed.map_err(failed("remove", &path))?;
         self.changed(&format!("Removed {}", path.display()));
         Ok(())
@@ -170,6 +207,10 @@ impl Machine {
 
 pub(crate) fn create_parent(path: &Path) -> Result<&Path, SetupError> {
     let parent = path.parent().unwrap_or(path);
-    fs::DirBuilder::new().recursive(true).mode(0o755).create(parent).map_err(failed("create", parent))?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o755)
+        .create(parent)
+        .map_err(failed("create", parent))?;
     Ok(parent)
 }

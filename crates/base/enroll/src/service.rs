@@ -1,4 +1,5 @@
-//! Starts and stops services: as systemd units, or as background processes with a PID file in `/run` and a log in `/var/log`.
+//! Starts and stops services: as systemd units, or as background processes with a PID file in
+//! `/run` and a log in `/var/log`.
 
 use crate::{
     Machine, SetupError,
@@ -18,7 +19,8 @@ use std::{
 };
 
 /// The first line of a unit file that is ours to replace or remove.
-const OWN_UNIT: &str = "# Ikada wrote this file because no package provides it. Change it with `systemctl edit`.\n";
+const OWN_UNIT: &str =
+    "# Ikada wrote this file because no package provides it. Change it with `systemctl edit`.\n";
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
 const LOG_LINES: usize = 15;
 const POLL: Duration = Duration::from_millis(100);
@@ -26,16 +28,28 @@ const POLL: Duration = Duration::from_millis(100);
 const QUIET: Duration = Duration::from_secs(3);
 
 fn run(program: &str, args: &[&str], input: &str) -> Result<String, SetupError> {
-    let error = |output: String| SetupError::Command { command: format!("{program} {}", args.join(" ")), output };
+    let error = |output: String| SetupError::Command {
+        command: format!("{program} {}", args.join(" ")),
+        output,
+    };
     let mut command = Command::new(program);
-    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(args)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|e| error(e.to_string()))?;
     // A program that does not read its input reports why.
-    let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+    let _ = child
+        .stdin
+        .take()
+        .map(|mut stdin| stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output().map_err(|e| error(e.to_string()))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        false => Err(error(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+        false => Err(error(
+            String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        )),
     }
 }
 
@@ -47,14 +61,19 @@ fn property(unit: &str, name: &str) -> Result<String, SetupError> {
     systemctl(&["show", "--value", "--property", name, unit])
 }
 
-/// When a process started, which tells it from a later one with the same id. Returns `None` if it has exited.
+/// When a process started, which tells it from a later one with the same id. Returns `None` if it
+/// has exited.
 fn start_time(pid: i32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    fields.get(19).filter(|_| fields[0] != "Z").map(|time| (*time).to_owned())
+    fields
+        .get(19)
+        .filter(|_| fields[0] != "Z")
+        .map(|time| (*time).to_owned())
 }
 
-/// This file exists from a change of a service's configuration until its restart, so that an interrupted command is finished by the next.
+/// This file exists from a change of a service's configuration until its restart, so that an
+/// interrupted command is finished by the next.
 fn restart_marker(unit: &str) -> String {
     format!("/run/{unit}.restart")
 }
@@ -63,8 +82,14 @@ impl Machine {
     /// Fails for a program that a unit with `ProtectHome` and `PrivateTmp` cannot run.
     pub fn check_visible(&self, program: &Path) -> Result<(), SetupError> {
         let real = program.canonicalize().map_err(failed("find", program))?;
-        let is_hidden = ["/home", "/root", "/tmp", "/var/tmp", "/run/user"].iter().any(|hidden| real.starts_with(hidden));
-        if self.has_systemd && is_hidden { Err(SetupError::Hidden(real)) } else { Ok(()) }
+        let is_hidden = ["/home", "/root", "/tmp", "/var/tmp", "/run/user"]
+            .iter()
+            .any(|hidden| real.starts_with(hidden));
+        if self.has_systemd && is_hidden {
+            Err(SetupError::Hidden(real))
+        } else {
+            Ok(())
+        }
     }
 
     /// Creates users and directories from files in the formats of `sysusers.d` and `tmpfiles.d`.
@@ -76,7 +101,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Makes systemd know a unit. A package's file or the operator's is preferred to `text`, in which `program` becomes this program's path.
+    /// Makes systemd know a unit. A package's file or the operator's is preferred to `text`, in
+    /// which `program` becomes this program's path.
     pub fn install_unit(&self, file: &str, text: &str, program: &str) -> Result<(), SetupError> {
         if !self.has_systemd {
             return Ok(());
@@ -84,12 +110,26 @@ impl Machine {
         let path = format!("/etc/systemd/system/{file}");
         match self.read(&path)? {
             Some(present) if present == text => {}
-            Some(present) if !present.starts_with(OWN_UNIT) => self.say(&format!("Keeping your {path}, which differs from this version's unit")),
-            _ if PACKAGED_UNITS.iter().any(|directory| Path::new(directory).join(file).exists()) => self.remove(&path)?,
+            Some(present) if !present.starts_with(OWN_UNIT) => self.say(&format!(
+                "Keeping your {path}, which differs from this version's unit"
+            )),
+            _ if PACKAGED_UNITS
+                .iter()
+                .any(|directory| Path::new(directory).join(file).exists()) =>
+            {
+                self.remove(&path)?
+            }
             _ => {
                 let this = std::env::current_exe().map_err(failed("find", Path::new(program)))?;
                 self.check_visible(&this)?;
-                self.write(&path, &format!("{OWN_UNIT}{}", text.replace(program, &this.to_string_lossy())), 0o644)?;
+                self.write(
+                    &path,
+                    &format!(
+                        "{OWN_UNIT}{}",
+                        text.replace(program, &this.to_string_lossy())
+                    ),
+                    0o644,
+                )?;
             }
         }
         systemctl(&["daemon-reload"]).map(drop)
@@ -98,15 +138,26 @@ impl Machine {
     /// Removes a unit file that [`Machine::install_unit`] wrote.
     pub fn uninstall_unit(&self, file: &str) -> Result<(), SetupError> {
         let path = format!("/etc/systemd/system/{file}");
-        if self.has_systemd && self.read(&path)?.is_some_and(|present| present.starts_with(OWN_UNIT)) {
+        if self.has_systemd
+            && self
+                .read(&path)?
+                .is_some_and(|present| present.starts_with(OWN_UNIT))
+        {
             self.remove(&path)?;
             systemctl(&["daemon-reload"])?;
         }
         Ok(())
     }
 
-    /// Writes a file that the service reads when it starts. If the file changes, [`Machine::start`] restarts the service.
-    pub fn configure(&self, unit: &str, path: &str, content: &str, mode: u32) -> Result<(), SetupError> {
+    /// Writes a file that the service reads when it starts. If the file changes, [`Machine::start`]
+    /// restarts the service.
+    pub fn configure(
+        &self,
+        unit: &str,
+        path: &str,
+        content: &str,
+        mode: u32,
+    ) -> Result<(), SetupError> {
         if self.read(path)?.as_deref() != Some(content) {
             self.mark(&restart_marker(unit))?;
             self.write(path, content, mode)?;
@@ -153,12 +204,31 @@ impl Machine {
     }
 
     fn spawn(&self, unit: &str, command: &mut Command) -> Result<(), SetupError> {
-        let (log, pid_file) = (self.path(&format!("/var/log/{unit}.log")), self.path(&format!("/run/{unit}.pid")));
+        let (log, pid_file) = (
+            self.path(&format!("/var/log/{unit}.log")),
+            self.path(&format!("/run/{unit}.pid")),
+        );
         create_parent(&log)?;
-        let open = || fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&log).map_err(failed("open", &log));
+        let open = || {
+            fs::OpenOptions::new()
+                .create(true)
+                .append(true)
+                .mode(0o600)
+                .open(&log)
+                .map_err(failed("open", &log))
+        };
         let program = PathBuf::from(command.get_program());
-        let pid = command.stdin(Stdio::null()).stdout(open()?).stderr(open()?).spawn().map_err(failed("run", &program))?.id();
-        let started = i32::try_from(pid).ok().and_then(start_time).unwrap_or_default();
+        let pid = command
+            .stdin(Stdio::null())
+            .stdout(open()?)
+            .stderr(open()?)
+            .spawn()
+            .map_err(failed("run", &program))?
+            .id();
+        let started = i32::try_from(pid)
+            .ok()
+            .and_then(start_time)
+            .unwrap_or_default();
         fs::write(&pid_file, format!("{pid}\n{started}\n")).map_err(failed("write", &pid_file))
     }
 
@@ -168,9 +238,15 @@ impl Machine {
             self.changed(&format!("Stopping {unit}"));
         }
         if self.has_systemd {
-            return if property(unit, "LoadState")? == "loaded" { systemctl(&["stop", unit]).map(drop) } else { Ok(()) };
+            return if property(unit, "LoadState")? == "loaded" {
+                systemctl(&["stop", unit]).map(drop)
+            } else {
+                Ok(())
+            };
         }
-        let (Some(pid), start) = (self.process(unit), Instant::now()) else { return Ok(()) };
+        let (Some(pid), start) = (self.process(unit), Instant::now()) else {
+            return Ok(());
+        };
         let _ = kill(pid, Signal::SIGTERM);
         while self.process(unit).is_some() {
             if start.elapsed() > self.timeout {
@@ -193,18 +269,41 @@ impl Machine {
 
     fn not_ready(&self, unit: &str, problem: &str) -> SetupError {
         let log = match self.has_systemd {
-            true => run("journalctl", &["--unit", unit, "--lines", &LOG_LINES.to_string(), "--output", "cat", "--no-pager"], "").ok(),
+            true => run(
+                "journalctl",
+                &[
+                    "--unit",
+                    unit,
+                    "--lines",
+                    &LOG_LINES.to_string(),
+                    "--output",
+                    "cat",
+                    "--no-pager",
+                ],
+                "",
+            )
+            .ok(),
             false => fs::read_to_string(self.path(&format!("/var/log/{unit}.log"))).ok(),
         };
         let lines: Vec<&str> = log.as_deref().unwrap_or_default().lines().collect();
         self.say(&format!("The end of the log of {unit}:"));
-        lines[lines.len().saturating_sub(LOG_LINES)..].iter().for_each(|line| self.say(&format!("  {line}")));
-        SetupError::NotReady { unit: unit.to_owned(), problem: problem.to_owned() }
+        lines[lines.len().saturating_sub(LOG_LINES)..]
+            .iter()
+            .for_each(|line| self.say(&format!("  {line}")));
+        SetupError::NotReady {
+            unit: unit.to_owned(),
+            problem: problem.to_owned(),
+        }
     }
 
     /// Begins to wait for a service that was started.
     pub fn wait<'a>(&'a self, unit: &'a str) -> Wait<'a> {
-        Wait { machine: self, unit, start: Instant::now(), reported: String::new() }
+        Wait {
+            machine: self,
+            unit,
+            start: Instant::now(),
+            reported: String::new(),
+        }
     }
 }
 
@@ -217,7 +316,8 @@ pub struct Wait<'a> {
 }
 
 impl Wait<'_> {
-    /// Sleeps for a moment, and reports what is waited for. Fails, after showing the service's log, if it has exited or the time is over.
+    /// Sleeps for a moment, and reports what is waited for. Fails, after showing the service's log,
+    /// if it has exited or the time is over.
     pub fn pause(&mut self, reason: &str) -> Result<(), SetupError> {
         let (machine, unit, reason) = (self.machine, self.unit, reason.trim());
         std::thread::sleep(POLL);
@@ -230,7 +330,13 @@ impl Wait<'_> {
             return Err(machine.not_ready(unit, "has exited; its log is above"));
         }
         if self.start.elapsed() > machine.timeout {
-            return Err(machine.not_ready(unit, &format!("is not ready after {:?} (--timeout), and keeps trying: {reason}", machine.timeout)));
+            return Err(machine.not_ready(
+                unit,
+                &format!(
+                    "is not ready after {:?} (--timeout), and keeps trying: {reason}",
+                    machine.timeout
+                ),
+            ));
         }
         if self.start.elapsed() > QUIET && self.reported != reason {
             machine.say(&format!("Waiting for {unit}: {reason}"));
@@ -239,7 +345,8 @@ impl Wait<'_> {
         Ok(())
     }
 
-    /// Waits until systemd calls the unit running, which a unit of `Type=notify` is when it is ready.
+    /// Waits until systemd calls the unit running, which a unit of `Type=notify` is when it is
+    /// ready.
     pub fn until_active(&mut self) -> Result<(), SetupError> {
         while self.machine.has_systemd && property(self.unit, "SubState")? != "running" {
             self.pause("it is starting")?;

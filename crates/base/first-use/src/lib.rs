@@ -1,10 +1,11 @@
 //! What the control plane and `ikada-dp` agree on so that Envoy gets a service at its first use.
 //!
-//! The control plane [`mark`]s the listeners and clusters that can wait, and gives the outbound passthrough listeners a filter chain for the virtual
-//! IPs. That chain holds a connection in a rate limit filter until `ikada-dp` has loaded its service, and then leads it back into Envoy.
+//! The control plane [`mark`]s the listeners and clusters that can wait, and gives the outbound
+//! passthrough listeners a filter chain for the virtual IPs. That chain holds a connection in a
+//! rate limit filter until `ikada-dp` has loaded its service, and then leads it back into Envoy.
 //!
-//! `ikada-dp` ACKs a response when Envoy has ACKed the part that is loaded. If Envoy rejects a resource at its first use, `ikada-dp` subscribes to
-//! it again, and NACKs the response.
+//! `ikada-dp` ACKs a response when Envoy has ACKed the part that is loaded. If Envoy rejects a
+//! resource at its first use, `ikada-dp` subscribes to it again, and NACKs the response.
 #![forbid(unsafe_code)]
 
 use prost::{
@@ -15,10 +16,12 @@ use std::time::Duration;
 
 /// The feature with which a proxy asks for marks and for the filter chain.
 pub const FEATURE: &str = "feature-services-on-first-use";
-/// The response header of a delta ADS stream whose server knows the feature, and takes a [`Report`].
+/// The response header of a delta ADS stream whose server knows the feature, and takes a
+/// [`Report`].
 pub const HEADER: &str = "ikada-first-use";
 
-/// The prefix of the filter chain's statistics, and the name of the listener that hands a held connection to its service.
+/// The prefix of the filter chain's statistics, and the name of the listener that hands a held
+/// connection to its service.
 pub const NAME: &str = "system_first_use";
 /// The static cluster through which the rate limit filter asks `ikada-dp`.
 pub const HOLD_CLUSTER: &str = "system_first_use_hold";
@@ -65,7 +68,8 @@ pub struct Report {
     pub endpoints: Vec<String>,
 }
 
-/// Returns an encoded listener or cluster with a last field that says that it can wait for its first use.
+/// Returns an encoded listener or cluster with a last field that says that it can wait for its
+/// first use.
 pub fn mark(body: &[u8], needs: &Needs) -> Vec<u8> {
     let mut marked = Vec::with_capacity(body.len() + message::encoded_len(NEEDS_FIELD, needs));
     marked.extend_from_slice(body);

@@ -7,8 +7,9 @@ enum Inside {
     Array,
 }
 
-/// The first syntax error of `text`, e.g. `invalid character 'n' looking for beginning of object key string`. `None` when Go finds none.
-/// Bytes that are no UTF-8 are fine inside strings, as they are in Go.
+/// The first syntax error of `text`, e.g. `invalid character 'n' looking for beginning of object
+/// key string`. `None` when Go finds none. Bytes that are no UTF-8 are fine inside strings, as they
+/// are in Go.
 pub fn syntax_error(text: &[u8]) -> Option<String> {
     Scanner { text, at: 0 }.document().err()
 }
@@ -23,7 +24,10 @@ impl Scanner<'_> {
         self.text.get(self.at).copied()
     }
     fn skip_blanks(&mut self) {
-        while self.peek().is_some_and(|b| matches!(b, b' ' | b'\t' | b'\r' | b'\n')) {
+        while self
+            .peek()
+            .is_some_and(|b| matches!(b, b' ' | b'\t' | b'\r' | b'\n'))
+        {
             self.at += 1;
         }
     }
@@ -89,7 +93,9 @@ impl Scanner<'_> {
                         self.at += 1;
                         break;
                     }
-                    (Some(Inside::Object), _) => return Err(self.unexpected("after object key:value pair")),
+                    (Some(Inside::Object), _) => {
+                        return Err(self.unexpected("after object key:value pair"));
+                    }
                     (Some(Inside::Array), _) => return Err(self.unexpected("after array element")),
                 }
             }
@@ -121,12 +127,16 @@ impl Scanner<'_> {
                 Some(b'\\') => {
                     self.at += 1;
                     match self.peek() {
-                        Some(b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => self.at += 1,
+                        Some(b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => {
+                            self.at += 1
+                        }
                         Some(b'u') => {
                             self.at += 1;
                             for _ in 0..4 {
                                 if !self.peek().is_some_and(|b| b.is_ascii_hexdigit()) {
-                                    return Err(self.unexpected("in \\u hexadecimal character escape"));
+                                    return Err(
+                                        self.unexpected("in \\u hexadecimal character escape")
+                                    );
                                 }
                                 self.at += 1;
                             }
@@ -177,7 +187,10 @@ impl Scanner<'_> {
         self.at += 1;
         for expected in word.bytes().skip(1) {
             if self.peek() != Some(expected) {
-                return Err(self.unexpected(&format!("in literal {word} (expecting '{}')", char::from(expected))));
+                return Err(self.unexpected(&format!(
+                    "in literal {word} (expecting '{}')",
+                    char::from(expected)
+                )));
             }
             self.at += 1;
         }
@@ -205,29 +218,68 @@ mod tests {
     #[test]
     fn texts() {
         for (text, error) in [
-            ("{, }", "invalid character ',' looking for beginning of object key string"),
-            ("{not json", "invalid character 'n' looking for beginning of object key string"),
+            (
+                "{, }",
+                "invalid character ',' looking for beginning of object key string",
+            ),
+            (
+                "{not json",
+                "invalid character 'n' looking for beginning of object key string",
+            ),
             ("", "unexpected end of JSON input"),
             ("{\"a\" 1}", "invalid character '1' after object key"),
-            ("{\"a\": 1 \"b\"}", "invalid character '\"' after object key:value pair"),
-            ("{\"a\": 1,}", "invalid character '}' looking for beginning of object key string"),
+            (
+                "{\"a\": 1 \"b\"}",
+                "invalid character '\"' after object key:value pair",
+            ),
+            (
+                "{\"a\": 1,}",
+                "invalid character '}' looking for beginning of object key string",
+            ),
             ("[1 2]", "invalid character '2' after array element"),
-            ("[1,]", "invalid character ']' looking for beginning of value"),
+            (
+                "[1,]",
+                "invalid character ']' looking for beginning of value",
+            ),
             ("{} x", "invalid character 'x' after top-level value"),
-            ("tru3", "invalid character '3' in literal true (expecting 'e')"),
+            (
+                "tru3",
+                "invalid character '3' in literal true (expecting 'e')",
+            ),
             ("-a", "invalid character 'a' in numeric literal"),
-            ("1.x", "invalid character 'x' after decimal point in numeric literal"),
-            ("1ex", "invalid character 'x' in exponent of numeric literal"),
+            (
+                "1.x",
+                "invalid character 'x' after decimal point in numeric literal",
+            ),
+            (
+                "1ex",
+                "invalid character 'x' in exponent of numeric literal",
+            ),
             ("01", "invalid character '1' after top-level value"),
             ("\"a\nb\"", "invalid character '\\n' in string literal"),
             ("\"\\x\"", "invalid character 'x' in string escape code"),
-            ("\"\\u00g0\"", "invalid character 'g' in \\u hexadecimal character escape"),
-            ("'a'", "invalid character '\\'' looking for beginning of value"),
+            (
+                "\"\\u00g0\"",
+                "invalid character 'g' in \\u hexadecimal character escape",
+            ),
+            (
+                "'a'",
+                "invalid character '\\'' looking for beginning of value",
+            ),
             ("{\"a\": [", "unexpected end of JSON input"),
         ] {
-            assert_eq!(syntax_error(text.as_bytes()).as_deref(), Some(error), "{text}");
+            assert_eq!(
+                syntax_error(text.as_bytes()).as_deref(),
+                Some(error),
+                "{text}"
+            );
         }
-        for text in ["{}", " [] ", "[1, {\"a\": [\"\\u00e9\", -0.5e+3, null, true, false]}]", "0"] {
+        for text in [
+            "{}",
+            " [] ",
+            "[1, {\"a\": [\"\\u00e9\", -0.5e+3, null, true, false]}]",
+            "0",
+        ] {
             assert_eq!(syntax_error(text.as_bytes()), None, "{text}");
         }
         assert_eq!(syntax_error(b"\"\xff\""), None);

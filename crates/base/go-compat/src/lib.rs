@@ -1,6 +1,8 @@
-//! Emulates the parts of Go's standard library that Kuma's users see: quoting, durations, JSON errors, regular expressions and templates.
+//! Emulates the parts of Go's standard library that Kuma's users see: quoting, durations, JSON
+//! errors, regular expressions and templates.
 //!
-//! Kuma is written in Go, so its resources use Go's syntax and its error messages use Go's wording. This crate knows nothing about meshes.
+//! Kuma is written in Go, so its resources use Go's syntax and its error messages use Go's wording.
+//! This crate knows nothing about meshes.
 
 pub mod json;
 pub mod regex;
@@ -49,7 +51,8 @@ pub fn json_type(value: &Value) -> &'static str {
     }
 }
 
-/// `time.ParseDuration`: a sign, then numbers with units (`ns us µs ms s m h`), or `0`. Returns nanoseconds; errors are Go's texts.
+/// `time.ParseDuration`: a sign, then numbers with units (`ns us µs ms s m h`), or `0`. Returns
+/// nanoseconds; errors are Go's texts.
 pub fn parse_duration(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let (negative, mut rest) = match text.strip_prefix('-') {
@@ -69,13 +72,16 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         let whole = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         let (digits, after) = rest.split_at(whole);
         let (fraction, after) = match after.strip_prefix('.') {
-            Some(tail) => tail.split_at(tail.len() - tail.trim_start_matches(|c: char| c.is_ascii_digit()).len()),
+            Some(tail) => tail
+                .split_at(tail.len() - tail.trim_start_matches(|c: char| c.is_ascii_digit()).len()),
             None => ("", after),
         };
         if digits.is_empty() && fraction.is_empty() {
             return Err(invalid());
         }
-        let unit_len = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
+        let unit_len = after
+            .find(|c: char| c == '.' || c.is_ascii_digit())
+            .unwrap_or(after.len());
         let (unit, tail) = after.split_at(unit_len);
         let scale: i128 = match unit {
             "" => return Err(format!("time: missing unit in duration {}", quote(text))),
@@ -86,16 +92,28 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
             other => {
-                return Err(format!("time: unknown unit {} in duration {}", quote(other), quote(text)));
+                return Err(format!(
+                    "time: unknown unit {} in duration {}",
+                    quote(other),
+                    quote(text)
+                ));
             }
         };
-        let whole: i128 = if digits.is_empty() { 0 } else { digits.parse().map_err(|_| invalid())? };
+        let whole: i128 = if digits.is_empty() {
+            0
+        } else {
+            digits.parse().map_err(|_| invalid())?
+        };
         if whole > LIMIT / scale {
             return Err(invalid());
         }
         // 18 digits are below the nanosecond for every unit.
         let fraction = fraction.get(..18).unwrap_or(fraction);
-        let part: i128 = if fraction.is_empty() { 0 } else { fraction.parse().map_err(|_| invalid())? };
+        let part: i128 = if fraction.is_empty() {
+            0
+        } else {
+            fraction.parse().map_err(|_| invalid())?
+        };
         total += whole * scale + part * scale / 10_i128.pow(fraction.len() as u32);
         if total > LIMIT {
             return Err(invalid());
@@ -184,7 +202,10 @@ mod tests {
             ("5x", "time: unknown unit \"x\" in duration \"5x\""),
             ("1d", "time: unknown unit \"d\" in duration \"1d\""),
             (".", "time: invalid duration \".\""),
-            ("9999999999999h", "time: invalid duration \"9999999999999h\""),
+            (
+                "9999999999999h",
+                "time: invalid duration \"9999999999999h\"",
+            ),
         ] {
             assert_eq!(parse_duration(text), Err(error.to_owned()), "{text}");
         }

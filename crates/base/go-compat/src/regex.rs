@@ -6,7 +6,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// The `size_limit` with which every translation compiles. Go allows 128 MiB; here every sidecar keeps a program for each pattern.
+/// The `size_limit` with which every translation compiles. Go allows 128 MiB; here every sidecar
+/// keeps a program for each pattern.
 pub const SIZE_LIMIT: usize = 10 << 20;
 /// The highest count of a repetition, and of nested ones multiplied.
 const MAX_COUNT: usize = 1000;
@@ -21,16 +22,23 @@ const NOTHING: &str = r"[^\x00-\x{10FFFF}]";
 const BAD_RANGE: &str = "invalid character class range";
 const BAD_COUNT: &str = "invalid repeat count";
 
-/// The pattern for the `regex` crate that matches what `pattern` matches in Go, or the error of `regexp.Compile`. Groups keep their numbers
-/// and lose their names. The limits of depth and size are those of the `regex` crate, which are reached before Go's.
+/// The pattern for the `regex` crate that matches what `pattern` matches in Go, or the error of
+/// `regexp.Compile`. Groups keep their numbers and lose their names. The limits of depth and size
+/// are those of the `regex` crate, which are reached before Go's.
 pub fn translate(pattern: &str) -> Result<String, String> {
     translate_with_size(pattern).map(|(translation, _)| translation)
 }
 
 /// As [`translate`], with an upper bound of the bytes that the pattern takes once compiled.
 pub fn translate_with_size(pattern: &str) -> Result<(String, usize), String> {
-    let after_names = pattern.rfind(":]").map_or(usize::MAX, |at| pattern.len() - at);
-    let mut reader = Reader { rest: pattern, after_names, ..Reader::default() };
+    let after_names = pattern
+        .rfind(":]")
+        .map_or(usize::MAX, |at| pattern.len() - at);
+    let mut reader = Reader {
+        rest: pattern,
+        after_names,
+        ..Reader::default()
+    };
     let mut repetition = None;
     while !reader.rest.is_empty() {
         let start = reader.rest;
@@ -49,7 +57,9 @@ pub fn translate_with_size(pattern: &str) -> Result<(String, usize), String> {
         return Err(error("expression too large", pattern));
     }
     // Depth is all that the parser can object to.
-    Parser::new().parse(&reader.out).map_err(|_| error("expression nests too deeply", pattern))?;
+    Parser::new()
+        .parse(&reader.out)
+        .map_err(|_| error("expression nests too deeply", pattern))?;
     Ok((reader.out, reader.group.total().bytes))
 }
 
@@ -57,7 +67,8 @@ fn error(reason: &str, text: &str) -> String {
     format!("error parsing regexp: {reason}: `{text}`")
 }
 
-/// Flags are applied to each item as it is written: Go lets them stand between an item and its repetition.
+/// Flags are applied to each item as it is written: Go lets them stand between an item and its
+/// repetition.
 #[derive(Clone, Copy, Default)]
 struct Flags {
     ignore_case: bool,
@@ -86,7 +97,14 @@ struct Group {
 impl Group {
     fn total(&self) -> Size {
         let last = self.last.unwrap_or_default();
-        Size { copies: self.earlier.copies.max(last.copies).max(1), bytes: self.earlier.bytes.saturating_add(last.bytes).saturating_add(STEP) }
+        Size {
+            copies: self.earlier.copies.max(last.copies).max(1),
+            bytes: self
+                .earlier
+                .bytes
+                .saturating_add(last.bytes)
+                .saturating_add(STEP),
+        }
     }
 
     fn advance(&mut self, item: Option<Size>) {
@@ -113,7 +131,10 @@ impl<'a> Reader<'a> {
     }
 
     fn eat(&mut self, prefix: &str) -> bool {
-        self.rest.strip_prefix(prefix).map(|rest| self.rest = rest).is_some()
+        self.rest
+            .strip_prefix(prefix)
+            .map(|rest| self.rest = rest)
+            .is_some()
     }
 
     /// Reads past the next `end` and gives what is before it.
@@ -125,7 +146,10 @@ impl<'a> Reader<'a> {
 
     /// An error that quotes what was read since `start` was the rest.
     fn fail<T>(&self, reason: &str, start: &str) -> Result<T, String> {
-        Err(error(reason, start.strip_suffix(self.rest).unwrap_or(start)))
+        Err(error(
+            reason,
+            start.strip_suffix(self.rest).unwrap_or(start),
+        ))
     }
 
     /// The least and the most of a repetition, if one is next.
@@ -139,7 +163,9 @@ impl<'a> Reader<'a> {
             _ => None,
         };
         match counts {
-            Some((least, most)) if !(least..=MAX_COUNT).contains(&most.unwrap_or(least)) => return self.fail(BAD_COUNT, start),
+            Some((least, most)) if !(least..=MAX_COUNT).contains(&most.unwrap_or(least)) => {
+                return self.fail(BAD_COUNT, start);
+            }
             Some(_) => {}
             None => self.rest = start,
         }
@@ -157,24 +183,42 @@ impl<'a> Reader<'a> {
 
     /// Digits without a leading zero.
     fn number(&mut self) -> Option<usize> {
-        let (digits, rest) = self.rest.split_at_checked(self.rest.bytes().take_while(u8::is_ascii_digit).count())?;
+        let (digits, rest) = self
+            .rest
+            .split_at_checked(self.rest.bytes().take_while(u8::is_ascii_digit).count())?;
         self.rest = rest;
-        (digits == "0" || digits.starts_with(|c| c != '0')).then(|| digits.parse().unwrap_or(usize::MAX))
+        (digits == "0" || digits.starts_with(|c| c != '0'))
+            .then(|| digits.parse().unwrap_or(usize::MAX))
     }
 
     /// Repeats the last item. `previous` is where a repetition starts that ends right at `start`.
-    fn repeat(&mut self, least: usize, most: Option<usize>, start: &str, previous: Option<&str>) -> Result<(), String> {
+    fn repeat(
+        &mut self,
+        least: usize,
+        most: Option<usize>,
+        start: &str,
+        previous: Option<&str>,
+    ) -> Result<(), String> {
         let lazy = self.eat("?") != self.group.flags.lazy;
         if let Some(previous) = previous {
             return self.fail("invalid nested repetition operator", previous);
         }
-        let Some(item) = self.group.last else { return self.fail("missing argument to repetition operator", start) };
+        let Some(item) = self.group.last else {
+            return self.fail("missing argument to repetition operator", start);
+        };
         let times = most.unwrap_or(least).max(1);
-        let copies = if most == Some(0) { 1 } else { item.copies * times };
+        let copies = if most == Some(0) {
+            1
+        } else {
+            item.copies * times
+        };
         if copies > MAX_COUNT {
             return self.fail(BAD_COUNT, start);
         }
-        self.group.last = Some(Size { copies, bytes: item.bytes.saturating_add(STEP).saturating_mul(times) });
+        self.group.last = Some(Size {
+            copies,
+            bytes: item.bytes.saturating_add(STEP).saturating_mul(times),
+        });
         let most = most.map(|most| most.to_string()).unwrap_or_default();
         self.out += &format!("{{{least},{most}}}{}", if lazy { "?" } else { "" });
         Ok(())
@@ -190,7 +234,10 @@ impl<'a> Reader<'a> {
             self.open(start)?;
         } else if self.eat(")") {
             let inner = self.group.total();
-            self.group = self.outer.pop().ok_or_else(|| error("unexpected )", pattern))?;
+            self.group = self
+                .outer
+                .pop()
+                .ok_or_else(|| error("unexpected )", pattern))?;
             self.group.advance(Some(inner));
             self.out.push(')');
         } else if self.eat("|") {
@@ -199,13 +246,30 @@ impl<'a> Reader<'a> {
         } else if self.eat("[") {
             self.class(start)?;
         } else if self.eat(".") {
-            self.write(if flags.dot_is_all { "(?s:.)" } else { "." }, WIDE_RANGE, false);
+            self.write(
+                if flags.dot_is_all { "(?s:.)" } else { "." },
+                WIDE_RANGE,
+                false,
+            );
         } else if self.eat(r"\Q") {
-            let quoted = self.until(r"\E").unwrap_or_else(|| std::mem::take(&mut self.rest));
+            let quoted = self
+                .until(r"\E")
+                .unwrap_or_else(|| std::mem::take(&mut self.rest));
             quoted.chars().for_each(|c| self.literal(c.into()));
         } else {
-            let (begin, end) = if flags.multi_line { ("(?m:^)", "(?m:$)") } else { ("^", "$") };
-            let places = [("^", begin), ("$", end), (r"\A", "^"), (r"\z", "$"), (r"\b", r"(?-u:\b)"), (r"\B", r"(?-u:\B)")];
+            let (begin, end) = if flags.multi_line {
+                ("(?m:^)", "(?m:$)")
+            } else {
+                ("^", "$")
+            };
+            let places = [
+                ("^", begin),
+                ("$", end),
+                (r"\A", "^"),
+                (r"\z", "$"),
+                (r"\b", r"(?-u:\b)"),
+                (r"\B", r"(?-u:\B)"),
+            ];
             if let Some((_, place)) = places.into_iter().find(|(go, _)| self.eat(go)) {
                 self.write(place, 0, false);
             } else if let Some(code) = self.character()? {
@@ -217,12 +281,23 @@ impl<'a> Reader<'a> {
 
     fn write(&mut self, item: &str, bytes: usize, has_case: bool) {
         let folds = has_case && self.group.flags.ignore_case;
-        self.out.extend(if folds { ["(?i:", item, ")"] } else { ["", item, ""] });
-        self.group.advance(Some(Size { copies: 1, bytes: bytes.saturating_add(if folds { 4 * STEP } else { 0 }) }));
+        self.out.extend(if folds {
+            ["(?i:", item, ")"]
+        } else {
+            ["", item, ""]
+        });
+        self.group.advance(Some(Size {
+            copies: 1,
+            bytes: bytes.saturating_add(if folds { 4 * STEP } else { 0 }),
+        }));
     }
 
     fn literal(&mut self, code: u32) {
-        self.write(&char::from_u32(code).map_or_else(|| NOTHING.to_owned(), escaped), STEP, true);
+        self.write(
+            &char::from_u32(code).map_or_else(|| NOTHING.to_owned(), escaped),
+            STEP,
+            true,
+        );
     }
 
     /// What follows `(`: the start of a group, or flags for the rest of this one.
@@ -230,7 +305,9 @@ impl<'a> Reader<'a> {
         let mut flags = self.group.flags;
         let mut opening = "(";
         if !matches!(self.rest, "?P<" | "?<") && (self.eat("?P<") || self.eat("?<")) {
-            let Some(name) = self.until(">") else { return Err(error("invalid named capture", start)) };
+            let Some(name) = self.until(">") else {
+                return Err(error("invalid named capture", start));
+            };
             if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
                 return self.fail("invalid named capture", start);
             }
@@ -255,19 +332,31 @@ impl<'a> Reader<'a> {
                 previous = next;
             }
         }
-        self.outer.push(std::mem::replace(&mut self.group, Group { flags, ..Group::default() }));
+        self.outer.push(std::mem::replace(
+            &mut self.group,
+            Group {
+                flags,
+                ..Group::default()
+            },
+        ));
         self.out += opening;
         Ok(())
     }
 
     /// What follows `[`.
     fn class(&mut self, start: &str) -> Result<(), String> {
-        let (negation, mut bytes) = if self.eat("^") { ("^", WIDE_RANGE) } else { ("", 0) };
+        let (negation, mut bytes) = if self.eat("^") {
+            ("^", WIDE_RANGE)
+        } else {
+            ("", 0)
+        };
         let mut members = String::new();
         while members.is_empty() || !self.eat("]") {
             let member = match self.posix_class(&mut members)? {
                 Some(bytes) => bytes,
-                None => self.named_class(&mut members)?.map_or_else(|| self.range(&mut members, start), Ok)?,
+                None => self
+                    .named_class(&mut members)?
+                    .map_or_else(|| self.range(&mut members, start), Ok)?,
             };
             bytes = bytes.saturating_add(member);
         }
@@ -280,12 +369,19 @@ impl<'a> Reader<'a> {
         let start = self.rest;
         let unclosed = || error("missing closing ]", class);
         let low = self.character()?.ok_or_else(unclosed)?;
-        let high = if !self.rest.starts_with("-]") && self.eat("-") { self.character()?.ok_or_else(unclosed)? } else { low };
+        let high = if !self.rest.starts_with("-]") && self.eat("-") {
+            self.character()?.ok_or_else(unclosed)?
+        } else {
+            low
+        };
         if high < low {
             return self.fail(BAD_RANGE, start);
         }
         // Go can name surrogates, which no text has.
-        match (char::from_u32(low).unwrap_or('\u{E000}'), char::from_u32(high).unwrap_or('\u{D7FF}')) {
+        match (
+            char::from_u32(low).unwrap_or('\u{E000}'),
+            char::from_u32(high).unwrap_or('\u{D7FF}'),
+        ) {
             (low, high) if low > high => *members += NOTHING,
             (low, high) if low == high => *members += &escaped(low),
             (low, high) => *members += &format!("{}-{}", escaped(low), escaped(high)),
@@ -308,13 +404,19 @@ impl<'a> Reader<'a> {
             return self.fail(BAD_RANGE, start);
         }
         *members += &format!("[:{name}:]");
-        Ok(Some(if name.starts_with('^') { WIDE_RANGE } else { STEP }))
+        Ok(Some(if name.starts_with('^') {
+            WIDE_RANGE
+        } else {
+            STEP
+        }))
     }
 
     /// Adds `\d`, `\pL` or the like, if that is next, and gives its size.
     fn named_class(&mut self, members: &mut String) -> Result<Option<usize>, String> {
         let start = self.rest;
-        let [b'\\', letter, ..] = *start.as_bytes() else { return Ok(None) };
+        let [b'\\', letter, ..] = *start.as_bytes() else {
+            return Ok(None);
+        };
         let mut negated = letter.is_ascii_uppercase();
         let ascii = match letter.to_ascii_lowercase() {
             b'd' => Some("0-9"),
@@ -327,10 +429,17 @@ impl<'a> Reader<'a> {
         let (class, bytes) = if let Some(ascii) = ascii {
             (ascii.to_owned(), if negated { WIDE_RANGE } else { STEP })
         } else {
-            let name =
-                if self.eat("{") { self.until("}").ok_or_else(|| error(BAD_RANGE, start))?.to_owned() } else { self.next().into_iter().collect() };
+            let name = if self.eat("{") {
+                self.until("}")
+                    .ok_or_else(|| error(BAD_RANGE, start))?
+                    .to_owned()
+            } else {
+                self.next().into_iter().collect()
+            };
             negated ^= name.starts_with('^');
-            let Some(class) = unicode_class(name.strip_prefix('^').unwrap_or(&name)) else { return self.fail(BAD_RANGE, start) };
+            let Some(class) = unicode_class(name.strip_prefix('^').unwrap_or(&name)) else {
+                return self.fail(BAD_RANGE, start);
+            };
             (class, UNICODE_CLASS)
         };
         members.extend([if negated { "[^" } else { "[" }, &class, "]"]);
@@ -343,16 +452,23 @@ impl<'a> Reader<'a> {
         if !self.eat(r"\") {
             return Ok(self.next().map(u32::from));
         }
-        let code = match self.next().ok_or_else(|| error("trailing backslash at end of expression", ""))? {
+        let code = match self
+            .next()
+            .ok_or_else(|| error("trailing backslash at end of expression", ""))?
+        {
             // A single digit other than 0 would refer to a group.
-            first @ '0'..='7' if first == '0' || self.octal_digit().is_some() => first.to_digit(8).map(|mut code| {
-                for _ in 0..2 {
-                    let Some(digit) = self.octal_digit() else { break };
-                    code = code * 8 + digit;
-                    self.next();
-                }
-                code
-            }),
+            first @ '0'..='7' if first == '0' || self.octal_digit().is_some() => {
+                first.to_digit(8).map(|mut code| {
+                    for _ in 0..2 {
+                        let Some(digit) = self.octal_digit() else {
+                            break;
+                        };
+                        code = code * 8 + digit;
+                        self.next();
+                    }
+                    code
+                })
+            }
             'x' => self.hexadecimal(),
             'a' => Some(0x07),
             't' => Some(0x09),
@@ -362,7 +478,11 @@ impl<'a> Reader<'a> {
             'r' => Some(0x0D),
             sign => (sign.is_ascii() && !sign.is_ascii_alphanumeric()).then_some(sign.into()),
         };
-        if code.is_none() { self.fail("invalid escape sequence", start) } else { Ok(code) }
+        if code.is_none() {
+            self.fail("invalid escape sequence", start)
+        } else {
+            Ok(code)
+        }
     }
 
     fn octal_digit(&self) -> Option<u32> {
@@ -377,7 +497,8 @@ impl<'a> Reader<'a> {
         }
         let mut code = self.next()?.to_digit(16)?;
         while !self.eat("}") {
-            code = Some(code * 16 + self.next()?.to_digit(16)?).filter(|code| *code <= char::MAX.into())?;
+            code = Some(code * 16 + self.next()?.to_digit(16)?)
+                .filter(|code| *code <= char::MAX.into())?;
         }
         Some(code)
     }
@@ -398,19 +519,29 @@ fn unicode_class(name: &str) -> Option<String> {
     if name.starts_with("is") || !name.bytes().all(|b| b.is_ascii_lowercase()) {
         return None;
     }
-    let is_code = name.len() == 4 && !["ahom", "cham", "kawi", "lisu", "miao", "modi", "newa", "thai", "toto"].contains(&name.as_str());
+    let is_code = name.len() == 4
+        && ![
+            "ahom", "cham", "kawi", "lisu", "miao", "modi", "newa", "thai", "toto",
+        ]
+        .contains(&name.as_str());
     let properties: &[&str] = if is_code { &["gc"] } else { &["gc", "sc"] };
-    properties.iter().map(|property| format!(r"\p{{{property}={name}}}")).find(|class| exists(class))
+    properties
+        .iter()
+        .map(|property| format!(r"\p{{{property}={name}}}"))
+        .find(|class| exists(class))
 }
 
-/// Asking builds the class, with thousands of ranges: each of the few hundred that exist is asked for once.
+/// Asking builds the class, with thousands of ranges: each of the few hundred that exist is asked
+/// for once.
 fn exists(class: &str) -> bool {
     static KNOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     if known().contains(class) {
         return true;
     }
-    regex_syntax::parse(class).map(|_| known().insert(class.to_owned())).is_ok()
+    regex_syntax::parse(class)
+        .map(|_| known().insert(class.to_owned()))
+        .is_ok()
 }
 
 #[cfg(test)]
@@ -420,7 +551,10 @@ mod tests {
     use regex::{Regex, RegexBuilder};
 
     fn compile(translation: &str) -> Regex {
-        RegexBuilder::new(translation).size_limit(SIZE_LIMIT).build().unwrap()
+        RegexBuilder::new(translation)
+            .size_limit(SIZE_LIMIT)
+            .build()
+            .unwrap()
     }
 
     #[test]
@@ -450,7 +584,13 @@ mod tests {
             (r"\x{D800}|\p{Cs}|[\x{D800}-\x{DFFF}]", "a", None),
             ("((a{1000}){0}){2}(b{10}){0,100}", "a", Some("")),
         ] {
-            assert_eq!(compile(&translate(pattern).unwrap()).find(text).map(|found| found.as_str()), found, "{pattern}");
+            assert_eq!(
+                compile(&translate(pattern).unwrap())
+                    .find(text)
+                    .map(|found| found.as_str()),
+                found,
+                "{pattern}"
+            );
         }
     }
 
@@ -473,14 +613,20 @@ mod tests {
             ("[[:nope:]]", "invalid character class range: `[:nope:]`"),
             (r"\p{Nope}", r"invalid character class range: `\p{Nope}`"),
             (r"\p{Grek}", r"invalid character class range: `\p{Grek}`"),
-            (r"\p{Alphabetic}", r"invalid character class range: `\p{Alphabetic}`"),
+            (
+                r"\p{Alphabetic}",
+                r"invalid character class range: `\p{Alphabetic}`",
+            ),
             (r"\C", r"invalid escape sequence: `\C`"),
             (r"(a)\1", r"invalid escape sequence: `\1`"),
             (r"[\b]", r"invalid escape sequence: `\b`"),
             (r"\x{110000}", r"invalid escape sequence: `\x{110000`"),
             (r"a\", "trailing backslash at end of expression: ``"),
         ] {
-            assert_eq!(translate(pattern), Err(format!("error parsing regexp: {expected}")));
+            assert_eq!(
+                translate(pattern),
+                Err(format!("error parsing regexp: {expected}"))
+            );
         }
     }
 
@@ -488,9 +634,13 @@ mod tests {
     fn limits() {
         let nested = |depth| "(".repeat(depth) + &")".repeat(depth);
         compile(&translate(&nested(100)).unwrap());
-        for (pattern, reason) in
-            [(nested(10_000), "expression nests too deeply"), (format!("({}){{1000}}", "a".repeat(4000)), "expression too large")]
-        {
+        for (pattern, reason) in [
+            (nested(10_000), "expression nests too deeply"),
+            (
+                format!("({}){{1000}}", "a".repeat(4000)),
+                "expression too large",
+            ),
+        ] {
             assert_eq!(translate(&pattern), Err(error(reason, &pattern)));
         }
     }

@@ -1,9 +1,12 @@
-//! Texts with `{{ … }}` as Go's `text/template` reads them: names of hosts and identities are made of them.
+//! Texts with `{{ … }}` as Go's `text/template` reads them: names of hosts and identities are made
+//! of them.
 //!
-//! There are pipelines, variables, `if` and `with`, and Go's functions for logic, comparison and strings. Loops, nested templates and the rest are
-//! refused by name. Errors are Go's texts, which clients see.
+//! There are pipelines, variables, `if` and `with`, and Go's functions for logic, comparison and
+//! strings. Loops, nested templates and the rest are refused by name. Errors are Go's texts, which
+//! clients see.
 //!
-//! Anybody may have written a template. Each of its commands runs once at most, so that the limits on size and depth bound time and memory.
+//! Anybody may have written a template. Each of its commands runs once at most, so that the limits
+//! on size and depth bound time and memory.
 
 mod format;
 mod functions;
@@ -26,7 +29,8 @@ const MAX_DEPTH: usize = 16;
 pub trait Data {
     /// `.Name`; `None` when there is no such field.
     fn field(&self, name: &str) -> Option<String>;
-    /// [`Data::field`] where the template is prepared for an empty one: `if .Name`, `with .Name`, `or .Name "other"`.
+    /// [`Data::field`] where the template is prepared for an empty one: `if .Name`, `with .Name`,
+    /// `or .Name "other"`.
     fn optional_field(&self, name: &str) -> Option<String> {
         self.field(name)
     }
@@ -63,28 +67,44 @@ impl Template {
         self.uses.fields.contains(field)
     }
 
-    /// Whether any branch calls this function of [`Data`] with this argument, or with one that is only known when it is rendered.
+    /// Whether any branch calls this function of [`Data`] with this argument, or with one that is
+    /// only known when it is rendered.
     pub fn may_call(&self, function: &str, argument: &str) -> bool {
-        self.uses.arguments.iter().any(|(name, known)| name == function && known.as_deref().is_none_or(|a| a == argument))
+        self.uses
+            .arguments
+            .iter()
+            .any(|(name, known)| name == function && known.as_deref().is_none_or(|a| a == argument))
     }
 
-    /// Whether it has branches or functions of Go. What such a one gives for some data says nothing of what it gives for other data.
+    /// Whether it has branches or functions of Go. What such a one gives for some data says nothing
+    /// of what it gives for other data.
     pub fn has_logic(&self) -> bool {
         self.uses.branches || !self.uses.builtins.is_empty()
     }
 
-    /// Whether it compares, measures or takes apart values. Without that its branches only tell empty ones from others.
+    /// Whether it compares, measures or takes apart values. Without that its branches only tell
+    /// empty ones from others.
     pub fn inspects_values(&self) -> bool {
-        self.uses.builtins.iter().any(|name| !["and", "or", "not", "print"].contains(name))
+        self.uses
+            .builtins
+            .iter()
+            .any(|name| !["and", "or", "not", "print"].contains(name))
     }
 }
 
 /// The error for what Go knows and this does not.
 fn unsupported(what: &str) -> String {
-    format!("{} is not supported by this control plane", crate::quote(what))
+    format!(
+        "{} is not supported by this control plane",
+        crate::quote(what)
+    )
 }
 
 /// Refuses more than [`MAX_BYTES`].
 fn check_size(what: &str, bytes: usize) -> Result<(), String> {
-    if bytes > MAX_BYTES { Err(format!("{what} is longer than {MAX_BYTES} bytes")) } else { Ok(()) }
+    if bytes > MAX_BYTES {
+        Err(format!("{what} is longer than {MAX_BYTES} bytes"))
+    } else {
+        Ok(())
+    }
 }

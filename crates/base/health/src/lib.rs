@@ -1,7 +1,9 @@
-//! Defines the health of a cluster, a zone, a proxy, a service and a policy. `ikadactl check`, the API, the GUI and the metrics only present it.
+//! Defines the health of a cluster, a zone, a proxy, a service and a policy. `ikadactl check`, the
+//! API, the GUI and the metrics only present it.
 //!
-//! It computes from Raft's own state, from connections and from NACKs, and does no I/O. What a node cannot know is unknown, and never healthy.
-//! A [`Vantage`] says what the node can know, and a [`Survey`] has the result for all proxies and services.
+//! It computes from Raft's own state, from connections and from NACKs, and does no I/O. What a node
+//! cannot know is unknown, and never healthy. A [`Vantage`] says what the node can know, and a
+//! [`Survey`] has the result for all proxies and services.
 
 pub mod cluster;
 pub mod policy;

@@ -1,4 +1,5 @@
-//! Whether the proxies that a policy selects have it. Whether it can act on them at all is a matter of admission's warnings.
+//! Whether the proxies that a policy selects have it. Whether it can act on them at all is a matter
+//! of admission's warnings.
 
 use crate::{
     proxy::{ProxyHealth, Vantage, insight_of, recorded_error},
@@ -22,21 +23,37 @@ pub struct Rollout<'w> {
 impl<'w> Rollout<'w> {
     /// It reads every proxy of the mesh, so call it off the async runtime.
     pub fn of(world: &'w World, vantage: &'w Vantage, mesh: &str) -> Self {
-        let mut rollout = Rollout { in_sync: BTreeMap::new(), in_doubt: Vec::new(), global: vantage.zone.is_none().then_some(world) };
+        let mut rollout = Rollout {
+            in_sync: BTreeMap::new(),
+            in_doubt: Vec::new(),
+            global: vantage.zone.is_none().then_some(world),
+        };
         for proxy in world.list_in(Kind::Dataplane, mesh) {
             let health = vantage.proxy(world, proxy);
             if !health.is_connected() {
-                rollout.in_doubt.extend(matches!(health, ProxyHealth::Unknown(_)).then_some((&**proxy, health)));
+                rollout.in_doubt.extend(
+                    matches!(health, ProxyHealth::Unknown(_)).then_some((&**proxy, health)),
+                );
                 continue;
             }
             match insight_of(world, proxy).and_then(recorded_error) {
                 // The revisions of a zone are not those of its global.
                 Some(ProxyHealth::Rejects { error, .. }) if vantage.zone.is_none() => {
-                    rollout.in_doubt.push((proxy, ProxyHealth::Rejects { error, acked_revision: None }));
+                    rollout.in_doubt.push((
+                        proxy,
+                        ProxyHealth::Rejects {
+                            error,
+                            acked_revision: None,
+                        },
+                    ));
                 }
                 // A duplicate name takes the place of a NACK in the insight, so it may hide one.
                 Some(fault) => rollout.in_doubt.push((proxy, fault)),
-                None => rollout.in_sync.entry(vantage.zone_of(proxy)).or_default().push(proxy),
+                None => rollout
+                    .in_sync
+                    .entry(vantage.zone_of(proxy))
+                    .or_default()
+                    .push(proxy),
             }
         }
         rollout
@@ -44,13 +61,21 @@ impl<'w> Rollout<'w> {
 
     /// The health of a policy. `selects` says whether it selects a Dataplane.
     ///
-    /// A NACK does not say which policy caused it. A proxy that has sent one keeps the policies that it had ACKed, and lacks all later versions.
+    /// A NACK does not say which policy caused it. A proxy that has sent one keeps the policies
+    /// that it had ACKed, and lacks all later versions.
     pub fn policy(&self, policy: &Resource, selects: impl Fn(&Resource) -> bool) -> HealthStatus {
-        let (mut lacking, mut first_error, mut doubt, mut is_applied) = (0_usize, None, None, false);
+        let (mut lacking, mut first_error, mut doubt, mut is_applied) =
+            (0_usize, None, None, false);
         for (proxy, health) in self.in_doubt.iter().filter(|(proxy, _)| selects(proxy)) {
             match health {
-                ProxyHealth::Rejects { acked_revision: Some(acked), .. } if *acked >= policy.version => is_applied = true,
-                ProxyHealth::Rejects { acked_revision: Some(_), error } => {
+                ProxyHealth::Rejects {
+                    acked_revision: Some(acked),
+                    ..
+                } if *acked >= policy.version => is_applied = true,
+                ProxyHealth::Rejects {
+                    acked_revision: Some(_),
+                    error,
+                } => {
                     lacking += 1;
                     first_error.get_or_insert((proxy.display_name(), error));
                 }
@@ -60,27 +85,47 @@ impl<'w> Rollout<'w> {
         // A zone has its own policies, whatever the global sends it.
         let global = self.global.filter(|_| policy.label(ORIGIN) != Some("zone"));
         let (mut missing, mut unconfirmed) = (None, None);
-        for (zone, proxy) in self.in_sync.iter().filter_map(|(zone, proxies)| Some((zone, proxies.iter().find(|proxy| selects(proxy))?))) {
+        for (zone, proxy) in self.in_sync.iter().filter_map(|(zone, proxies)| {
+            Some((zone, proxies.iter().find(|proxy| selects(proxy))?))
+        }) {
             match global.and_then(|world| ZoneHealth::of(world, zone).gap(policy)) {
                 Some(Gap::Missing(why)) => missing = missing.or(Some((zone, why))),
-                Some(Gap::Possible(why)) => unconfirmed = unconfirmed.or(Some((proxy.display_name(), why))),
+                Some(Gap::Possible(why)) => {
+                    unconfirmed = unconfirmed.or(Some((proxy.display_name(), why)))
+                }
                 None => is_applied = true,
             }
         }
-        let state_if_lacking = if is_applied || unconfirmed.is_some() { HealthState::Degraded } else { HealthState::Failing };
+        let state_if_lacking = if is_applied || unconfirmed.is_some() {
+            HealthState::Degraded
+        } else {
+            HealthState::Failing
+        };
         if let Some((zone, why)) = missing {
             return state_if_lacking.because(format!("the zone {zone:?} lacks it: {why}"));
         }
         match (first_error, doubt, unconfirmed) {
             (Some((name, error)), ..) => {
-                let who = if lacking == 1 { format!("the proxy {name:?} lacks it") } else { format!("{lacking} proxies lack it, such as {name:?}") };
+                let who = if lacking == 1 {
+                    format!("the proxy {name:?} lacks it")
+                } else {
+                    format!("{lacking} proxies lack it, such as {name:?}")
+                };
                 state_if_lacking.because(format!("{who}: {error}"))
             }
             (_, Some((name, health)), _) => {
-                let state = if health.is_connected() { HealthState::Degraded } else { HealthState::Unknown };
-                state.because(format!("the proxy {name:?} may lack it, because {}", health.status().reason))
+                let state = if health.is_connected() {
+                    HealthState::Degraded
+                } else {
+                    HealthState::Unknown
+                };
+                state.because(format!(
+                    "the proxy {name:?} may lack it, because {}",
+                    health.status().reason
+                ))
             }
-            (.., Some((name, why))) => HealthState::Unknown.because(format!("the proxy {name:?} may lack it, because {why}")),
+            (.., Some((name, why))) => HealthState::Unknown
+                .because(format!("the proxy {name:?} may lack it, because {why}")),
             _ if is_applied => HealthStatus::HEALTHY,
             _ => HealthState::Unknown.because("it selects no connected proxy"),
         }

@@ -9,14 +9,17 @@ use ikada_model::{
     Dataplane, DataplaneInsight, ProxyId, Resource,
     dataplane::State,
     dataplane_insight::Subscription,
-    kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight},
+    kinds::{
+        zone_egress::ZoneEgress, zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight,
+    },
     labels::ORIGIN,
 };
 use ikada_world::World;
 use serde_json::Value;
 use std::{collections::BTreeSet, fmt};
 
-/// Earlier releases and synced insights report a duplicate name only with a `lastError` that begins with this.
+/// Earlier releases and synced insights report a duplicate name only with a `lastError` that begins
+/// with this.
 const DUPLICATE_NAME: &str = "two proxies are called";
 
 /// What a node can know about proxies.
@@ -28,7 +31,8 @@ pub struct Vantage {
     pub is_current: bool,
     /// The control plane writes the insights of proxies.
     pub has_insights: bool,
-    /// The ids of the zone's running processes. A stream of any other has ended, although its insight shows it as open for minutes.
+    /// The ids of the zone's running processes. A stream of any other has ended, although its
+    /// insight shows it as open for minutes.
     pub instances: Option<BTreeSet<String>>,
 }
 
@@ -57,7 +61,8 @@ pub enum ProxyHealth {
     Unknown(Blind),
     NeverConnected,
     Disconnected,
-    /// The process that it was connected to has ended or is cut off, and it has not connected to another.
+    /// The process that it was connected to has ended or is cut off, and it has not connected to
+    /// another.
     NodeLost,
     /// It has moved to another address, and still registers this one.
     StaleAddress(String),
@@ -81,7 +86,9 @@ impl ProxyHealth {
         match self {
             ProxyHealth::Healthy => HealthState::Healthy,
             ProxyHealth::Unknown(_) => HealthState::Unknown,
-            ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => HealthState::Offline,
+            ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => {
+                HealthState::Offline
+            }
             ProxyHealth::NotReady { ready: 1.., .. } => HealthState::Degraded,
             _ => HealthState::Failing,
         }
@@ -97,7 +104,9 @@ impl ProxyHealth {
         Some(match self {
             ProxyHealth::Healthy => return None,
             ProxyHealth::Unknown(_) => Cause::ProxiesUnknown,
-            ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => Cause::ProxyOffline,
+            ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => {
+                Cause::ProxyOffline
+            }
             ProxyHealth::StaleAddress(_) => Cause::ProxyAddressStale,
             ProxyHealth::DuplicateName(_) => Cause::ProxyDuplicateName,
             ProxyHealth::Rejects { .. } => Cause::ProxyRejects,
@@ -111,31 +120,54 @@ impl ProxyHealth {
             ProxyHealth::Unknown(why) => why.to_string(),
             ProxyHealth::NeverConnected => "it has never connected".to_owned(),
             ProxyHealth::Disconnected => "it is not connected".to_owned(),
-            ProxyHealth::NodeLost => "its node has stopped or is cut off, and it has not connected to another".to_owned(),
-            ProxyHealth::StaleAddress(address) => format!("it now connects from another address, but its clients are still sent to {address}"),
+            ProxyHealth::NodeLost => {
+                "its node has stopped or is cut off, and it has not connected to another".to_owned()
+            }
+            ProxyHealth::StaleAddress(address) => format!(
+                "it now connects from another address, but its clients are still sent to {address}"
+            ),
             ProxyHealth::DuplicateName(text) => text.clone(),
-            ProxyHealth::Rejects { error, .. } => format!("it lacks its current configuration: {error}"),
-            ProxyHealth::NotReady { ready, total } => format!("{ready} of its {total} ports are ready"),
+            ProxyHealth::Rejects { error, .. } => {
+                format!("it lacks its current configuration: {error}")
+            }
+            ProxyHealth::NotReady { ready, total } => {
+                format!("{ready} of its {total} ports are ready")
+            }
         })
     }
 }
 
 fn subscriptions(insight: &Resource) -> &[Subscription] {
     let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
-    insight.view::<DataplaneInsight>().map(|insight| &insight.subscriptions[..]).or_else(of_zone_proxy).unwrap_or_default()
+    insight
+        .view::<DataplaneInsight>()
+        .map(|insight| &insight.subscriptions[..])
+        .or_else(of_zone_proxy)
+        .unwrap_or_default()
 }
 
 pub(crate) fn insight_of<'w>(world: &'w World, proxy: &Resource) -> Option<&'w Resource> {
-    world.get(&ProxyId::of(&proxy.key)?.insight()).map(|insight| &**insight)
+    world
+        .get(&ProxyId::of(&proxy.key)?.insight())
+        .map(|insight| &**insight)
 }
 
-/// The insight, if it may have the field. The search of the text spares parsing the insights of healthy proxies.
+/// The insight, if it may have the field. The search of the text spares parsing the insights of
+/// healthy proxies.
 fn parsed_for(insight: &Resource, quoted_field: &str) -> Option<Value> {
-    insight.spec.text().contains(quoted_field).then(|| insight.spec.parsed())
+    insight
+        .spec
+        .text()
+        .contains(quoted_field)
+        .then(|| insight.spec.parsed())
 }
 
 fn stale_address(insight: &Resource) -> Option<ProxyHealth> {
-    Some(ProxyHealth::StaleAddress(parsed_for(insight, "\"staleAddress\"")?["staleAddress"].as_str()?.to_owned()))
+    Some(ProxyHealth::StaleAddress(
+        parsed_for(insight, "\"staleAddress\"")?["staleAddress"]
+            .as_str()?
+            .to_owned(),
+    ))
 }
 
 /// The error that the proxy's node has recorded. A proxy can have one beside a stale address.
@@ -145,24 +177,52 @@ pub(crate) fn recorded_error(insight: &Resource) -> Option<ProxyHealth> {
     Some(if error.starts_with(DUPLICATE_NAME) {
         ProxyHealth::DuplicateName(error)
     } else {
-        ProxyHealth::Rejects { error, acked_revision: insight["ackedRevision"].as_u64() }
+        ProxyHealth::Rejects {
+            error,
+            acked_revision: insight["ackedRevision"].as_u64(),
+        }
     })
 }
 
 fn readiness(proxy: &Resource) -> Option<ProxyHealth> {
-    let networking = &proxy.view::<Dataplane>().filter(|dataplane| !dataplane.is_gateway())?.networking;
-    let inbounds = networking.inbound.iter().filter(|inbound| inbound.state != State::Ignored).map(|inbound| inbound.is_healthy());
-    let ports = inbounds.chain(networking.listeners.iter().map(|listener| listener.state == State::Ready));
-    let (ready, total) = ports.fold((0, 0), |(ready, total), is_ready| (ready + usize::from(is_ready), total + 1));
+    let networking = &proxy
+        .view::<Dataplane>()
+        .filter(|dataplane| !dataplane.is_gateway())?
+        .networking;
+    let inbounds = networking
+        .inbound
+        .iter()
+        .filter(|inbound| inbound.state != State::Ignored)
+        .map(|inbound| inbound.is_healthy());
+    let ports = inbounds.chain(
+        networking
+            .listeners
+            .iter()
+            .map(|listener| listener.state == State::Ready),
+    );
+    let (ready, total) = ports.fold((0, 0), |(ready, total), is_ready| {
+        (ready + usize::from(is_ready), total + 1)
+    });
     (ready < total).then_some(ProxyHealth::NotReady { ready, total })
 }
 
 impl Vantage {
-    /// The zone of a proxy or of a MeshService. A zone owns what it has not been sent by the global, also under an earlier name of its own.
+    /// The zone of a proxy or of a MeshService. A zone owns what it has not been sent by the
+    /// global, also under an earlier name of its own.
     pub fn zone_of<'a>(&'a self, resource: &'a Resource) -> &'a str {
-        let own = self.zone.as_deref().filter(|_| resource.label(ORIGIN) != Some("global"));
-        let named = resource.view::<ZoneIngress>().map(|ingress| &ingress.zone).or_else(|| Some(&resource.view::<ZoneEgress>()?.zone));
-        named.map(String::as_str).filter(|zone| !zone.is_empty()).or(own).unwrap_or(resource.zone())
+        let own = self
+            .zone
+            .as_deref()
+            .filter(|_| resource.label(ORIGIN) != Some("global"));
+        let named = resource
+            .view::<ZoneIngress>()
+            .map(|ingress| &ingress.zone)
+            .or_else(|| Some(&resource.view::<ZoneEgress>()?.zone));
+        named
+            .map(String::as_str)
+            .filter(|zone| !zone.is_empty())
+            .or(own)
+            .unwrap_or(resource.zone())
     }
 
     /// Whether this control plane has the proxies of a zone.
@@ -179,27 +239,44 @@ impl Vantage {
         }
     }
 
-    /// Why a zone may have other resources in a mesh than this global, although it is connected. The health of its proxies is still known.
+    /// Why a zone may have other resources in a mesh than this global, although it is connected.
+    /// The health of its proxies is still known.
     pub fn out_of_sync(&self, world: &World, zone: &str, mesh: &str) -> Option<&'static str> {
-        self.zone.is_none().then(|| ZoneHealth::of(world, zone))?.difference(mesh)
+        self.zone
+            .is_none()
+            .then(|| ZoneHealth::of(world, zone))?
+            .difference(mesh)
     }
 
     /// The health of a Dataplane, ZoneIngress or ZoneEgress.
     pub fn proxy(&self, world: &World, proxy: &Resource) -> ProxyHealth {
-        self.blind(world, self.zone_of(proxy)).map_or_else(|| self.last_report(world, proxy), ProxyHealth::Unknown)
+        self.blind(world, self.zone_of(proxy))
+            .map_or_else(|| self.last_report(world, proxy), ProxyHealth::Unknown)
     }
 
     /// The health of a proxy as it was last recorded, even if that may be old.
     pub fn last_report(&self, world: &World, proxy: &Resource) -> ProxyHealth {
         let insight = insight_of(world, proxy).filter(|insight| !subscriptions(insight).is_empty());
-        let Some(insight) = insight else { return ProxyHealth::NeverConnected };
-        let mut open = subscriptions(insight).iter().filter(|stream| stream.connect_time.is_some() && stream.disconnect_time.is_none()).peekable();
+        let Some(insight) = insight else {
+            return ProxyHealth::NeverConnected;
+        };
+        let mut open = subscriptions(insight)
+            .iter()
+            .filter(|stream| stream.connect_time.is_some() && stream.disconnect_time.is_none())
+            .peekable();
         if open.peek().is_none() {
             return ProxyHealth::Disconnected;
         }
-        if !open.any(|stream| self.instances.as_ref().is_none_or(|running| running.contains(&*stream.control_plane_instance_id))) {
+        if !open.any(|stream| {
+            self.instances
+                .as_ref()
+                .is_none_or(|running| running.contains(&*stream.control_plane_instance_id))
+        }) {
             return ProxyHealth::NodeLost;
         }
-        stale_address(insight).or_else(|| recorded_error(insight)).or_else(|| readiness(proxy)).unwrap_or(ProxyHealth::Healthy)
+        stale_address(insight)
+            .or_else(|| recorded_error(insight))
+            .or_else(|| readiness(proxy))
+            .unwrap_or(ProxyHealth::Healthy)
     }
 }

@@ -1,4 +1,5 @@
-//! The health of all proxies and services. It takes one pass over the proxies, and keeps only those that are not healthy.
+//! The health of all proxies and services. It takes one pass over the proxies, and keeps only those
+//! that are not healthy.
 
 use crate::{
     proxy::{Blind, ProxyHealth, Vantage},
@@ -46,7 +47,13 @@ pub struct ZoneProxies {
 impl MeshSurvey {
     /// Finds a service.
     pub fn service(&self, zone: &str, name: &str) -> Option<&ServiceHealth> {
-        self.services.get(self.services.binary_search_by(|service| (service.zone.as_str(), service.name.as_str()).cmp(&(zone, name))).ok()?)
+        self.services.get(
+            self.services
+                .binary_search_by(|service| {
+                    (service.zone.as_str(), service.name.as_str()).cmp(&(zone, name))
+                })
+                .ok()?,
+        )
     }
 
     fn add(&mut self, zone: &mut ZoneProxies, proxy: &Key, health: ProxyHealth) {
@@ -68,22 +75,55 @@ impl MeshSurvey {
 impl Survey {
     /// It reads every proxy, so call it off the async runtime.
     pub fn of(world: &World, vantage: Vantage) -> Survey {
-        let (mut meshes, mut zones) = (BTreeMap::<String, MeshSurvey>::new(), BTreeMap::<&str, ZoneProxies>::new());
+        let (mut meshes, mut zones) = (
+            BTreeMap::<String, MeshSurvey>::new(),
+            BTreeMap::<&str, ZoneProxies>::new(),
+        );
         for mesh in world.list(Kind::Mesh) {
-            let dataplanes = world.list_in(Kind::Dataplane, mesh.name()).filter_map(|resource| Some((&**resource, resource.view::<Dataplane>()?)));
+            let dataplanes = world
+                .list_in(Kind::Dataplane, mesh.name())
+                .filter_map(|resource| Some((&**resource, resource.view::<Dataplane>()?)));
             let members: Vec<Member<'_>> = dataplanes
-                .map(|(resource, dataplane)| Member { resource, dataplane, zone: vantage.zone_of(resource), health: vantage.proxy(world, resource) })
+                .map(|(resource, dataplane)| Member {
+                    resource,
+                    dataplane,
+                    zone: vantage.zone_of(resource),
+                    health: vantage.proxy(world, resource),
+                })
                 .collect();
-            let mut survey = MeshSurvey { services: service::of_mesh(world, &vantage, mesh, &members), ..MeshSurvey::default() };
+            let mut survey = MeshSurvey {
+                services: service::of_mesh(world, &vantage, mesh, &members),
+                ..MeshSurvey::default()
+            };
             for member in members {
-                survey.add(zones.entry(member.zone).or_default(), &member.resource.key, member.health);
+                survey.add(
+                    zones.entry(member.zone).or_default(),
+                    &member.resource.key,
+                    member.health,
+                );
             }
             meshes.insert(mesh.name().to_owned(), survey);
         }
-        for proxy in world.list(Kind::ZoneIngress).chain(world.list(Kind::ZoneEgress)).filter(|proxy| vantage.covers(vantage.zone_of(proxy))) {
-            meshes.entry(String::new()).or_default().add(zones.entry(vantage.zone_of(proxy)).or_default(), &proxy.key, vantage.proxy(world, proxy));
+        for proxy in world
+            .list(Kind::ZoneIngress)
+            .chain(world.list(Kind::ZoneEgress))
+            .filter(|proxy| vantage.covers(vantage.zone_of(proxy)))
+        {
+            meshes.entry(String::new()).or_default().add(
+                zones.entry(vantage.zone_of(proxy)).or_default(),
+                &proxy.key,
+                vantage.proxy(world, proxy),
+            );
         }
-        let zones = zones.into_iter().map(|(name, proxies)| (name.to_owned(), proxies)).collect();
-        Survey { vantage, index: world.index(), meshes, zones }
+        let zones = zones
+            .into_iter()
+            .map(|(name, proxies)| (name.to_owned(), proxies))
+            .collect();
+        Survey {
+            vantage,
+            index: world.index(),
+            meshes,
+            zones,
+        }
     }
 }

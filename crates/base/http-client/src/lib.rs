@@ -1,4 +1,5 @@
-//! What HTTP clients need for servers that Ikada does not control: safe redirects, another address after a failure, and bounded responses.
+//! What HTTP clients need for servers that Ikada does not control: safe redirects, another address
+//! after a failure, and bounded responses.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -19,14 +20,26 @@ const MAX_REDIRECTS: usize = 10;
 /// The addresses of a name share this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// An HTTP client that ignores the proxy variables and follows the redirects that `follows` accepts. It never follows one to another
-/// scheme, host or port: the request may carry credentials, and the connections of `ikada-dp` bypass the mesh.
-pub fn builder(tls: rustls::ClientConfig, user_agent: &str, follows: fn(StatusCode) -> bool) -> ClientBuilder {
+/// An HTTP client that ignores the proxy variables and follows the redirects that `follows`
+/// accepts. It never follows one to another scheme, host or port: the request may carry
+/// credentials, and the connections of `ikada-dp` bypass the mesh.
+pub fn builder(
+    tls: rustls::ClientConfig,
+    user_agent: &str,
+    follows: fn(StatusCode) -> bool,
+) -> ClientBuilder {
     let redirects = Policy::custom(move |attempt| {
         if attempt.previous().len() > MAX_REDIRECTS {
             attempt.error(format!("there are more than {MAX_REDIRECTS} redirects"))
-        } else if attempt.previous().first().is_none_or(|first| first.origin() != attempt.url().origin()) {
-            let message = format!("the redirect to another address, {}, is not followed", attempt.url().origin().ascii_serialization());
+        } else if attempt
+            .previous()
+            .first()
+            .is_none_or(|first| first.origin() != attempt.url().origin())
+        {
+            let message = format!(
+                "the redirect to another address, {}, is not followed",
+                attempt.url().origin().ascii_serialization()
+            );
             attempt.error(message)
         } else if follows(attempt.status()) {
             attempt.follow()
@@ -34,12 +47,16 @@ pub fn builder(tls: rustls::ClientConfig, user_agent: &str, follows: fn(StatusCo
             attempt.stop()
         }
     });
-    let builder = reqwest::Client::builder().no_proxy().use_preconfigured_tls(tls).user_agent(user_agent).referer(false);
+    let builder = reqwest::Client::builder()
+        .no_proxy()
+        .use_preconfigured_tls(tls)
+        .user_agent(user_agent)
+        .referer(false);
     builder.connect_timeout(CONNECT_TIMEOUT).redirect(redirects)
 }
 
-/// Makes a client start with another address of a name after each failure. A server that accepts connections and then hangs or fails would
-/// otherwise get every retry.
+/// Makes a client start with another address of a name after each failure. A server that accepts
+/// connections and then hangs or fails would otherwise get every retry.
 pub fn after_failures(builder: ClientBuilder, failures: usize) -> ClientBuilder {
     builder.dns_resolver(Arc::new(Rotated(failures)))
 }
@@ -56,7 +73,8 @@ impl Resolve for Rotated {
     }
 }
 
-/// The first attempt keeps the system's order. Later ones sort first, since a name server may rotate the addresses too.
+/// The first attempt keeps the system's order. Later ones sort first, since a name server may
+/// rotate the addresses too.
 pub fn rotated(mut addresses: Vec<SocketAddr>, steps: usize) -> Vec<SocketAddr> {
     if let Some(by) = steps.checked_rem(addresses.len()).filter(|_| steps > 0) {
         addresses.sort_unstable();
@@ -65,11 +83,23 @@ pub fn rotated(mut addresses: Vec<SocketAddr>, steps: usize) -> Vec<SocketAddr> 
     addresses
 }
 
-/// Reads a response body of at most `limit` bytes. `on_chunk` gets the length of each piece and may stop the read.
-pub async fn read_body(response: &mut reqwest::Response, limit: usize, on_chunk: impl Fn(usize) -> anyhow::Result<()>) -> anyhow::Result<Bytes> {
+/// Reads a response body of at most `limit` bytes. `on_chunk` gets the length of each piece and may
+/// stop the read.
+pub async fn read_body(
+    response: &mut reqwest::Response,
+    limit: usize,
+    on_chunk: impl Fn(usize) -> anyhow::Result<()>,
+) -> anyhow::Result<Bytes> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)? {
-        ensure!(body.len() + chunk.len() <= limit, "the response is longer than {limit} bytes");
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(reqwest::Error::without_url)?
+    {
+        ensure!(
+            body.len() + chunk.len() <= limit,
+            "the response is longer than {limit} bytes"
+        );
         on_chunk(chunk.len())?;
         body.extend_from_slice(&chunk);
     }
@@ -84,14 +114,26 @@ pub fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Decompresses at most `limit` bytes, with `on_chunk` as in [`read_body`].
-pub fn gunzip(bytes: &[u8], limit: usize, on_chunk: impl Fn(usize) -> anyhow::Result<()>) -> anyhow::Result<Vec<u8>> {
+pub fn gunzip(
+    bytes: &[u8],
+    limit: usize,
+    on_chunk: impl Fn(usize) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<u8>> {
     let (mut decoder, mut out) = (flate2::read::MultiGzDecoder::new(bytes), Vec::new());
     loop {
-        match decoder.by_ref().take(64 << 10).read_to_end(&mut out).context("the response is not valid gzip")? {
+        match decoder
+            .by_ref()
+            .take(64 << 10)
+            .read_to_end(&mut out)
+            .context("the response is not valid gzip")?
+        {
             0 => return Ok(out),
             length => on_chunk(length)?,
         }
-        ensure!(out.len() <= limit, "the response is longer than {limit} bytes when decompressed");
+        ensure!(
+            out.len() <= limit,
+            "the response is longer than {limit} bytes when decompressed"
+        );
     }
 }
 
@@ -101,9 +143,14 @@ mod tests {
 
     #[test]
     fn retries_reach_every_address_however_the_name_server_orders_them() {
-        let addresses = |hosts: [u8; 3]| hosts.map(|host| SocketAddr::from(([192, 0, 2, host], 0))).to_vec();
+        let addresses = |hosts: [u8; 3]| {
+            hosts
+                .map(|host| SocketAddr::from(([192, 0, 2, host], 0)))
+                .to_vec()
+        };
         assert_eq!(rotated(addresses([3, 1, 2]), 0), addresses([3, 1, 2]));
-        let firsts = [(1, [1, 2, 3]), (2, [3, 1, 2]), (3, [2, 3, 1])].map(|(steps, order)| rotated(addresses(order), steps)[0]);
+        let firsts = [(1, [1, 2, 3]), (2, [3, 1, 2]), (3, [2, 3, 1])]
+            .map(|(steps, order)| rotated(addresses(order), steps)[0]);
         assert_eq!(firsts.to_vec(), addresses([2, 3, 1]));
         assert!(rotated(Vec::new(), 1).is_empty());
     }
@@ -112,6 +159,11 @@ mod tests {
     fn decompression_is_bounded() {
         let packed = gzip(&vec![0; 1 << 20]).unwrap();
         assert_eq!(gunzip(&packed, 1 << 20, |_| Ok(())).unwrap().len(), 1 << 20);
-        assert!(gunzip(&packed, 1000, |_| Ok(())).unwrap_err().to_string().contains("longer than 1000 bytes"));
+        assert!(
+            gunzip(&packed, 1000, |_| Ok(()))
+                .unwrap_err()
+                .to_string()
+                .contains("longer than 1000 bytes")
+        );
     }
 }

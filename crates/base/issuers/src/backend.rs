@@ -1,7 +1,8 @@
-//! Makes the client of an external CA from its configuration, and decides what of this machine that may use.
+//! Makes the client of an external CA from its configuration, and decides what of this machine that
+//! may use.
 //!
-//! Whoever writes a Mesh chooses its CA's address and data sources. A node therefore reads only the files, and sends its own credentials only
-//! to the addresses, that its settings name.
+//! Whoever writes a Mesh chooses its CA's address and data sources. A node therefore reads only the
+//! files, and sends its own credentials only to the addresses, that its settings name.
 
 use crate::{ExternalCa, IssueError, acmpca::AcmPca, cert_manager::CertManager, vault::Vault};
 use ikada_aws::{Environment, Provider, Url};
@@ -22,7 +23,8 @@ const MAX_REASON_CHARS: usize = 500;
 
 static MACHINE: OnceLock<Machine> = OnceLock::new();
 
-/// What the machine offers to external CAs. Like its files and its identity, it is the same for the whole process.
+/// What the machine offers to external CAs. Like its files and its identity, it is the same for the
+/// whole process.
 pub struct Machine {
     allowed_addresses: Vec<Url>,
     credentials_dir: Option<PathBuf>,
@@ -31,34 +33,66 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Takes the settings `externalCa.allowedAddresses` and `externalCa.credentialsDir` for [`connect`]. Only a process's first call has an effect.
+    /// Takes the settings `externalCa.allowedAddresses` and `externalCa.credentialsDir` for
+    /// [`connect`]. Only a process's first call has an effect.
     pub fn install(allowed_addresses: &[String], credentials_dir: Option<PathBuf>) {
-        MACHINE.get_or_init(|| Self::new(allowed_addresses, credentials_dir, Environment::of_process()));
+        MACHINE.get_or_init(|| {
+            Self::new(
+                allowed_addresses,
+                credentials_dir,
+                Environment::of_process(),
+            )
+        });
     }
 
-    fn new(allowed_addresses: &[String], credentials_dir: Option<PathBuf>, aws: Environment) -> Self {
-        let allowed_addresses = allowed_addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        Self { allowed_addresses, credentials_dir, aws_credentials: Provider::new(aws.clone()), aws }
+    fn new(
+        allowed_addresses: &[String],
+        credentials_dir: Option<PathBuf>,
+        aws: Environment,
+    ) -> Self {
+        let allowed_addresses = allowed_addresses
+            .iter()
+            .filter_map(|address| address.parse().ok())
+            .collect();
+        Self {
+            allowed_addresses,
+            credentials_dir,
+            aws_credentials: Provider::new(aws.clone()),
+            aws,
+        }
     }
 
     fn check_address(&self, address: &Url) -> Result<(), String> {
-        if self.allowed_addresses.iter().any(|allowed| allowed.as_str().trim_end_matches('/') == address.as_str().trim_end_matches('/')) {
+        if self.allowed_addresses.iter().any(|allowed| {
+            allowed.as_str().trim_end_matches('/') == address.as_str().trim_end_matches('/')
+        }) {
             return Ok(());
         }
         Err(format!(
-            "the control plane sends its own credentials only to the addresses in its setting externalCa.allowedAddresses, which lacks {address}"
+            "the control plane sends its own credentials only to the addresses in its setting \
+             externalCa.allowedAddresses, which lacks {address}"
         ))
     }
 
     fn file(&self, path: &str) -> Result<Source, String> {
         let path = PathBuf::from(path);
-        let is_inside = self.credentials_dir.as_ref().is_some_and(|dir| path.starts_with(dir)) && path.iter().all(|part| part != "..");
-        let outside = "the control plane reads only files in the directory of its setting externalCa.credentialsDir; set that, or use a secret";
-        if is_inside { Ok(Source::File(path)) } else { Err(outside.to_owned()) }
+        let is_inside = self
+            .credentials_dir
+            .as_ref()
+            .is_some_and(|dir| path.starts_with(dir))
+            && path.iter().all(|part| part != "..");
+        let outside = "the control plane reads only files in the directory of its setting \
+                       externalCa.credentialsDir; set that, or use a secret";
+        if is_inside {
+            Ok(Source::File(path))
+        } else {
+            Err(outside.to_owned())
+        }
     }
 }
 
-/// A credential or a certificate. A file is read again at each use, since an agent or the kubelet replaces it.
+/// A credential or a certificate. A file is read again at each use, since an agent or the kubelet
+/// replaces it.
 pub(crate) enum Source {
     Text(String),
     File(PathBuf),
@@ -70,8 +104,11 @@ impl Source {
         match self {
             Source::Text(given) => text.push_str(given),
             Source::File(path) => {
-                let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE).read_to_string(&mut text));
-                read.map_err(|e| IssueError::Unavailable(format!("cannot read {}: {e}", path.display())))?;
+                let read = std::fs::File::open(path)
+                    .and_then(|file| file.take(MAX_FILE).read_to_string(&mut text));
+                read.map_err(|e| {
+                    IssueError::Unavailable(format!("cannot read {}: {e}", path.display()))
+                })?;
             }
         }
         Ok(text.trim().to_owned())
@@ -81,13 +118,27 @@ impl Source {
 /// Turns a data source into a [`Source`].
 pub(crate) type Load<'a> = &'a dyn Fn(&DataSource) -> Result<Source, String>;
 
-/// Returns the client of an external backend, without calling the CA. `resolve` gives the text of a Secret or an inline source.
+/// Returns the client of an external backend, without calling the CA. `resolve` gives the text of a
+/// Secret or an inline source.
 ///
 /// # Errors
-/// The configuration is not valid, a Secret is missing, or this node's settings do not allow its address or its files.
-pub fn connect(kind: &str, conf: &Value, resolve: &dyn Fn(&Value) -> Result<String, String>) -> Result<Arc<dyn ExternalCa>, String> {
+/// The configuration is not valid, a Secret is missing, or this node's settings do not allow its
+/// address or its files.
+pub fn connect(
+    kind: &str,
+    conf: &Value,
+    resolve: &dyn Fn(&Value) -> Result<String, String>,
+) -> Result<Arc<dyn ExternalCa>, String> {
     static CLOSED: OnceLock<Machine> = OnceLock::new();
-    let closed = || CLOSED.get_or_init(|| Machine::new(&[], None, Environment::from_iter([("AWS_EC2_METADATA_DISABLED", "true")])));
+    let closed = || {
+        CLOSED.get_or_init(|| {
+            Machine::new(
+                &[],
+                None,
+                Environment::from_iter([("AWS_EC2_METADATA_DISABLED", "true")]),
+            )
+        })
+    };
     connect_on(MACHINE.get().unwrap_or_else(closed), kind, conf, resolve)
 }
 
@@ -99,7 +150,12 @@ fn connect_on(
 ) -> Result<Arc<dyn ExternalCa>, String> {
     let mut violations = Violations::new();
     let Some(conf) = ExternalConf::read(kind, conf, &Path::of("conf"), &mut violations) else {
-        return Err(violations.as_slice().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "));
+        return Err(violations
+            .as_slice()
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("; "));
     };
     let load = |source: &DataSource| match &source.file {
         Some(path) => machine.file(path),
@@ -110,19 +166,33 @@ fn connect_on(
         },
     };
     // An agent may replace any token by the node's.
-    let is_own = conf.uses_node_credentials() || matches!(&conf, ExternalConf::Vault(vault) if !vault.from_cp.agent_address.is_empty());
+    let is_own = conf.uses_node_credentials()
+        || matches!(&conf, ExternalConf::Vault(vault) if !vault.from_cp.agent_address.is_empty());
     let address = |text: &str| {
-        let url: Url = text.parse().map_err(|e| format!("the address is not a URL: {e}"))?;
-        if is_own { machine.check_address(&url).map(|()| url) } else { Ok(url) }
+        let url: Url = text
+            .parse()
+            .map_err(|e| format!("the address is not a URL: {e}"))?;
+        if is_own {
+            machine.check_address(&url).map(|()| url)
+        } else {
+            Ok(url)
+        }
     };
     Ok(match conf {
         ExternalConf::Vault(vault) => {
             let server = vault.from_cp;
-            let address = address(if server.agent_address.is_empty() { &server.address } else { &server.agent_address })?;
+            let address = address(if server.agent_address.is_empty() {
+                &server.address
+            } else {
+                &server.agent_address
+            })?;
             Arc::new(Vault::new(machine, address, server, &load)?)
         }
         ExternalConf::AcmPca(pca) => {
-            let endpoint = Some(&pca.endpoint).filter(|endpoint| !endpoint.is_empty()).map(|endpoint| address(endpoint)).transpose()?;
+            let endpoint = Some(&pca.endpoint)
+                .filter(|endpoint| !endpoint.is_empty())
+                .map(|endpoint| address(endpoint))
+                .transpose()?;
             Arc::new(AcmPca::new(machine, endpoint, *pca, &load)?)
         }
         ExternalConf::CertManager(conf) => Arc::new(CertManager::new(*conf, &load)?),
@@ -131,8 +201,16 @@ fn connect_on(
 
 /// A server's text as one short line, without the credentials that it may echo.
 pub(crate) fn reason(text: &str, credentials: &[&str]) -> String {
-    let text = credentials.iter().filter(|secret| !secret.is_empty()).fold(text.to_owned(), |text, secret| text.replace(secret, "<redacted>"));
-    let words: Vec<&str> = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty()).collect();
+    let text = credentials
+        .iter()
+        .filter(|secret| !secret.is_empty())
+        .fold(text.to_owned(), |text, secret| {
+            text.replace(secret, "<redacted>")
+        });
+    let words: Vec<&str> = text
+        .split(|c: char| c.is_whitespace() || c.is_control())
+        .filter(|word| !word.is_empty())
+        .collect();
     words.join(" ").chars().take(MAX_REASON_CHARS).collect()
 }
 
@@ -142,26 +220,66 @@ mod tests {
 
     #[test]
     fn a_resource_reaches_only_the_files_and_addresses_that_the_settings_name() {
-        let machine = Box::leak(Box::new(Machine::new(&["http://vault.test:8200".to_owned()], Some("/run/ca".into()), Environment::default())));
-        let error = |kind: &str, conf: Value| connect_on(machine, kind, &conf, &|_| Ok("text".to_owned())).err().unwrap_or_default();
-        let vault = |address: &str, auth: &Value| error("vault", json!({"fromCp": {"address": address, "pki": "pki", "role": "dp", "auth": auth}}));
-        for auth in [json!({"token": {"file": "/run/ca/token"}}), json!({"aws": {}}), json!({"kubernetes": {"role": "cp"}})] {
+        let machine = Box::leak(Box::new(Machine::new(
+            &["http://vault.test:8200".to_owned()],
+            Some("/run/ca".into()),
+            Environment::default(),
+        )));
+        let error = |kind: &str, conf: Value| {
+            connect_on(machine, kind, &conf, &|_| Ok("text".to_owned()))
+                .err()
+                .unwrap_or_default()
+        };
+        let vault = |address: &str, auth: &Value| {
+            error(
+                "vault",
+                json!({"fromCp": {"address": address, "pki": "pki", "role": "dp", "auth": auth}}),
+            )
+        };
+        for auth in [
+            json!({"token": {"file": "/run/ca/token"}}),
+            json!({"aws": {}}),
+            json!({"kubernetes": {"role": "cp"}}),
+        ] {
             assert_eq!(vault("http://vault.test:8200/", &auth), "");
-            for other in ["http://vault.test", "http://vault.test:8200/other", "http://other.test:8200"] {
-                assert!(vault(other, &auth).contains("externalCa.allowedAddresses"), "{other} {auth}");
+            for other in [
+                "http://vault.test",
+                "http://vault.test:8200/other",
+                "http://other.test:8200",
+            ] {
+                assert!(
+                    vault(other, &auth).contains("externalCa.allowedAddresses"),
+                    "{other} {auth}"
+                );
             }
         }
-        assert_eq!(vault("http://other.test", &json!({"token": {"secret": "token"}})), "");
+        assert_eq!(
+            vault("http://other.test", &json!({"token": {"secret": "token"}})),
+            ""
+        );
         for file in ["/run/ca/../token", "/run/cat", "token"] {
-            assert!(vault("http://vault.test:8200", &json!({"token": {"file": file}})).contains("externalCa.credentialsDir"), "{file}");
+            assert!(
+                vault("http://vault.test:8200", &json!({"token": {"file": file}}))
+                    .contains("externalCa.credentialsDir"),
+                "{file}"
+            );
         }
         let arn = "arn:aws:acm-pca:eu-west-1:1:certificate-authority/a";
         assert_eq!(error("acmpca", json!({"arn": arn})), "");
-        assert!(error("acmpca", json!({"arn": arn, "endpoint": "http://other.test"})).contains("externalCa.allowedAddresses"));
+        assert!(
+            error(
+                "acmpca",
+                json!({"arn": arn, "endpoint": "http://other.test"})
+            )
+            .contains("externalCa.allowedAddresses")
+        );
     }
 
     #[test]
     fn a_reason_is_one_line_without_credentials() {
-        assert_eq!(reason("1 error:\n\t* bad token hunter2\n", &["", "hunter2"]), "1 error: * bad token <redacted>");
+        assert_eq!(
+            reason("1 error:\n\t* bad token hunter2\n", &["", "hunter2"]),
+            "1 error: * bad token <redacted>"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Calls an external CA within a time limit, and verifies its answers. Nothing that proxies would reject gets past this module.
+//! Calls an external CA within a time limit, and verifies its answers. Nothing that proxies would
+//! reject gets past this module.
 
 use crate::{ExternalCa, IntermediateRequest, IssueError, LeafRequest};
 use ikada_ca::{
@@ -28,30 +29,77 @@ impl From<LeafFlaw> for IssueError {
 }
 
 pub(crate) fn timeout(external: &External) -> Duration {
-    external.backend.request_timeout().filter(|limit| !limit.is_zero()).unwrap_or(DEFAULT_TIMEOUT)
+    external
+        .backend
+        .request_timeout()
+        .filter(|limit| !limit.is_zero())
+        .unwrap_or(DEFAULT_TIMEOUT)
 }
 
-pub(crate) async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, IssueError>>) -> Result<T, IssueError> {
-    tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(IssueError::Unavailable(format!("the CA has not answered within {limit:?}"))))
+pub(crate) async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, IssueError>>,
+) -> Result<T, IssueError> {
+    tokio::time::timeout(limit, call).await.unwrap_or_else(|_| {
+        Err(IssueError::Unavailable(format!(
+            "the CA has not answered within {limit:?}"
+        )))
+    })
 }
 
 /// Makes a client with the Secrets of this world.
 pub(crate) fn client(world: &World, external: &External) -> Result<Arc<dyn ExternalCa>, String> {
-    let resolve = |source: &serde_json::Value| mesh_ca::source_text(world, external.mesh(), source).map_err(|(_, why)| why);
-    crate::connect(&external.backend.kind, external.backend.conf.as_ref().unwrap_or(&serde_json::Value::Null), &resolve)
+    let resolve = |source: &serde_json::Value| {
+        mesh_ca::source_text(world, external.mesh(), source).map_err(|(_, why)| why)
+    };
+    crate::connect(
+        &external.backend.kind,
+        external
+            .backend
+            .conf
+            .as_ref()
+            .unwrap_or(&serde_json::Value::Null),
+        &resolve,
+    )
 }
 
 pub(crate) async fn root(ca: &dyn ExternalCa, limit: Duration) -> Result<String, IssueError> {
-    ikada_pki::anchor(&within(limit, ca.chain()).await?).map_err(|e| IssueError::Unavailable(format!("the chain of the CA cannot be used: {e}")))
+    ikada_pki::anchor(&within(limit, ca.chain()).await?)
+        .map_err(|e| IssueError::Unavailable(format!("the chain of the CA cannot be used: {e}")))
 }
 
-pub(crate) async fn leaf(ca: &dyn ExternalCa, request: &LeafRequest, root: &str, limit: Duration) -> Result<ExternalLeaf, IssueError> {
-    Ok(ExternalLeaf::verify(within(limit, ca.issue(request)).await?, &request.uris, root, SystemTime::now())?)
+pub(crate) async fn leaf(
+    ca: &dyn ExternalCa,
+    request: &LeafRequest,
+    root: &str,
+    limit: Duration,
+) -> Result<ExternalLeaf, IssueError> {
+    Ok(ExternalLeaf::verify(
+        within(limit, ca.issue(request)).await?,
+        &request.uris,
+        root,
+        SystemTime::now(),
+    )?)
 }
 
-pub(crate) async fn trial_leaf(ca: &dyn ExternalCa, external: &External, root: &str) -> Result<(), IssueError> {
+pub(crate) async fn trial_leaf(
+    ca: &dyn ExternalCa,
+    external: &External,
+    root: &str,
+) -> Result<(), IssueError> {
     let ((uris, tags), lifetime) = (external.trial_names(), mesh_ca::lifetime(&external.backend));
-    leaf(ca, &LeafRequest { uris, tags, lifetime }, root, timeout(external)).await.map(drop)
+    leaf(
+        ca,
+        &LeafRequest {
+            uris,
+            tags,
+            lifetime,
+        },
+        root,
+        timeout(external),
+    )
+    .await
+    .map(drop)
 }
 
 /// Has a new key signed as the intermediate of a zone, and tries it out.
@@ -62,35 +110,87 @@ pub(crate) async fn intermediate(
     root: String,
     lifetime: Duration,
 ) -> Result<Intermediate, IssueError> {
-    let unusable = |e: ikada_pki::Error| IssueError::Unusable(format!("the intermediate that the CA has signed cannot be used: {e}"));
+    let unusable = |e: ikada_pki::Error| {
+        IssueError::Unusable(format!(
+            "the intermediate that the CA has signed cannot be used: {e}"
+        ))
+    };
     // A common name has at most 64 characters.
-    let common_name: String = format!("Ikada {zone} {}", external.domain).chars().take(64).collect();
+    let common_name: String = format!("Ikada {zone} {}", external.domain)
+        .chars()
+        .take(64)
+        .collect();
     let uri = format!("spiffe://{}", external.domain);
-    let (csr_pem, key) = ikada_pki::signing_request(&common_name, std::slice::from_ref(&uri)).map_err(unusable)?;
-    let answer = within(timeout(external), ca.sign_intermediate(&IntermediateRequest { csr_pem, common_name, uri, lifetime })).await?;
-    let (chain, now, uris) = (ikada_model::pem::certificates(&answer), SystemTime::now(), external.trial_names().0);
+    let (csr_pem, key) =
+        ikada_pki::signing_request(&common_name, std::slice::from_ref(&uri)).map_err(unusable)?;
+    let answer = within(
+        timeout(external),
+        ca.sign_intermediate(&IntermediateRequest {
+            csr_pem,
+            common_name,
+            uri,
+            lifetime,
+        }),
+    )
+    .await?;
+    let (chain, now, uris) = (
+        ikada_model::pem::certificates(&answer),
+        SystemTime::now(),
+        external.trial_names().0,
+    );
     if ca.limits_path_length() && ikada_pki::path_length(&chain) != Some(0) {
-        return Err(IssueError::Unusable("the intermediate that the CA has signed lacks the path length 0".to_owned()));
+        return Err(IssueError::Unusable(
+            "the intermediate that the CA has signed lacks the path length 0".to_owned(),
+        ));
     }
-    let trial = Ca::from_pem(&chain, &key).and_then(|ca| ca.chained_certificate(&uris, TRIAL_LIFETIME, now)).map_err(unusable)?;
-    let pair = PemPair { cert_pem: trial.chain_pem, key_pem: trial.key_pem };
-    ExternalLeaf::verify(pair, &uris, &root, now).map_err(|flaw| IssueError::Unusable(flaw.to_string()))?;
-    let expires = ikada_pki::parse_chain(&chain).map_err(unusable)?.iter().map(|c| c.not_after).min().unwrap_or(now);
-    Ok(Intermediate { chain, key, root, configuration: external.configuration(), signed: now.into(), expires: expires.into() })
+    let trial = Ca::from_pem(&chain, &key)
+        .and_then(|ca| ca.chained_certificate(&uris, TRIAL_LIFETIME, now))
+        .map_err(unusable)?;
+    let pair = PemPair {
+        cert_pem: trial.chain_pem,
+        key_pem: trial.key_pem,
+    };
+    ExternalLeaf::verify(pair, &uris, &root, now)
+        .map_err(|flaw| IssueError::Unusable(flaw.to_string()))?;
+    let expires = ikada_pki::parse_chain(&chain)
+        .map_err(unusable)?
+        .iter()
+        .map(|c| c.not_after)
+        .min()
+        .unwrap_or(now);
+    Ok(Intermediate {
+        chain,
+        key,
+        root,
+        configuration: external.configuration(),
+        signed: now.into(),
+        expires: expires.into(),
+    })
 }
 
-/// Has a CA issue a certificate that nobody gets, or sign such an intermediate. Returns its root, or why it cannot issue.
+/// Has a CA issue a certificate that nobody gets, or sign such an intermediate. Returns its root,
+/// or why it cannot issue.
 ///
 /// It asks for the real lifetime, which a CA may refuse. The key is dropped.
-pub fn trial<'a>(world: &'a World, external: &'a External) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>> {
+pub fn trial<'a>(
+    world: &'a World,
+    external: &'a External,
+) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>> {
     Box::pin(async move {
         let ca = client(world, external)?;
-        let root = root(&*ca, timeout(external)).await.map_err(|e| e.to_string())?;
+        let root = root(&*ca, timeout(external))
+            .await
+            .map_err(|e| e.to_string())?;
         let issued = match external.backend.intermediate() {
-            Some(lifetime) => intermediate(&*ca, external, "trial", root.clone(), lifetime).await.map(drop),
+            Some(lifetime) => intermediate(&*ca, external, "trial", root.clone(), lifetime)
+                .await
+                .map(drop),
             None => trial_leaf(&*ca, external, &root).await,
         };
         issued.map_err(|e| e.to_string())?;
-        within(timeout(external), ca.keep_alive()).await.map(|_| root).map_err(|e| format!("its credential cannot be kept alive: {e}"))
+        within(timeout(external), ca.keep_alive())
+            .await
+            .map(|_| root)
+            .map_err(|e| format!("its credential cannot be kept alive: {e}"))
     })
 }

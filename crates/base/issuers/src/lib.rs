@@ -1,6 +1,7 @@
 //! Asks an external CA for certificates. [`ExternalCa`] is what a client of one implements.
 //!
-//! A [`Link`] is what a node does with one CA, and has its [`Queue`]. [`trial`] finds out whether a CA can issue before it is stored.
+//! A [`Link`] is what a node does with one CA, and has its [`Queue`]. [`trial`] finds out whether a
+//! CA can issue before it is stored.
 
 mod acmpca;
 mod backend;
@@ -21,16 +22,20 @@ pub use calls::trial;
 pub use link::{Link, Node};
 pub use queue::{Order, Queue, Ticket};
 
-/// Why an external CA gave nothing. The text is for people, has the CA's own reason, and never has a credential.
+/// Why an external CA gave nothing. The text is for people, has the CA's own reason, and never has
+/// a credential.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
-    /// The CA rejects this request, for instance for a name that its role does not allow. Other requests may succeed.
+    /// The CA rejects this request, for instance for a name that its role does not allow. Other
+    /// requests may succeed.
     #[error("{0}")]
     Refused(String),
-    /// No request can succeed now: the CA is out of reach, sealed or overloaded, or it rejects the credential.
+    /// No request can succeed now: the CA is out of reach, sealed or overloaded, or it rejects the
+    /// credential.
     #[error("{0}")]
     Unavailable(String),
-    /// The CA has issued something that proxies cannot use. It may bill or store each one, so this is retried rarely.
+    /// The CA has issued something that proxies cannot use. It may bill or store each one, so this
+    /// is retried rarely.
     #[error("{0}")]
     Unusable(String),
 }
@@ -46,7 +51,8 @@ pub struct LeafRequest {
     pub lifetime: Duration,
 }
 
-/// The certificate of an intermediate CA, whose key stays in the control plane. It gets the path length 0, if the CA can set one.
+/// The certificate of an intermediate CA, whose key stays in the control plane. It gets the path
+/// length 0, if the CA can set one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IntermediateRequest {
     /// The signing request in PEM. It has a P-256 key, the common name and the URI.
@@ -59,16 +65,20 @@ pub struct IntermediateRequest {
     pub lifetime: Duration,
 }
 
-/// A client of an external CA. It logs in when it has to, and never retries a failed call: the caller limits time, concurrency and retries.
+/// A client of an external CA. It logs in when it has to, and never retries a failed call: the
+/// caller limits time, concurrency and retries.
 #[async_trait::async_trait]
 pub trait ExternalCa: Send + Sync {
-    /// Returns the certificates of the CA in PEM: the one that signs, then those above it, up to the root.
+    /// Returns the certificates of the CA in PEM: the one that signs, then those above it, up to
+    /// the root.
     async fn chain(&self) -> Result<String, IssueError>;
 
-    /// Returns a new key and its certificate. The certificates of the CA that signed follow it, in order.
+    /// Returns a new key and its certificate. The certificates of the CA that signed follow it, in
+    /// order.
     async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError>;
 
-    /// Returns the certificate of an intermediate in PEM. The certificates of the CA that signed follow it, in order.
+    /// Returns the certificate of an intermediate in PEM. The certificates of the CA that signed
+    /// follow it, in order.
     async fn sign_intermediate(&self, request: &IntermediateRequest) -> Result<String, IssueError>;
 
     /// Whether it can give an intermediate the path length 0. One that can, must.
@@ -76,7 +86,8 @@ pub trait ExternalCa: Send + Sync {
         true
     }
 
-    /// Renews the credential if that is due, and fails if the CA no longer accepts it. Returns how long the next call may wait at most.
+    /// Renews the credential if that is due, and fails if the CA no longer accepts it. Returns how
+    /// long the next call may wait at most.
     async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {
         Ok(None)
     }

@@ -1,5 +1,5 @@
-//! What one node does with one external CA. It keeps the credential alive and runs the queue. As the leader it also follows the CA's root, and
-//! renews the zone's intermediate.
+//! What one node does with one external CA. It keeps the credential alive and runs the queue. As
+//! the leader it also follows the CA's root, and renews the zone's intermediate.
 
 use crate::{
     ExternalCa, IssueError, Queue,
@@ -35,7 +35,8 @@ pub struct Node {
     pub changed: Notify,
 }
 
-/// The link of a node to an external CA. A change of the CA's configuration or credential makes a new one.
+/// The link of a node to an external CA. A change of the CA's configuration or credential makes a
+/// new one.
 pub struct Link {
     pub external: External,
     /// The [`External::fingerprint`] that it was made with.
@@ -75,9 +76,15 @@ impl Attempts {
 
     /// A success says how long the job rests.
     fn record(&mut self, result: Result<Option<Duration>, IssueError>) {
-        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+        self.failures = if result.is_ok() {
+            0
+        } else {
+            self.failures.saturating_add(1)
+        };
         self.error = result.as_ref().err().map(ToString::to_string);
-        self.not_before = result.unwrap_or_else(|error| Some(backoff_after(&error, self.failures))).map(|pause| Instant::now() + pause);
+        self.not_before = result
+            .unwrap_or_else(|error| Some(backoff_after(&error, self.failures)))
+            .map(|pause| Instant::now() + pause);
     }
 }
 
@@ -89,9 +96,24 @@ impl Link {
     }
 
     /// A link with another client than the one that the configuration describes.
-    pub fn with_client(world: &World, external: External, client: Result<Arc<dyn ExternalCa>, String>) -> Link {
-        let (fingerprint, failure) = (external.fingerprint(world), Mutex::new(client.as_ref().err().cloned()));
-        Link { external, fingerprint, queue: Arc::default(), client, failure, is_proven: AtomicBool::new(false), wake: Notify::new() }
+    pub fn with_client(
+        world: &World,
+        external: External,
+        client: Result<Arc<dyn ExternalCa>, String>,
+    ) -> Link {
+        let (fingerprint, failure) = (
+            external.fingerprint(world),
+            Mutex::new(client.as_ref().err().cloned()),
+        );
+        Link {
+            external,
+            fingerprint,
+            queue: Arc::default(),
+            client,
+            failure,
+            is_proven: AtomicBool::new(false),
+            wake: Notify::new(),
+        }
     }
 
     /// Why the CA fails this node now.
@@ -117,13 +139,22 @@ impl Link {
     /// Runs until the future is dropped.
     pub async fn run(&self, node: &Node) {
         match &self.client {
-            Ok(ca) => drop(tokio::join!(self.queue.run(ca.clone(), calls::timeout(&self.external)), self.keep(node, &**ca))),
-            Err(why) => tracing::warn!(mesh = self.external.mesh(), ca = self.external.name(), error = why, "an external CA cannot be called"),
+            Ok(ca) => drop(tokio::join!(
+                self.queue.run(ca.clone(), calls::timeout(&self.external)),
+                self.keep(node, &**ca)
+            )),
+            Err(why) => tracing::warn!(
+                mesh = self.external.mesh(),
+                ca = self.external.name(),
+                error = why,
+                "an external CA cannot be called"
+            ),
         }
     }
 
     async fn keep(&self, node: &Node, ca: &dyn ExternalCa) {
-        let (mut memory, mut leadership, mut led) = (Memory::default(), node.store.leadership(), false);
+        let (mut memory, mut leadership, mut led) =
+            (Memory::default(), node.store.leadership(), false);
         loop {
             let leads = *leadership.borrow_and_update();
             if std::mem::replace(&mut led, leads) != leads {
@@ -139,7 +170,13 @@ impl Link {
     }
 
     /// Does what is due, and returns when to look again.
-    async fn round(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, memory: &mut Memory) -> Instant {
+    async fn round(
+        &self,
+        node: &Node,
+        ca: &dyn ExternalCa,
+        leads: bool,
+        memory: &mut Memory,
+    ) -> Instant {
         let usable = self.external.usable_root(&node.store.world());
         if memory.usable != usable {
             (memory.usable, memory.prepare.not_before) = (usable, None);
@@ -151,34 +188,76 @@ impl Link {
         }
         let is_following = leads && self.follow_root(node, memory).await;
         if memory.prepare.is_due() {
-            memory.prepare.record(self.prepare(node, ca, leads).await.map(|()| None));
+            memory
+                .prepare
+                .record(self.prepare(node, ca, leads).await.map(|()| None));
         }
-        let (mesh, name, error) = (self.external.mesh(), self.external.name(), memory.prepare.error.as_ref().or(memory.poll.error.as_ref()));
+        let (mesh, name, error) = (
+            self.external.mesh(),
+            self.external.name(),
+            memory.prepare.error.as_ref().or(memory.poll.error.as_ref()),
+        );
         let before = std::mem::replace(&mut *self.failure.lock(), error.cloned());
         match (before, error) {
-            (None, Some(error)) => tracing::warn!(mesh, ca = name, error, "an external CA fails; proxies keep their certificates"),
+            (None, Some(error)) => tracing::warn!(
+                mesh,
+                ca = name,
+                error,
+                "an external CA fails; proxies keep their certificates"
+            ),
             (Some(_), None) => {
                 tracing::info!(mesh, ca = name, "an external CA no longer fails");
                 self.queue.resume();
             }
             _ => {}
         }
-        let times = [memory.poll.not_before, memory.prepare.not_before, is_following.then(|| Instant::now() + LOOK_AGAIN)];
-        times.into_iter().flatten().min().unwrap_or_else(|| Instant::now() + LONGEST_POLL)
+        let times = [
+            memory.poll.not_before,
+            memory.prepare.not_before,
+            is_following.then(|| Instant::now() + LOOK_AGAIN),
+        ];
+        times
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or_else(|| Instant::now() + LONGEST_POLL)
     }
 
-    /// Renews the credential and reads the root, as far as this node needs them. Returns the time until the next poll.
-    async fn poll(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, seen: &mut Option<String>) -> Result<Duration, IssueError> {
-        let (external, limit, intermediate) = (&self.external, calls::timeout(&self.external), self.external.backend.intermediate());
+    /// Renews the credential and reads the root, as far as this node needs them. Returns the time
+    /// until the next poll.
+    async fn poll(
+        &self,
+        node: &Node,
+        ca: &dyn ExternalCa,
+        leads: bool,
+        seen: &mut Option<String>,
+    ) -> Result<Duration, IssueError> {
+        let (external, limit, intermediate) = (
+            &self.external,
+            calls::timeout(&self.external),
+            self.external.backend.intermediate(),
+        );
         let (lifetime, keeps_roots) = {
             let world = node.store.world();
-            (external.lifetime(&world), external.keeps_roots(&world, ikada_zone_state::zones::mode(node.mode, &world)))
+            (
+                external.lifetime(&world),
+                external.keeps_roots(&world, ikada_zone_state::zones::mode(node.mode, &world)),
+            )
         };
-        let pause = (lifetime.min(intermediate.unwrap_or(lifetime)) / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
+        let pause = (lifetime.min(intermediate.unwrap_or(lifetime)) / 10)
+            .clamp(SHORTEST_POLL, LONGEST_POLL);
         let needs_credential = leads || (intermediate.is_none() && node.mode != Mode::Global);
-        let alive = if needs_credential { within(limit, ca.keep_alive()).await } else { Ok(None) };
+        let alive = if needs_credential {
+            within(limit, ca.keep_alive()).await
+        } else {
+            Ok(None)
+        };
         // Vault shows its chain also when the credential has failed.
-        *seen = if leads && keeps_roots { Some(calls::root(ca, limit).await?) } else { None };
+        *seen = if leads && keeps_roots {
+            Some(calls::root(ca, limit).await?)
+        } else {
+            None
+        };
         Ok(alive?.map_or(pause, |most| pause.min(most.max(LOOK_AGAIN))))
     }
 
@@ -186,22 +265,49 @@ impl Link {
     async fn follow_root(&self, node: &Node, memory: &mut Memory) -> bool {
         let (external, world) = (&self.external, node.store.world());
         let mode = ikada_zone_state::zones::mode(node.mode, &world);
-        let Some(seen) = memory.seen.as_ref().filter(|_| external.keeps_roots(&world, mode)) else { return false };
+        let Some(seen) = memory
+            .seen
+            .as_ref()
+            .filter(|_| external.keeps_roots(&world, mode))
+        else {
+            return false;
+        };
         let stored = external.roots(&world);
         let receipt = stored.as_ref().and_then(|roots| roots.receipt());
-        memory.told.take_if(|(told, _)| Some(&*told) != receipt.as_ref());
-        let waited = receipt.map(|receipt| memory.told.get_or_insert((receipt, Instant::now())).1.elapsed()).unwrap_or_default();
+        memory
+            .told
+            .take_if(|(told, _)| Some(&*told) != receipt.as_ref());
+        let waited = receipt
+            .map(|receipt| {
+                memory
+                    .told
+                    .get_or_insert((receipt, Instant::now()))
+                    .1
+                    .elapsed()
+            })
+            .unwrap_or_default();
         let roots = external.follow(&world, mode, seen, waited, now());
         if stored.as_ref() == Some(&roots) {
             return roots.receipt().is_some();
         }
         if let Some(stored) = stored.filter(|stored| stored.current() != roots.current()) {
-            let (mesh, name, unaware) = (external.mesh(), external.name(), external.unaware(&world, mode, &stored));
+            let (mesh, name, unaware) = (
+                external.mesh(),
+                external.name(),
+                external.unaware(&world, mode, &stored),
+            );
             if unaware.count == 0 {
                 tracing::info!(mesh, ca = name, "an external CA has a new root");
             } else {
                 let (count, names) = (unaware.count, unaware.names.join(", "));
-                tracing::warn!(mesh, ca = name, count, names, "the new root of an external CA is used, although these have not acknowledged it");
+                tracing::warn!(
+                    mesh,
+                    ca = name,
+                    count,
+                    names,
+                    "the new root of an external CA is used, although these have not acknowledged \
+                     it"
+                );
             }
         }
         let op = external.store_roots(&world, &roots);
@@ -211,28 +317,56 @@ impl Link {
         true
     }
 
-    /// Makes sure that this zone can issue: it renews the intermediate, or tries out the new CA of a rotation.
-    async fn prepare(&self, node: &Node, ca: &dyn ExternalCa, leads: bool) -> Result<(), IssueError> {
+    /// Makes sure that this zone can issue: it renews the intermediate, or tries out the new CA of
+    /// a rotation.
+    async fn prepare(
+        &self,
+        node: &Node,
+        ca: &dyn ExternalCa,
+        leads: bool,
+    ) -> Result<(), IssueError> {
         let (external, world) = (&self.external, node.store.world());
-        let Some(root) = external.usable_root(&world).filter(|_| node.mode != Mode::Global) else { return Ok(()) };
+        let Some(root) = external
+            .usable_root(&world)
+            .filter(|_| node.mode != Mode::Global)
+        else {
+            return Ok(());
+        };
         // The CA signs under its next root already.
-        if external.roots(&world).is_some_and(|roots| roots.receipt().is_some()) {
+        if external
+            .roots(&world)
+            .is_some_and(|roots| roots.receipt().is_some())
+        {
             return Ok(());
         }
         let (stored, is_idle) = (external.intermediate(&world), external.is_idle(&world));
         drop(world);
-        let is_current = stored.is_some_and(|i| i.root == root && i.configuration == external.configuration() && i.renew_at() > now());
+        let is_current = stored.is_some_and(|i| {
+            i.root == root && i.configuration == external.configuration() && i.renew_at() > now()
+        });
         match external.backend.intermediate() {
             Some(lifetime) if leads && !is_current => {
                 let signed = calls::intermediate(ca, external, &node.zone, root, lifetime).await?;
-                // The CA cannot give it more than its own life, and asking again would only use that up.
-                let signed_for = signed.expires.system_time().duration_since(signed.signed.system_time()).unwrap_or_default();
+                // The CA cannot give it more than its own life, and asking again would only use
+                // that up.
+                let signed_for = signed
+                    .expires
+                    .system_time()
+                    .duration_since(signed.signed.system_time())
+                    .unwrap_or_default();
                 if signed_for < SHORTEST_POLL {
-                    return Err(IssueError::Unusable("the intermediate that the CA has signed expires at once".to_owned()));
+                    return Err(IssueError::Unusable(
+                        "the intermediate that the CA has signed expires at once".to_owned(),
+                    ));
                 }
                 let op = external.store_intermediate(&node.store.world(), &signed);
                 write(node, op).await?;
-                tracing::info!(mesh = external.mesh(), ca = external.name(), expires = %signed.expires, "the zone has a new intermediate CA");
+                tracing::info!(
+                    mesh = external.mesh(),
+                    ca = external.name(),
+                    expires = %signed.expires,
+                    "the zone has a new intermediate CA"
+                );
             }
             None if is_idle && !self.is_proven() => {
                 calls::trial_leaf(ca, external, &root).await?;
@@ -246,6 +380,14 @@ impl Link {
 }
 
 async fn write(node: &Node, op: Op) -> Result<(), IssueError> {
-    let written = node.store.propose(Command { id: node.store.new_id(), ops: vec![op] }).await;
-    written.map(drop).map_err(|e| IssueError::Unavailable(format!("the answer of the CA cannot be stored: {e}")))
+    let written = node
+        .store
+        .propose(Command {
+            id: node.store.new_id(),
+            ops: vec![op],
+        })
+        .await;
+    written
+        .map(drop)
+        .map_err(|e| IssueError::Unavailable(format!("the answer of the CA cannot be stored: {e}")))
 }

@@ -1,4 +1,5 @@
-//! Orders certificates from one external CA: the most urgent first, a few at a time, and with one pause for all while the CA fails.
+//! Orders certificates from one external CA: the most urgent first, a few at a time, and with one
+//! pause for all while the CA fails.
 
 use crate::{ExternalCa, IssueError, LeafRequest, calls};
 use ikada_pki::ExternalLeaf;
@@ -15,22 +16,34 @@ const CONCURRENCY: usize = 8;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 const LONGEST_PAUSE_AFTER_WASTE: Duration = Duration::from_secs(600);
-/// After this many refusals in a row the CA probably refuses everything, and is asked only once in [`REFUSAL_PAUSE`].
+/// After this many refusals in a row the CA probably refuses everything, and is asked only once in
+/// [`REFUSAL_PAUSE`].
 const MANY_REFUSALS: u32 = 8;
 const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause after this many failures in a row. It doubles, and up to a quarter is taken off at random, so that nodes do not call together.
+/// The pause after this many failures in a row. It doubles, and up to a quarter is taken off at
+/// random, so that nodes do not call together.
 pub(crate) fn backoff(failures: u32) -> Duration {
     doubled(failures, LONGEST_PAUSE)
 }
 
 /// The same before one request is repeated, after this error.
 pub(crate) fn backoff_after(error: &IssueError, failures: u32) -> Duration {
-    doubled(failures, if matches!(error, IssueError::Unusable(_)) { LONGEST_PAUSE_AFTER_WASTE } else { LONGEST_PAUSE })
+    doubled(
+        failures,
+        if matches!(error, IssueError::Unusable(_)) {
+            LONGEST_PAUSE_AFTER_WASTE
+        } else {
+            LONGEST_PAUSE
+        },
+    )
 }
 
 fn doubled(failures: u32, longest: Duration) -> Duration {
-    FIRST_PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(longest).mul_f64(rand::random_range(0.75..=1.0))
+    FIRST_PAUSE
+        .saturating_mul(1 << failures.saturating_sub(1).min(16))
+        .min(longest)
+        .mul_f64(rand::random_range(0.75..=1.0))
 }
 
 /// A certificate that a proxy waits for.
@@ -83,7 +96,8 @@ impl State {
     fn take(&mut self, running: usize, now: Instant) -> Option<(u64, Arc<Order>)> {
         while let Some((_, id)) = self.deferred.first().copied().filter(|(at, _)| *at <= now) {
             self.deferred.pop_first();
-            self.waiting.extend(self.entries.get(&id).map(|entry| entry.rank(id)));
+            self.waiting
+                .extend(self.entries.get(&id).map(|entry| entry.rank(id)));
         }
         self.paused_until.take_if(|until| *until <= now);
         if self.paused_until.is_some() || running >= if self.is_working { CONCURRENCY } else { 1 } {
@@ -94,20 +108,44 @@ impl State {
     }
 
     /// Records an answer. Returns the order whose proxy has to be told.
-    fn finish(&mut self, id: u64, answer: Result<ExternalLeaf, IssueError>, now: Instant) -> Option<Arc<Order>> {
+    fn finish(
+        &mut self,
+        id: u64,
+        answer: Result<ExternalLeaf, IssueError>,
+        now: Instant,
+    ) -> Option<Arc<Order>> {
         match &answer {
-            Ok(_) => (self.outage, self.refusals, self.paused_until, self.is_working) = (None, 0, None, true),
+            Ok(_) => {
+                (
+                    self.outage,
+                    self.refusals,
+                    self.paused_until,
+                    self.is_working,
+                ) = (None, 0, None, true)
+            }
             Err(error @ (IssueError::Refused(_) | IssueError::Unusable(_))) => {
                 (self.outage, self.refusals) = (None, self.refusals.saturating_add(1));
                 if self.refusals >= MANY_REFUSALS {
-                    let pause = if matches!(error, IssueError::Refused(_)) { REFUSAL_PAUSE } else { backoff(self.refusals - MANY_REFUSALS) };
+                    let pause = if matches!(error, IssueError::Refused(_)) {
+                        REFUSAL_PAUSE
+                    } else {
+                        backoff(self.refusals - MANY_REFUSALS)
+                    };
                     (self.paused_until, self.is_working) = (Some(now + pause), false);
                 }
             }
-            Err(IssueError::Unavailable(_)) if self.outage.is_some() && self.paused_until.is_some() => {}
+            Err(IssueError::Unavailable(_))
+                if self.outage.is_some() && self.paused_until.is_some() => {}
             Err(IssueError::Unavailable(why)) => {
-                let failures = self.outage.as_ref().map_or(1, |(failures, _)| failures.saturating_add(1));
-                (self.outage, self.paused_until, self.is_working) = (Some((failures, why.clone())), Some(now + backoff(failures)), false);
+                let failures = self
+                    .outage
+                    .as_ref()
+                    .map_or(1, |(failures, _)| failures.saturating_add(1));
+                (self.outage, self.paused_until, self.is_working) = (
+                    Some((failures, why.clone())),
+                    Some(now + backoff(failures)),
+                    false,
+                );
             }
         }
         let entry = self.entries.get_mut(&id)?;
@@ -119,8 +157,14 @@ impl State {
             Err(error) => {
                 // Its own pause lets other orders pass one on which the CA always fails.
                 entry.failures = entry.failures.saturating_add(1);
-                self.deferred.insert((*entry.deferred_until.insert(now + backoff_after(&error, entry.failures)), id));
-                !matches!(error, IssueError::Unavailable(_)) && entry.refusal.replace(error.to_string()).is_none()
+                self.deferred.insert((
+                    *entry
+                        .deferred_until
+                        .insert(now + backoff_after(&error, entry.failures)),
+                    id,
+                ));
+                !matches!(error, IssueError::Unavailable(_))
+                    && entry.refusal.replace(error.to_string()).is_none()
             }
         };
         is_news.then(|| entry.order.clone())
@@ -143,13 +187,24 @@ pub struct Ticket {
 impl Ticket {
     /// Takes the certificate and the time of its arrival, if it is ready.
     pub fn take(&self) -> Option<(ExternalLeaf, SystemTime)> {
-        self.queue.state.lock().entries.get_mut(&self.id)?.issued.take()
+        self.queue
+            .state
+            .lock()
+            .entries
+            .get_mut(&self.id)?
+            .issued
+            .take()
     }
 
     /// Why the certificate is late, unless the order only waits for its turn.
     pub fn failure(&self) -> Option<String> {
         let state = self.queue.state.lock();
-        state.entries.get(&self.id)?.refusal.clone().or_else(|| Some(state.outage.as_ref()?.1.clone()))
+        state
+            .entries
+            .get(&self.id)?
+            .refusal
+            .clone()
+            .or_else(|| Some(state.outage.as_ref()?.1.clone()))
     }
 
     /// Whether it is of this queue.
@@ -175,19 +230,39 @@ impl Queue {
     pub fn order(self: &Arc<Self>, order: Order) -> Ticket {
         let mut state = self.state.lock();
         state.last_id += 1;
-        let (id, entry) = (state.last_id, Entry { order: Arc::new(order), failures: 0, refusal: None, issued: None, deferred_until: None });
+        let (id, entry) = (
+            state.last_id,
+            Entry {
+                order: Arc::new(order),
+                failures: 0,
+                refusal: None,
+                issued: None,
+                deferred_until: None,
+            },
+        );
         state.waiting.insert(entry.rank(id));
         state.entries.insert(id, entry);
         self.wake.notify_one();
-        Ticket { queue: self.clone(), id }
+        Ticket {
+            queue: self.clone(),
+            id,
+        }
     }
 
     /// Why an open order has failed, if one has.
     pub fn failure(&self) -> Option<String> {
         let state = self.state.lock();
-        let mut open = state.entries.values().filter(|entry| entry.issued.is_none()).peekable();
+        let mut open = state
+            .entries
+            .values()
+            .filter(|entry| entry.issued.is_none())
+            .peekable();
         open.peek()?;
-        state.outage.as_ref().map(|(_, why)| why.clone()).or_else(|| open.find_map(|entry| entry.refusal.clone()))
+        state
+            .outage
+            .as_ref()
+            .map(|(_, why)| why.clone())
+            .or_else(|| open.find_map(|entry| entry.refusal.clone()))
     }
 
     /// Ends the pause, because the cause of the failures may be gone.
@@ -204,9 +279,16 @@ impl Queue {
                 let mut state = self.state.lock();
                 while let Some((id, order)) = state.take(running.len(), Instant::now()) {
                     let ca = ca.clone();
-                    running.spawn(async move { (id, calls::leaf(&*ca, &order.request, &order.root, timeout).await) });
+                    running.spawn(async move {
+                        (
+                            id,
+                            calls::leaf(&*ca, &order.request, &order.root, timeout).await,
+                        )
+                    });
                 }
-                state.paused_until.or(state.deferred.first().map(|(at, _)| *at))
+                state
+                    .paused_until
+                    .or(state.deferred.first().map(|(at, _)| *at))
             };
             tokio::select! {
                 () = self.wake.notified() => {}
@@ -244,11 +326,26 @@ mod tests {
         async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError> {
             let name = request.uris[0].trim_start_matches("spiffe://m/");
             self.calls.lock().push((name.to_owned(), Instant::now()));
-            sleep(if name == "hangs" { Duration::from_secs(3600) } else { CALL }).await;
+            sleep(if name == "hangs" {
+                Duration::from_secs(3600)
+            } else {
+                CALL
+            })
+            .await;
             self.error.lock().clone().map_or(Ok(()), Err)?;
-            let uris = if name == "renamed" { vec!["spiffe://m/other".to_owned()] } else { request.uris.clone() };
-            let leaf = Ca::from_pair(&self.root).unwrap().certificate_of(&uris, request.lifetime, SystemTime::now()).unwrap();
-            Ok(PemPair { cert_pem: leaf.chain_pem, key_pem: leaf.key_pem })
+            let uris = if name == "renamed" {
+                vec!["spiffe://m/other".to_owned()]
+            } else {
+                request.uris.clone()
+            };
+            let leaf = Ca::from_pair(&self.root)
+                .unwrap()
+                .certificate_of(&uris, request.lifetime, SystemTime::now())
+                .unwrap();
+            Ok(PemPair {
+                cert_pem: leaf.chain_pem,
+                key_pem: leaf.key_pem,
+            })
         }
         async fn sign_intermediate(&self, _: &IntermediateRequest) -> Result<String, IssueError> {
             Err(IssueError::Refused("it signs no intermediates".to_owned()))
@@ -256,13 +353,32 @@ mod tests {
     }
 
     /// Orders the names, with the seconds at which they are needed, and starts the queue.
-    fn start(error: Option<IssueError>, orders: impl Iterator<Item = (String, u64)>) -> (Arc<Remote>, Arc<Queue>, Vec<Ticket>) {
+    fn start(
+        error: Option<IssueError>,
+        orders: impl Iterator<Item = (String, u64)>,
+    ) -> (Arc<Remote>, Arc<Queue>, Vec<Ticket>) {
         let root = ikada_pki::identity_ca("m", SystemTime::now()).unwrap();
-        let (remote, queue) = (Arc::new(Remote { root, error: Mutex::new(error), calls: Mutex::default() }), Arc::<Queue>::default());
+        let (remote, queue) = (
+            Arc::new(Remote {
+                root,
+                error: Mutex::new(error),
+                calls: Mutex::default(),
+            }),
+            Arc::<Queue>::default(),
+        );
         let order = |(name, at): (String, u64)| {
-            let request = LeafRequest { uris: vec![format!("spiffe://m/{name}")], lifetime: Duration::from_secs(3600), ..LeafRequest::default() };
+            let request = LeafRequest {
+                uris: vec![format!("spiffe://m/{name}")],
+                lifetime: Duration::from_secs(3600),
+                ..LeafRequest::default()
+            };
             let needed_by = SystemTime::UNIX_EPOCH + Duration::from_secs(at);
-            queue.order(Order { request, root: remote.root.cert_pem.clone(), needed_by, notify: Box::new(|| ()) })
+            queue.order(Order {
+                request,
+                root: remote.root.cert_pem.clone(),
+                needed_by,
+                notify: Box::new(|| ()),
+            })
         };
         let (tickets, ca, running) = (orders.map(order).collect(), remote.clone(), queue.clone());
         tokio::spawn(async move { running.run(ca, Duration::from_secs(10)).await });
@@ -275,31 +391,68 @@ mod tests {
         drop(tickets.remove(0));
         sleep(Duration::from_secs(1)).await;
         let calls = remote.calls.lock();
-        assert!(calls.iter().map(|(name, _)| name.parse::<u64>().unwrap()).eq(0..29), "{calls:?}");
-        assert!(calls.windows(CONCURRENCY + 1).all(|w| w[CONCURRENCY].1 >= w[0].1 + CALL) && calls[1].1 == calls[CONCURRENCY].1);
+        assert!(
+            calls
+                .iter()
+                .map(|(name, _)| name.parse::<u64>().unwrap())
+                .eq(0..29),
+            "{calls:?}"
+        );
+        assert!(
+            calls
+                .windows(CONCURRENCY + 1)
+                .all(|w| w[CONCURRENCY].1 >= w[0].1 + CALL)
+                && calls[1].1 == calls[CONCURRENCY].1
+        );
         assert!(tickets.iter().all(|ticket| ticket.take().is_some()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn failures_cost_few_calls_however_many_proxies_wait() {
         let no = || "no".to_owned();
-        for (error, most) in [(IssueError::Unavailable(no()), 10), (IssueError::Refused(no()), 70), (IssueError::Unusable(no()), 20)] {
-            let (remote, queue, mut tickets) = start(Some(error), (0..10_000).map(|n| (n.to_string(), n)));
+        for (error, most) in [
+            (IssueError::Unavailable(no()), 10),
+            (IssueError::Refused(no()), 70),
+            (IssueError::Unusable(no()), 20),
+        ] {
+            let (remote, queue, mut tickets) =
+                start(Some(error), (0..10_000).map(|n| (n.to_string(), n)));
             sleep(Duration::from_secs(60)).await;
-            assert!((5..=most).contains(&remote.calls.lock().len()), "{}", remote.calls.lock().len());
-            assert_eq!([queue.failure(), tickets[0].failure()], [Some("no".to_owned()), Some("no".to_owned())]);
+            assert!(
+                (5..=most).contains(&remote.calls.lock().len()),
+                "{}",
+                remote.calls.lock().len()
+            );
+            assert_eq!(
+                [queue.failure(), tickets[0].failure()],
+                [Some("no".to_owned()), Some("no".to_owned())]
+            );
             tickets.truncate(20);
             *remote.error.lock() = None;
             sleep(LONGEST_PAUSE * 2).await;
-            assert!(queue.failure().is_none() && tickets.iter().all(|ticket| ticket.take().is_some()));
+            assert!(
+                queue.failure().is_none() && tickets.iter().all(|ticket| ticket.take().is_some())
+            );
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_bad_order_holds_up_no_other_and_a_bad_answer_reaches_no_proxy() {
-        let (_, _, tickets) = start(None, ["hangs", "renamed", "good"].into_iter().map(str::to_owned).zip(0..));
+        let (_, _, tickets) = start(
+            None,
+            ["hangs", "renamed", "good"]
+                .into_iter()
+                .map(str::to_owned)
+                .zip(0..),
+        );
         sleep(Duration::from_secs(120)).await;
-        assert_eq!(tickets.iter().map(|ticket| ticket.take().is_some()).collect::<Vec<_>>(), [false, false, true]);
+        assert_eq!(
+            tickets
+                .iter()
+                .map(|ticket| ticket.take().is_some())
+                .collect::<Vec<_>>(),
+            [false, false, true]
+        );
         assert!(tickets[1].failure().unwrap().contains("SPIFFE IDs"));
     }
 }

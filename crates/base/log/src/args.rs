@@ -1,4 +1,5 @@
-//! The log flags of `ikada-cp` and `ikada-dp`. As in Kuma, they may stand before or after the command.
+//! The log flags of `ikada-cp` and `ikada-dp`. As in Kuma, they may stand before or after the
+//! command.
 
 use clap::{Args, ValueEnum};
 use ikada_log_rotation::Rotation;
@@ -11,8 +12,14 @@ pub struct LogArgs {
     /// Log messages of this level and more severe ones
     #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = LogLevel::Info, value_name = "LEVEL")]
     pub log_level: LogLevel,
-    /// Set other levels for parts of the program, as TARGET=LEVEL[,…]; in ikada-cp, ikada_trace=debug traces changes from request to ACK
-    #[arg(long, global = true, value_name = "DIRECTIVES", env = "IKADA_LOG_FILTER")]
+    /// Set other levels for parts of the program, as TARGET=LEVEL[,…]; in ikada-cp,
+    /// ikada_trace=debug traces changes from request to ACK
+    #[arg(
+        long,
+        global = true,
+        value_name = "DIRECTIVES",
+        env = "IKADA_LOG_FILTER"
+    )]
     pub log_filter: Option<String>,
     /// Write log lines in this format
     #[arg(long, global = true, value_enum, default_value_t = LogFormat::Text, value_name = "FORMAT")]
@@ -41,9 +48,14 @@ pub struct RotationArgs {
 impl From<RotationArgs> for Rotation {
     fn from(args: RotationArgs) -> Rotation {
         Rotation {
-            max_bytes: u64::from(if args.log_max_size == 0 { DEFAULT_MAX_SIZE } else { args.log_max_size }) << 20,
+            max_bytes: u64::from(if args.log_max_size == 0 {
+                DEFAULT_MAX_SIZE
+            } else {
+                args.log_max_size
+            }) << 20,
             max_files: (args.log_max_retained_files > 0).then_some(args.log_max_retained_files),
-            max_age: (args.log_max_age > 0).then(|| Duration::from_hours(24 * u64::from(args.log_max_age))),
+            max_age: (args.log_max_age > 0)
+                .then(|| Duration::from_hours(24 * u64::from(args.log_max_age))),
         }
     }
 }

@@ -33,15 +33,24 @@ impl Write for Bounded {
                 self.full = true;
                 return Err(fmt::Error);
             }
-            if self.escape { push_escaped(&mut self.text, c) } else { self.text.push(c) }
+            if self.escape {
+                push_escaped(&mut self.text, c)
+            } else {
+                self.text.push(c)
+            }
         }
         Ok(())
     }
 }
 
 fn bounded(escape: bool, value: fmt::Arguments<'_>) -> String {
-    let mut out = Bounded { text: String::new(), escape, full: false };
-    // An error is either that it is full, or of what makes the text: then there is as much as it made.
+    let mut out = Bounded {
+        text: String::new(),
+        escape,
+        full: false,
+    };
+    // An error is either that it is full, or of what makes the text: then there is as much as it
+    // made.
     out.write_fmt(value).ok();
     if out.full {
         out.text.push_str("… (cut)");
@@ -72,7 +81,12 @@ impl Visitor<'_> {
         }
         let first = std::mem::replace(&mut self.empty, false);
         self.result = if self.json {
-            write!(self.out, "{}{}:{text}", if first { "" } else { "," }, quoted(name))
+            write!(
+                self.out,
+                "{}{}:{text}",
+                if first { "" } else { "," },
+                quoted(name)
+            )
         } else {
             let space = if first { "" } else { " " };
             match (name, self.out.has_ansi_escapes()) {
@@ -94,7 +108,11 @@ impl Visit for Visitor<'_> {
         self.text(field, format_args!("{value:?}"));
     }
     fn record_str(&mut self, field: &Field, value: &str) {
-        if self.json || field.name() == "message" { self.text(field, format_args!("{value}")) } else { self.text(field, format_args!("{value:?}")) }
+        if self.json || field.name() == "message" {
+            self.text(field, format_args!("{value}"))
+        } else {
+            self.text(field, format_args!("{value:?}"))
+        }
     }
     fn record_i64(&mut self, field: &Field, value: i64) {
         self.put(field, &value.to_string());
@@ -106,17 +124,30 @@ impl Visit for Visitor<'_> {
         self.put(field, &value.to_string());
     }
     fn record_f64(&mut self, field: &Field, value: f64) {
-        if value.is_finite() { self.put(field, &value.to_string()) } else { self.text(field, format_args!("{value}")) }
+        if value.is_finite() {
+            self.put(field, &value.to_string())
+        } else {
+            self.text(field, format_args!("{value}"))
+        }
     }
 }
 
 impl<'w> FormatFields<'w> for Fields {
     fn format_fields<R: RecordFields>(&self, out: Writer<'w>, fields: R) -> fmt::Result {
-        let mut visitor = Visitor { out, json: self.json, empty: true, result: Ok(()) };
+        let mut visitor = Visitor {
+            out,
+            json: self.json,
+            empty: true,
+            result: Ok(()),
+        };
         fields.record(&mut visitor);
         visitor.result
     }
-    fn add_fields(&self, current: &'w mut FormattedFields<Self>, fields: &Record<'_>) -> fmt::Result {
+    fn add_fields(
+        &self,
+        current: &'w mut FormattedFields<Self>,
+        fields: &Record<'_>,
+    ) -> fmt::Result {
         if !current.fields.is_empty() {
             current.fields.push(if self.json { ',' } else { ' ' });
         }

@@ -7,7 +7,8 @@ use std::{
     path::Path,
 };
 
-/// A file that is rotated when it is full, and created again when another program has moved or deleted it.
+/// A file that is rotated when it is full, and created again when another program has moved or
+/// deleted it.
 pub struct LogFile {
     file: File,
     rotator: Rotator,
@@ -23,7 +24,14 @@ fn append_to(path: &Path) -> io::Result<File> {
 impl LogFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<LogFile> {
         let path = std::path::absolute(path)?;
-        Ok(LogFile { file: append_to(&path)?, rotator: Rotator { path, naming: Naming::Until, rotation } })
+        Ok(LogFile {
+            file: append_to(&path)?,
+            rotator: Rotator {
+                path,
+                naming: Naming::Until,
+                rotation,
+            },
+        })
     }
 
     fn maintain(&mut self, incoming: usize) -> io::Result<()> {
@@ -55,7 +63,11 @@ impl Write for LogFile {
 mod tests {
     use super::*;
 
-    const ROTATION: Rotation = Rotation { max_bytes: 1 << 20, max_files: Some(2), max_age: None };
+    const ROTATION: Rotation = Rotation {
+        max_bytes: 1 << 20,
+        max_files: Some(2),
+        max_age: None,
+    };
 
     #[test]
     fn rotation_keeps_the_newest_files_and_those_of_other_programs() {
@@ -63,7 +75,10 @@ mod tests {
         fs::write(dir.path().join("dp.log.1"), [9]).unwrap();
         let mut log = LogFile::open(&dir.path().join("dp.log"), ROTATION).unwrap();
         (0..5).for_each(|n| log.write_all(&vec![n; 1 << 20]).unwrap());
-        let mut kept: Vec<u8> = fs::read_dir(dir.path()).unwrap().map(|entry| fs::read(entry.unwrap().path()).unwrap()[0]).collect();
+        let mut kept: Vec<u8> = fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| fs::read(entry.unwrap().path()).unwrap()[0])
+            .collect();
         kept.sort_unstable();
         assert_eq!(kept, [2, 3, 4, 9]);
     }

@@ -1,7 +1,9 @@
-//! Logging for `ikada-cp` and `ikada-dp`: Kuma's log flags, the format of lines, and their way to a file or to standard error.
+//! Logging for `ikada-cp` and `ikada-dp`: Kuma's log flags, the format of lines, and their way to a
+//! file or to standard error.
 //!
-//! Each event is one line of bounded length, whatever its fields contain. Writing a line never fails and never blocks for long; a line that
-//! cannot be written is only counted ([`lost_lines`]). The programs therefore use [`print_error`] in place of `eprintln!`, which panics.
+//! Each event is one line of bounded length, whatever its fields contain. Writing a line never
+//! fails and never blocks for long; a line that cannot be written is only counted ([`lost_lines`]).
+//! The programs therefore use [`print_error`] in place of `eprintln!`, which panics.
 
 mod args;
 mod fields;
@@ -45,18 +47,33 @@ pub fn stderr() -> &'static Sink {
 /// # Errors
 /// The log file cannot be opened.
 pub fn init(args: &LogArgs, filter: EnvFilter, style: Style) -> anyhow::Result<()> {
-    let (sink, color) = match args.log_output_path.as_deref().filter(|path| !path.is_empty()) {
+    let (sink, color) = match args
+        .log_output_path
+        .as_deref()
+        .filter(|path| !path.is_empty())
+    {
         Some(path) => {
-            let file = file::LogFile::open(Path::new(path), args.rotation.into()).with_context(|| format!("cannot open the log file {path}"))?;
+            let file = file::LogFile::open(Path::new(path), args.rotation.into())
+                .with_context(|| format!("cannot open the log file {path}"))?;
             (FILE.get_or_init(|| Sink::new(file)), false)
         }
         None => (stderr(), io::stderr().is_terminal()),
     };
-    subscriber(filter, Style { json: args.log_format == LogFormat::Json, color, ..style }, move || sink.clone()).init();
+    subscriber(
+        filter,
+        Style {
+            json: args.log_format == LogFormat::Json,
+            color,
+            ..style
+        },
+        move || sink.clone(),
+    )
+    .init();
     Ok(())
 }
 
-/// Prints the error that ends the program on standard error, whatever the log level, and writes it to the log file if there is one.
+/// Prints the error that ends the program on standard error, whatever the log level, and writes it
+/// to the log file if there is one.
 pub fn print_error(prefix: &str, error: &anyhow::Error) {
     let text = format!("{error:#}");
     if FILE.get().is_some() {
@@ -67,5 +84,8 @@ pub fn print_error(prefix: &str, error: &anyhow::Error) {
 
 /// Waits briefly for the lines that are still queued. Programs call this last.
 pub fn drain() {
-    [&FILE, &STDERR, &STDOUT].into_iter().filter_map(OnceLock::get).for_each(|sink| sink.drain(DRAIN_TIMEOUT));
+    [&FILE, &STDERR, &STDOUT]
+        .into_iter()
+        .filter_map(OnceLock::get)
+        .for_each(|sink| sink.drain(DRAIN_TIMEOUT));
 }

@@ -1,4 +1,5 @@
-//! What one place of the program may write in a time: strangers can make it write as often as they like.
+//! What one place of the program may write in a time: strangers can make it write as often as they
+//! like.
 
 use parking_lot::Mutex;
 use std::{
@@ -17,7 +18,8 @@ struct Window {
     lines: u64,
 }
 
-/// Lines by the place that writes them; those of the crate `log` share one and are told apart by their target.
+/// Lines by the place that writes them; those of the crate `log` share one and are told apart by
+/// their target.
 #[derive(Default)]
 pub struct Limit(Mutex<HashMap<(Identifier, String), Window>>);
 
@@ -36,11 +38,17 @@ impl Limit {
     /// Of a line at this time.
     pub fn judge(&self, place: (Identifier, String), now: Instant) -> Verdict {
         let mut all = self.0.lock();
-        let window = all.entry(place).or_insert(Window { began: now, lines: 0 });
+        let window = all.entry(place).or_insert(Window {
+            began: now,
+            lines: 0,
+        });
         let mut left_out = 0;
         if now.saturating_duration_since(window.began) >= PERIOD {
             left_out = window.lines.saturating_sub(LINES);
-            *window = Window { began: now, lines: 0 };
+            *window = Window {
+                began: now,
+                lines: 0,
+            };
         }
         window.lines += 1;
         match window.lines {

@@ -1,8 +1,9 @@
 //! A destination of log lines that can neither fail nor block its callers.
 //!
-//! A thread of its own does the writing. A caller normally waits until its line is written, so the last lines before a crash are not lost.
-//! If the destination stalls, callers stop waiting and lines queue up to a limit. A line that does not fit, or that the destination rejects
-//! (closed pipe, full disk), is dropped and counted.
+//! A thread of its own does the writing. A caller normally waits until its line is written, so the
+//! last lines before a crash are not lost. If the destination stalls, callers stop waiting and
+//! lines queue up to a limit. A line that does not fit, or that the destination rejects (closed
+//! pipe, full disk), is dropped and counted.
 
 use nix::sys::signal::{SigSet, Signal};
 use parking_lot::{Condvar, Mutex};
@@ -30,7 +31,10 @@ pub fn lost_lines() -> u64 {
 }
 
 fn count_as_lost(lines: &[u8]) {
-    LOST.fetch_add(lines.split_inclusive(|byte| *byte == b'\n').count() as u64, Ordering::Relaxed);
+    LOST.fetch_add(
+        lines.split_inclusive(|byte| *byte == b'\n').count() as u64,
+        Ordering::Relaxed,
+    );
 }
 
 #[derive(Default)]
@@ -60,7 +64,9 @@ impl Sink {
         let sink = Sink(Arc::default());
         let shared = sink.0.clone();
         // Without the thread, the sink behaves as a stalled one.
-        let _ = std::thread::Builder::new().name("ikada-logging".to_owned()).spawn(move || shared.write_to(out));
+        let _ = std::thread::Builder::new()
+            .name("ikada-logging".to_owned())
+            .spawn(move || shared.write_to(out));
         sink
     }
 
@@ -76,14 +82,20 @@ impl Sink {
         let own = queue.queued;
         self.0.queued.notify_one();
         if !queue.is_stalled {
-            self.0.finished.wait_while_for(&mut queue, |queue| queue.finished < own, STALL_TIMEOUT);
+            self.0
+                .finished
+                .wait_while_for(&mut queue, |queue| queue.finished < own, STALL_TIMEOUT);
             queue.is_stalled |= queue.finished < own;
         }
     }
 
     /// Waits until the queue is empty, or for `timeout`.
     pub fn drain(&self, timeout: Duration) {
-        self.0.finished.wait_while_for(&mut self.0.queue.lock(), |queue| queue.finished < queue.queued, timeout);
+        self.0.finished.wait_while_for(
+            &mut self.0.queue.lock(),
+            |queue| queue.finished < queue.queued,
+            timeout,
+        );
     }
 }
 
@@ -98,7 +110,11 @@ impl Shared {
                 self.queued.wait(&mut queue);
                 continue;
             };
-            if parking_lot::MutexGuard::unlocked(&mut queue, || out.write_all(&lines).and_then(|()| out.flush())).is_err() {
+            if parking_lot::MutexGuard::unlocked(&mut queue, || {
+                out.write_all(&lines).and_then(|()| out.flush())
+            })
+            .is_err()
+            {
                 count_as_lost(&lines);
             }
             queue.bytes -= lines.len();
@@ -131,7 +147,12 @@ mod tests {
     /// One test, because the counter belongs to the process.
     #[test]
     fn lines_for_a_full_disk_or_a_stalled_pipe_are_counted_and_logging_resumes() {
-        let full = Sink::new(std::fs::File::options().write(true).open("/dev/full").unwrap());
+        let full = Sink::new(
+            std::fs::File::options()
+                .write(true)
+                .open("/dev/full")
+                .unwrap(),
+        );
         full.send(b"one\ntwo\n");
         full.drain(LONG);
         assert_eq!(lost_lines(), 2);
@@ -141,7 +162,12 @@ mod tests {
         (0..20).for_each(|_| stalled.send(line.as_bytes()));
         assert_eq!(lost_lines(), 2 + 12);
         let mut lines = BufReader::new(reader).lines();
-        assert!(lines.by_ref().take(8).all(|read| read.unwrap() == line.trim_end()));
+        assert!(
+            lines
+                .by_ref()
+                .take(8)
+                .all(|read| read.unwrap() == line.trim_end())
+        );
         stalled.drain(LONG);
         stalled.send(b"again\n");
         assert_eq!(lines.next().unwrap().unwrap(), "again");

@@ -9,18 +9,27 @@ pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let schema = match &input.data {
         Data::Struct(data) => {
             let fields = data.fields.iter().filter(|f| !serde_has(&f.attrs, "skip"));
-            let properties = fields.map(|f| property(input, f)).collect::<Result<Vec<_>>>()?;
+            let properties = fields
+                .map(|f| property(input, f))
+                .collect::<Result<Vec<_>>>()?;
             quote!(crate::schema::object(Vec::new()) #(#properties)*)
         }
         Data::Enum(data) => {
-            let variants = data.variants.iter().filter(|v| !serde_has(&v.attrs, "other"));
-            let names = variants.map(|v| variant_name(&input.attrs, v)).collect::<Result<Vec<_>>>()?;
+            let variants = data
+                .variants
+                .iter()
+                .filter(|v| !serde_has(&v.attrs, "other"));
+            let names = variants
+                .map(|v| variant_name(&input.attrs, v))
+                .collect::<Result<Vec<_>>>()?;
             quote!(crate::schema::text().one_of(&[#(#names),*]))
         }
         Data::Union(_) => return Err(Error::new_spanned(input, "a union has no schema")),
     };
     let mut generics = input.generics.clone();
-    generics.type_params_mut().for_each(|p| p.bounds.push(parse_quote!(crate::schema::Describe)));
+    generics
+        .type_params_mut()
+        .for_each(|p| p.bounds.push(parse_quote!(crate::schema::Describe)));
     let (parameters, arguments, bounds) = generics.split_for_impl();
     let (name, about) = (&input.ident, description(&input.attrs));
     Ok(quote! {
@@ -40,9 +49,17 @@ fn property(input: &DeriveInput, field: &Field) -> Result<TokenStream> {
         return Ok(quote!(.with_fields_of(#schema)));
     }
     let (name, about) = (field_name(&input.attrs, field)?, description(&field.attrs));
-    let is_option = matches!(ty, Type::Path(p) if p.path.segments.last().is_some_and(|s| s.ident == "Option"));
-    let is_optional = is_option || serde_has(&input.attrs, "default") || serde_has(&field.attrs, "default");
+    let is_option =
+        matches!(ty, Type::Path(p) if p.path.segments.last().is_some_and(|s| s.ident == "Option"));
+    let is_optional =
+        is_option || serde_has(&input.attrs, "default") || serde_has(&field.attrs, "default");
     let required = (!is_optional).then(|| quote!(.required()));
-    let calls = items(&field.attrs, "schema").into_iter().map(|call| if call.len() == 1 { quote!(.#(#call)*()) } else { quote!(.#(#call)*) });
+    let calls = items(&field.attrs, "schema").into_iter().map(|call| {
+        if call.len() == 1 {
+            quote!(.#(#call)*())
+        } else {
+            quote!(.#(#call)*)
+        }
+    });
     Ok(quote!(.with(crate::schema::field(#name, #schema.about(#about)) #required #(#calls)*)))
 }

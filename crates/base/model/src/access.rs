@@ -8,7 +8,8 @@ use crate::{
 /// The name of the administrator, both as a user and as a group.
 pub const ADMIN: &str = "mesh-system:admin";
 
-/// Whether PUT and DELETE of `kind` are refused here. `api_read_only` is the setting `apiServer.readOnly`.
+/// Whether PUT and DELETE of `kind` are refused here. `api_read_only` is the setting
+/// `apiServer.readOnly`.
 pub fn is_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool {
     let d = kind.descriptor();
     api_read_only
@@ -20,8 +21,9 @@ pub fn is_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool {
         }
 }
 
-/// `readOnly` of `GET /_resources`. It follows another rule than writes do: a federated zone reports everything read-only, a global
-/// reports Dataplane writable. kumactl export and the GUI read it.
+/// `readOnly` of `GET /_resources`. It follows another rule than writes do: a federated zone
+/// reports everything read-only, a global reports Dataplane writable. kumactl export and the GUI
+/// read it.
 pub fn is_listed_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool {
     api_read_only || mode.is_federated() || kind.descriptor().read_only
 }
@@ -30,12 +32,14 @@ pub fn is_listed_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool 
 pub fn read_only_message(mode: Mode) -> &'static str {
     match mode {
         Mode::Global => {
-            "On global control plane you can not modify dataplane resources with 'kumactl apply' or via the HTTP API. You can still use \
-                'kumactl' or the HTTP API to modify them on the zone control plane.\n"
+            "On global control plane you can not modify dataplane resources with 'kumactl apply' \
+             or via the HTTP API. You can still use 'kumactl' or the HTTP API to modify them on \
+             the zone control plane.\n"
         }
         Mode::Zone { .. } => {
-            "On zone control plane you can only modify zone resources with 'kumactl apply' or via the HTTP API. You can still use \
-                'kumactl' or the HTTP API to modify the rest of the resource on the global control plane.\n"
+            "On zone control plane you can only modify zone resources with 'kumactl apply' or via \
+             the HTTP API. You can still use 'kumactl' or the HTTP API to modify the rest of the \
+             resource on the global control plane.\n"
         }
     }
 }
@@ -46,7 +50,11 @@ mod tests {
 
     #[test]
     fn by_mode() {
-        let (global, federated, alone) = (Mode::Global, Mode::Zone { federated: true }, Mode::Zone { federated: false });
+        let (global, federated, alone) = (
+            Mode::Global,
+            Mode::Zone { federated: true },
+            Mode::Zone { federated: false },
+        );
         // Which kinds Kuma lets users write on a global and in a federated zone.
         for (kind, on_global, on_federated) in [
             (Kind::Mesh, true, false),
@@ -61,9 +69,21 @@ mod tests {
             (Kind::TrafficRoute, true, false),
             (Kind::ZoneIngress, false, true),
         ] {
-            assert_eq!(!is_read_only(global, kind, false), on_global, "{kind} on global");
-            assert_eq!(!is_read_only(federated, kind, false), on_federated, "{kind} on a federated zone");
-            assert_eq!(is_read_only(alone, kind, false), kind.descriptor().read_only, "{kind} on a standalone zone");
+            assert_eq!(
+                !is_read_only(global, kind, false),
+                on_global,
+                "{kind} on global"
+            );
+            assert_eq!(
+                !is_read_only(federated, kind, false),
+                on_federated,
+                "{kind} on a federated zone"
+            );
+            assert_eq!(
+                is_read_only(alone, kind, false),
+                kind.descriptor().read_only,
+                "{kind} on a standalone zone"
+            );
             assert!(is_read_only(alone, kind, true));
         }
         assert!(is_listed_read_only(federated, Kind::Dataplane, false));

@@ -35,12 +35,21 @@ pub fn flag(value: &Value, field: &str) -> bool {
 }
 /// List of a canonical field, empty when absent.
 pub fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
-    value.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    value
+        .get(field)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 /// Tags or another map of texts, empty when absent; keys in byte order.
 pub fn text_map<'a>(value: &'a Value, field: &str) -> Vec<(&'a str, &'a str)> {
-    let map = value.get(field).and_then(Value::as_object).into_iter().flat_map(Map::iter);
-    let mut pairs: Vec<_> = map.map(|(k, v)| (k.as_str(), v.as_str().unwrap_or(""))).collect();
+    let map = value
+        .get(field)
+        .and_then(Value::as_object)
+        .into_iter()
+        .flat_map(Map::iter);
+    let mut pairs: Vec<_> = map
+        .map(|(k, v)| (k.as_str(), v.as_str().unwrap_or("")))
+        .collect();
     pairs.sort_unstable();
     pairs
 }
@@ -59,7 +68,9 @@ pub fn ip(text: &str) -> Option<IpAddr> {
 
 /// An IP address, `/` and the length of a prefix, as Go's `net.ParseCIDR` reads them.
 pub fn is_cidr(text: &str) -> bool {
-    let Some((address, length)) = text.split_once('/') else { return false };
+    let Some((address, length)) = text.split_once('/') else {
+        return false;
+    };
     let most = match ip(address) {
         Some(IpAddr::V4(_)) => 32,
         Some(IpAddr::V6(_)) => 128,
@@ -80,7 +91,8 @@ pub fn address(at: &Path, address: &str, out: &mut Violations) {
     }
 }
 
-/// Dot-separated labels of letters, digits, `_` and inner or final `-`, at most 255 bytes without the dots; a final `.` or `_` is fine.
+/// Dot-separated labels of letters, digits, `_` and inner or final `-`, at most 255 bytes without
+/// the dots; a final `.` or `_` is fine.
 pub fn is_dns_name(text: &str) -> bool {
     let body = text.strip_suffix(['.', '_']).unwrap_or(text);
     if text.bytes().filter(|b| *b != b'.').count() > 255 {
@@ -90,7 +102,9 @@ pub fn is_dns_name(text: &str) -> bool {
         let bytes = label.as_bytes();
         (1..=63).contains(&bytes.len())
             && bytes.first().is_some_and(|b| *b != b'-')
-            && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
+            && bytes
+                .iter()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
     })
 }
 
@@ -127,7 +141,11 @@ pub fn tag_name(at: &Path, name: &str, out: &mut Violations) {
         out.add(at, "tag name must be non-empty");
     }
     if !is_tag_name(name) {
-        out.add(at.key(name), "tag name must consist of alphanumeric characters, dots, dashes, slashes and underscores");
+        out.add(
+            at.key(name),
+            "tag name must consist of alphanumeric characters, dots, dashes, slashes and \
+             underscores",
+        );
     }
 }
 
@@ -138,11 +156,16 @@ pub fn tag_value(at: &Path, value: &str, values: TagValues, out: &mut Violations
     }
     match values {
         TagValues::Real if !value.bytes().all(is_tag_character) => {
-            out.add(at, "tag value must consist of alphanumeric characters, dots, dashes and underscores");
+            out.add(
+                at,
+                "tag value must consist of alphanumeric characters, dots, dashes and underscores",
+            );
         }
-        TagValues::Selector if value != "*" && !is_tag_name(value) => {
-            out.add(at, "tag value must consist of alphanumeric characters, dots, dashes, slashes and underscores or be \"*\"")
-        }
+        TagValues::Selector if value != "*" && !is_tag_name(value) => out.add(
+            at,
+            "tag value must consist of alphanumeric characters, dots, dashes, slashes and \
+             underscores or be \"*\"",
+        ),
         _ => {}
     }
 }
@@ -158,20 +181,32 @@ pub fn protocol_tag(at: &Path, pairs: &[(&str, &str)], out: &mut Violations) {
         && !is_known(value)
     {
         let quoted = crate::go::quote(value);
-        out.add(at.key(TAG_PROTOCOL), format!("tag \"{TAG_PROTOCOL}\" has an invalid value {quoted}. {PROTOCOLS}"));
+        out.add(
+            at.key(TAG_PROTOCOL),
+            format!("tag \"{TAG_PROTOCOL}\" has an invalid value {quoted}. {PROTOCOLS}"),
+        );
     }
 }
 
 /// A field that holds a protocol.
 pub fn protocol(at: &Path, value: &str, out: &mut Violations) {
     if !is_known(value) {
-        out.add(at, format!("has an invalid value {}. {PROTOCOLS}", crate::go::quote(value)));
+        out.add(
+            at,
+            format!(
+                "has an invalid value {}. {PROTOCOLS}",
+                crate::go::quote(value)
+            ),
+        );
     }
 }
 
 /// Nanoseconds of a canonical protobuf duration, 0 when absent.
 pub fn nanos(value: Option<&Value>) -> i64 {
-    value.and_then(Value::as_str).and_then(|s| crate::go::parse_duration(s).ok()).unwrap_or(0)
+    value
+        .and_then(Value::as_str)
+        .and_then(|s| crate::go::parse_duration(s).ok())
+        .unwrap_or(0)
 }
 
 /// A canonical protobuf duration that must be there and positive.
@@ -219,20 +254,26 @@ pub fn is_url_path(text: &str) -> bool {
 pub fn has_sound_escapes(text: &str) -> bool {
     let bytes = text.as_bytes();
     !bytes.iter().any(|b| *b <= b' ' || *b == 0x7f)
-        && bytes.iter().enumerate().filter(|(_, b)| **b == b'%').all(|(i, _)| {
-            let hex = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_hexdigit);
-            hex(i + 1) && hex(i + 2)
-        })
+        && bytes
+            .iter()
+            .enumerate()
+            .filter(|(_, b)| **b == b'%')
+            .all(|(i, _)| {
+                let hex = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_hexdigit);
+                hex(i + 1) && hex(i + 2)
+            })
 }
 
 /// Bytes of a regular expression. Its syntax tree takes some hundred times as much.
 const MAX_EXPRESSION: usize = 16 << 10;
 
-/// Whether a text is a regular expression in Go's syntax; the error is Go's. It is not compiled: a program for it can take many thousand times
-/// as much memory and time.
+/// Whether a text is a regular expression in Go's syntax; the error is Go's. It is not compiled: a
+/// program for it can take many thousand times as much memory and time.
 pub fn regular_expression(text: &str) -> Result<(), String> {
     if text.len() > MAX_EXPRESSION {
-        return Err(format!("regular expressions have at most {MAX_EXPRESSION} bytes here"));
+        return Err(format!(
+            "regular expressions have at most {MAX_EXPRESSION} bytes here"
+        ));
     }
     go_regex::translate(text).map(drop)
 }
@@ -256,7 +297,15 @@ mod tests {
         for ok in ["10.0.0.0/8", "0.0.0.0/0", "fd00::/64", "::1/128"] {
             assert!(is_cidr(ok), "{ok}");
         }
-        for bad in ["10.0.0.0", "10.0.0.0/33", "10.0.0.0/+8", "10.0.0.0/", "fd00::/129", "a/8", "/8"] {
+        for bad in [
+            "10.0.0.0",
+            "10.0.0.0/33",
+            "10.0.0.0/+8",
+            "10.0.0.0/",
+            "fd00::/129",
+            "a/8",
+            "/8",
+        ] {
             assert!(!is_cidr(bad), "{bad}");
         }
     }
@@ -264,13 +313,26 @@ mod tests {
     #[test]
     fn regular_expressions() {
         let long = r"\w".repeat(MAX_EXPRESSION / 2);
-        for ok in ["", "a|b", r"^http\.(in|out)_[0-9]{3}$", r"[\w-]+\p{Greek}", "rq{.*}", &long] {
+        for ok in [
+            "",
+            "a|b",
+            r"^http\.(in|out)_[0-9]{3}$",
+            r"[\w-]+\p{Greek}",
+            "rq{.*}",
+            &long,
+        ] {
             assert_eq!(regular_expression(ok), Ok(()), "{ok:.40}");
         }
         for (bad, reason) in [
             ("(", "error parsing regexp: missing closing ): `(`"),
-            ("a{1001}", "error parsing regexp: invalid repeat count: `{1001}`"),
-            (&format!("{long}a"), "regular expressions have at most 16384 bytes here"),
+            (
+                "a{1001}",
+                "error parsing regexp: invalid repeat count: `{1001}`",
+            ),
+            (
+                &format!("{long}a"),
+                "regular expressions have at most 16384 bytes here",
+            ),
         ] {
             assert_eq!(regular_expression(bad), Err(reason.to_owned()), "{bad:.40}");
         }
@@ -278,6 +340,11 @@ mod tests {
 
     #[test]
     fn url_paths() {
-        assert!(is_url_path("/a%20b") && !is_url_path("a") && !is_url_path("/%2") && !is_url_path("/a b"));
+        assert!(
+            is_url_path("/a%20b")
+                && !is_url_path("a")
+                && !is_url_path("/%2")
+                && !is_url_path("/a b")
+        );
     }
 }

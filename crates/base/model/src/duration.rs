@@ -9,7 +9,8 @@ use std::fmt;
 const MILLI: i64 = 1_000_000;
 const SECOND: i64 = 1_000_000_000;
 
-/// A signed span of nanoseconds, about ±292 years. Its text form (`Display`, serde) is Go's `time.Duration.String`.
+/// A signed span of nanoseconds, about ±292 years. Its text form (`Display`, serde) is Go's
+/// `time.Duration.String`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoDuration(i64);
 
@@ -52,12 +53,17 @@ impl GoDuration {
     }
     /// As an unsigned duration; `None` when negative.
     pub fn to_std(self) -> Option<std::time::Duration> {
-        u64::try_from(self.0).ok().map(std::time::Duration::from_nanos)
+        u64::try_from(self.0)
+            .ok()
+            .map(std::time::Duration::from_nanos)
     }
 
-    /// Reads `[+-](digits[.digits]unit)+` with units ns, us (µs, μs), ms, s, m, h, or `0`, as Go's `time.ParseDuration` does.
+    /// Reads `[+-](digits[.digits]unit)+` with units ns, us (µs, μs), ms, s, m, h, or `0`, as Go's
+    /// `time.ParseDuration` does.
     pub fn parse(text: &str) -> Result<Self, DurationError> {
-        go::parse_duration(text).map(GoDuration).map_err(DurationError)
+        go::parse_duration(text)
+            .map(GoDuration)
+            .map_err(DurationError)
     }
 }
 
@@ -125,7 +131,11 @@ mod tests {
             ("2562047h47m16.854775807s", "2562047h47m16.854775807s"),
             ("0.000000001s", "1ns"),
         ] {
-            assert_eq!(GoDuration::parse(text).unwrap().to_string(), canonical, "{text}");
+            assert_eq!(
+                GoDuration::parse(text).unwrap().to_string(),
+                canonical,
+                "{text}"
+            );
         }
     }
 
@@ -137,21 +147,37 @@ mod tests {
             ("-", r#"time: invalid duration "-""#),
             (".s", r#"time: invalid duration ".s""#),
             ("3000000h", r#"time: invalid duration "3000000h""#),
-            ("9223372036854775808ns", r#"time: invalid duration "9223372036854775808ns""#),
+            (
+                "9223372036854775808ns",
+                r#"time: invalid duration "9223372036854775808ns""#,
+            ),
             ("10", r#"time: missing unit in duration "10""#),
             ("1d", r#"time: unknown unit "d" in duration "1d""#),
             ("1 s", r#"time: unknown unit " s" in duration "1 s""#),
         ] {
-            assert_eq!(GoDuration::parse(text).unwrap_err().to_string(), message, "{text}");
+            assert_eq!(
+                GoDuration::parse(text).unwrap_err().to_string(),
+                message,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn parts() {
         let d = GoDuration::parse("-1.25s").unwrap();
-        assert_eq!((d.secs(), d.subsec_nanos(), d.to_std()), (-1, -250_000_000, None));
-        assert_eq!(GoDuration::from_secs(2).to_std(), Some(std::time::Duration::from_secs(2)));
-        assert_eq!(serde_json::from_str::<GoDuration>("\"2h\"").unwrap(), GoDuration::from_secs(7200));
+        assert_eq!(
+            (d.secs(), d.subsec_nanos(), d.to_std()),
+            (-1, -250_000_000, None)
+        );
+        assert_eq!(
+            GoDuration::from_secs(2).to_std(),
+            Some(std::time::Duration::from_secs(2))
+        );
+        assert_eq!(
+            serde_json::from_str::<GoDuration>("\"2h\"").unwrap(),
+            GoDuration::from_secs(7200)
+        );
         assert!(serde_json::from_str::<GoDuration>("2").is_err());
     }
 

@@ -1,4 +1,5 @@
-//! The source addresses from which a sidecar passes the traffic of other machines on to a port of its own machine.
+//! The source addresses from which a sidecar passes the traffic of other machines on to a port of
+//! its own machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -7,8 +8,9 @@ pub const SOURCE_V4: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// The source of forwarded IPv6 connections.
 pub const SOURCE_V6: Ipv6Addr = Ipv6Addr::from_bits(6);
 
-/// Whether a connection from this address was made by a program on this machine on its own behalf. Every check that grants something to
-/// local callers must use this, because [`SOURCE_V4`] is a loopback address too.
+/// Whether a connection from this address was made by a program on this machine on its own behalf.
+/// Every check that grants something to local callers must use this, because [`SOURCE_V4`] is a
+/// loopback address too.
 pub fn is_local_peer(peer: IpAddr) -> bool {
     let peer = peer.to_canonical();
     peer.is_loopback() && peer != SOURCE_V4 && peer != SOURCE_V6

@@ -10,11 +10,20 @@ use serde_json::Value;
 /// Functions of the templates that names of hosts and identities are made of.
 pub const FUNCTIONS: &[&str] = &["label"];
 
-/// Whether a generator's selector for this kind of service (`meshService`, `meshExternalService`, `meshMultiZoneService`) matches the labels.
+/// Whether a generator's selector for this kind of service (`meshService`, `meshExternalService`,
+/// `meshMultiZoneService`) matches the labels.
 pub fn selects(generator: &Resource, field: &str, service_labels: &Labels) -> bool {
-    let Some(selector) = generator.spec.value().pointer(&format!("/selector/{field}")) else { return false };
+    let Some(selector) = generator
+        .spec
+        .value()
+        .pointer(&format!("/selector/{field}"))
+    else {
+        return false;
+    };
     match selector.get("matchLabels") {
-        Some(Value::Object(wanted)) => wanted.iter().all(|(k, v)| service_labels.get(k).map(String::as_str) == v.as_str()),
+        Some(Value::Object(wanted)) => wanted
+            .iter()
+            .all(|(k, v)| service_labels.get(k).map(String::as_str) == v.as_str()),
         _ => true,
     }
 }
@@ -29,7 +38,9 @@ impl Data for Service<'_> {
     fn field(&self, name: &str) -> Option<String> {
         let label = |key: &str| self.labels.get(key).cloned();
         Some(match name {
-            "DisplayName" => label(labels::DISPLAY_NAME).unwrap_or_else(|| self.resource.name().to_owned()),
+            "DisplayName" => {
+                label(labels::DISPLAY_NAME).unwrap_or_else(|| self.resource.name().to_owned())
+            }
             "Name" => self.resource.name().to_owned(),
             "Mesh" => self.resource.mesh().to_owned(),
             "Zone" => label(labels::ZONE).unwrap_or_default(),
@@ -39,7 +50,10 @@ impl Data for Service<'_> {
     }
     fn call(&self, _: &str, arguments: &[String]) -> Result<String, String> {
         let key = label_key(arguments)?;
-        self.labels.get(key).cloned().ok_or_else(|| format!("label {key:?} is not set"))
+        self.labels
+            .get(key)
+            .cloned()
+            .ok_or_else(|| format!("label {key:?} is not set"))
     }
 }
 
@@ -50,16 +64,31 @@ impl Data for Service<'_> {
 pub fn label_key(arguments: &[String]) -> Result<&str, String> {
     match arguments {
         [key] => Ok(key),
-        _ => Err(format!("wrong number of args for label: want 1 got {}", arguments.len())),
+        _ => Err(format!(
+            "wrong number of args for label: want 1 got {}",
+            arguments.len()
+        )),
     }
 }
 
 /// The name that a template gives to a service. Errors are texts for people.
-pub fn expand(template: &str, service: &Resource, service_labels: &Labels) -> Result<String, String> {
+pub fn expand(
+    template: &str,
+    service: &Resource,
+    service_labels: &Labels,
+) -> Result<String, String> {
     let template = Template::parse(template, FUNCTIONS)?;
-    let name = template.render(&Service { resource: service, labels: service_labels })?;
+    let name = template.render(&Service {
+        resource: service,
+        labels: service_labels,
+    })?;
     // Names are lower-case, so two that DNS takes for the same are equal, and collide.
-    ident::dns1123_subdomain(&name).map_err(|e| format!("generated hostname {} is not a valid DNS name: {e}", go::quote(&name)))?;
+    ident::dns1123_subdomain(&name).map_err(|e| {
+        format!(
+            "generated hostname {} is not a valid DNS name: {e}",
+            go::quote(&name)
+        )
+    })?;
     Ok(name)
 }
 
@@ -72,26 +101,62 @@ mod tests {
     #[test]
     fn selection_and_expansion() {
         let spec = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/zone": "east"}}}});
-        let generator = Resource::new(Key::new(Kind::HostnameGenerator, "", "g"), Json::from_value(&spec));
-        let east: Labels = [(labels::ZONE.to_owned(), "east".to_owned()), (labels::DISPLAY_NAME.to_owned(), "web".to_owned())].into();
+        let generator = Resource::new(
+            Key::new(Kind::HostnameGenerator, "", "g"),
+            Json::from_value(&spec),
+        );
+        let east: Labels = [
+            (labels::ZONE.to_owned(), "east".to_owned()),
+            (labels::DISPLAY_NAME.to_owned(), "web".to_owned()),
+        ]
+        .into();
         assert!(selects(&generator, "meshService", &east));
         assert!(!selects(&generator, "meshService", &Labels::new()));
         assert!(!selects(&generator, "meshExternalService", &east));
         let service = Resource::new(Key::new(Kind::MeshService, "m", "web-x"), Json::default());
         let of = |t: &str| expand(t, &service, &east);
-        assert_eq!(of("{{ .DisplayName }}.{{.Name}}.{{ .Mesh }}.{{ label \"kuma.io/zone\" }}"), Ok("web.web-x.m.east".into()));
-        assert_eq!(of("{{ .Nope }}").unwrap_err(), "template: :1:3: executing \"\" at <.Nope>: can't evaluate field Nope");
+        assert_eq!(
+            of("{{ .DisplayName }}.{{.Name}}.{{ .Mesh }}.{{ label \"kuma.io/zone\" }}"),
+            Ok("web.web-x.m.east".into())
+        );
+        assert_eq!(
+            of("{{ .Nope }}").unwrap_err(),
+            "template: :1:3: executing \"\" at <.Nope>: can't evaluate field Nope"
+        );
         assert_eq!(of("{{ .Name").unwrap_err(), "template: :1: unclosed action");
-        assert!(of("{{ label \"x\" }}").unwrap_err().ends_with("error calling label: label \"x\" is not set"));
-        assert!(of("{{ label }}").unwrap_err().ends_with("wrong number of args for label: want 1 got 0"));
-        assert_eq!(of("{{ .Name }}.{{ or .Namespace \"default\" }}{{ if .Zone }}.{{ .Zone }}{{ end }}"), Ok("web-x.default.east".into()));
+        assert!(
+            of("{{ label \"x\" }}")
+                .unwrap_err()
+                .ends_with("error calling label: label \"x\" is not set")
+        );
+        assert!(
+            of("{{ label }}")
+                .unwrap_err()
+                .ends_with("wrong number of args for label: want 1 got 0")
+        );
+        assert_eq!(
+            of("{{ .Name }}.{{ or .Namespace \"default\" }}{{ if .Zone }}.{{ .Zone }}{{ end }}"),
+            Ok("web-x.default.east".into())
+        );
         for name in ["WEB", "a..b", "a_b", "-a", ""] {
             let labels: Labels = [("team".to_owned(), name.to_owned())].into();
             let error = expand("{{ label \"team\" }}.mesh", &service, &labels).unwrap_err();
-            assert!(error.starts_with(&format!("generated hostname \"{name}.mesh\" is not a valid DNS name: a lowercase RFC 1123")), "{error}");
+            assert!(
+                error.starts_with(&format!(
+                    "generated hostname \"{name}.mesh\" is not a valid DNS name: a lowercase RFC \
+                     1123"
+                )),
+                "{error}"
+            );
         }
-        for hidden in ["{{ if eq .Name \"name\" }}a{{ else }}*{{ end }}.mesh", "{{ if .Namespace }}a{{ end }}"] {
-            assert!(of(hidden).unwrap_err().contains("not a valid DNS name"), "{hidden}");
+        for hidden in [
+            "{{ if eq .Name \"name\" }}a{{ else }}*{{ end }}.mesh",
+            "{{ if .Namespace }}a{{ end }}",
+        ] {
+            assert!(
+                of(hidden).unwrap_err().contains("not a valid DNS name"),
+                "{hidden}"
+            );
         }
     }
 }

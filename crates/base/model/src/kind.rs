@@ -1,7 +1,7 @@
 //! The one registry of resource kinds.
 //!
-//! Everything that depends on what a kind *is* (path, scope, who may write it, how it travels between zones) is read from
-//! [`Descriptor`]; nothing else in the code base may list kinds.
+//! Everything that depends on what a kind *is* (path, scope, who may write it, how it travels
+//! between zones) is read from [`Descriptor`]; nothing else in the code base may list kinds.
 
 use crate::kinds::{self, KindSpec};
 use std::fmt;
@@ -124,21 +124,29 @@ impl Descriptor {
     pub fn has(&self, bit: u8) -> bool {
         self.kds & bit != 0
     }
-    /// Originates from the plugin generator (`spec` bodies); the origin-label rule of federated zones hangs on it.
+    /// Originates from the plugin generator (`spec` bodies); the origin-label rule of federated
+    /// zones hangs on it.
     pub fn is_plugin(&self) -> bool {
         self.body != Body::Flat
     }
     /// MeshService, MeshExternalService, MeshMultiZoneService: carry `snis`.
     pub fn is_destination(&self) -> bool {
-        matches!(self.kind, Kind::MeshService | Kind::MeshExternalService | Kind::MeshMultiZoneService)
+        matches!(
+            self.kind,
+            Kind::MeshService | Kind::MeshExternalService | Kind::MeshMultiZoneService
+        )
     }
     /// `…/{name}/dataplanes` tells which proxies one of these holds for.
     pub fn is_inspectable(&self) -> bool {
-        self.kind == Kind::MeshGateway || (self.policy.is_some() && self.kind != Kind::VirtualOutbound)
+        self.kind == Kind::MeshGateway
+            || (self.policy.is_some() && self.kind != Kind::VirtualOutbound)
     }
     /// Dataplane, ZoneIngress, ZoneEgress: carry `kuma.io/proxy-type`.
     pub fn is_proxy(&self) -> bool {
-        matches!(self.kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress)
+        matches!(
+            self.kind,
+            Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress
+        )
     }
 }
 
@@ -170,17 +178,45 @@ const INS: u8 = RO | INSIGHT;
 const GUARD: bool = true;
 const NO_GUARD: bool = false;
 
-const fn tr(to: u8, from: u8, rules: u8, far: u8, order: u16, on_egress: Option<EgressRole>, guards: bool) -> Option<PolicyInfo> {
-    Some(PolicyInfo { target_ref: true, to: to != 0, from: from != 0, rules: rules != 0, from_as_rules: far != 0, order, on_egress, guards })
+const fn tr(
+    to: u8,
+    from: u8,
+    rules: u8,
+    far: u8,
+    order: u16,
+    on_egress: Option<EgressRole>,
+    guards: bool,
+) -> Option<PolicyInfo> {
+    Some(PolicyInfo {
+        target_ref: true,
+        to: to != 0,
+        from: from != 0,
+        rules: rules != 0,
+        from_as_rules: far != 0,
+        order,
+        on_egress,
+        guards,
+    })
 }
 const fn legacy(guards: bool) -> Option<PolicyInfo> {
-    Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0, on_egress: None, guards })
+    Some(PolicyInfo {
+        target_ref: false,
+        to: false,
+        from: false,
+        rules: false,
+        from_as_rules: false,
+        order: 0,
+        on_egress: None,
+        guards,
+    })
 }
 const LEGACY: Option<PolicyInfo> = legacy(NO_GUARD);
 const LEGACY_GUARD: Option<PolicyInfo> = legacy(GUARD);
 
 use EgressRole::{Client, Server};
-use kds::{G2Z, POLICY, PROVIDED_BY_GLOBAL as PG, PROVIDED_BY_ZONE as PZ, SYNCED_ACROSS_ZONES as X, Z2G};
+use kds::{
+    G2Z, POLICY, PROVIDED_BY_GLOBAL as PG, PROVIDED_BY_ZONE as PZ, SYNCED_ACROSS_ZONES as X, Z2G,
+};
 
 registry! {
     Mesh in mesh::KIND { "meshes" None, Global Flat "m", "mesh" "meshes" NO, G2Z, 0, "Mesh" "Meshes", None }
@@ -262,8 +298,8 @@ impl Kind {
     pub fn on_egress(self) -> Option<EgressRole> {
         self.descriptor().policy?.on_egress
     }
-    /// Whether it is a policy without which proxies accept more traffic. A zone that lacks the kind is sent a
-    /// [denial](crate::own_fields::deny_all) in its place.
+    /// Whether it is a policy without which proxies accept more traffic. A zone that lacks the kind
+    /// is sent a [denial](crate::own_fields::deny_all) in its place.
     pub fn guards_inbounds(self) -> bool {
         self.descriptor().policy.is_some_and(|p| p.guards)
     }
@@ -273,15 +309,27 @@ impl Kind {
     }
     /// By REST path segment, alternative paths included.
     pub fn by_path(path: &str) -> Option<Kind> {
-        REGISTRY.iter().find(|d| !d.path.is_empty() && (d.path == path || d.alt_path == Some(path))).map(|d| d.kind)
+        REGISTRY
+            .iter()
+            .find(|d| !d.path.is_empty() && (d.path == path || d.alt_path == Some(path)))
+            .map(|d| d.kind)
     }
     /// By KRI short name.
     pub fn by_short(short: &str) -> Option<Kind> {
-        REGISTRY.iter().find(|d| !d.short.is_empty() && d.short == short).map(|d| d.kind)
+        REGISTRY
+            .iter()
+            .find(|d| !d.short.is_empty() && d.short == short)
+            .map(|d| d.kind)
     }
     /// By a kumactl argument (singular, plural or alias).
     pub fn by_arg(arg: &str) -> Option<Kind> {
-        REGISTRY.iter().find(|d| !d.singular.is_empty() && (d.singular == arg || d.plural == arg || d.aliases.contains(&arg))).map(|d| d.kind)
+        REGISTRY
+            .iter()
+            .find(|d| {
+                !d.singular.is_empty()
+                    && (d.singular == arg || d.plural == arg || d.aliases.contains(&arg))
+            })
+            .map(|d| d.kind)
     }
     /// Lives in a mesh.
     pub fn is_mesh_scoped(self) -> bool {
@@ -289,13 +337,30 @@ impl Kind {
     }
     /// Whether it controls access to the API. Kuma does not have these kinds.
     pub fn is_access_control(self) -> bool {
-        matches!(self, Kind::AccessRole | Kind::AccessRoleBinding | Kind::AccessAudit)
+        matches!(
+            self,
+            Kind::AccessRole | Kind::AccessRoleBinding | Kind::AccessAudit
+        )
     }
-    /// Whether it decides who gets access or whom a proxy trusts. A write of such a kind must not have unknown fields.
+    /// Whether it decides who gets access or whom a proxy trusts. A write of such a kind must not
+    /// have unknown fields.
     pub fn is_security_policy(self) -> bool {
-        use Kind::{MeshIdentity, MeshOPA, MeshPassthrough, MeshTLS, MeshTrafficPermission, MeshTrust, OPAPolicy, TrafficPermission};
+        use Kind::{
+            MeshIdentity, MeshOPA, MeshPassthrough, MeshTLS, MeshTrafficPermission, MeshTrust,
+            OPAPolicy, TrafficPermission,
+        };
         self.is_access_control()
-            || matches!(self, MeshTrafficPermission | TrafficPermission | MeshTLS | MeshPassthrough | MeshIdentity | MeshTrust | MeshOPA | OPAPolicy)
+            || matches!(
+                self,
+                MeshTrafficPermission
+                    | TrafficPermission
+                    | MeshTLS
+                    | MeshPassthrough
+                    | MeshIdentity
+                    | MeshTrust
+                    | MeshOPA
+                    | OPAPolicy
+            )
     }
     /// A targetRef policy.
     pub fn is_target_ref_policy(self) -> bool {
@@ -328,7 +393,12 @@ mod tests {
                 assert_eq!(Kind::by_path(d.path), Some(k));
             }
             if !d.short.is_empty() {
-                assert_eq!(Kind::by_short(d.short), Some(k), "short name {} is not unique", d.short);
+                assert_eq!(
+                    Kind::by_short(d.short),
+                    Some(k),
+                    "short name {} is not unique",
+                    d.short
+                );
             }
         }
         assert_eq!(Kind::by_path("global-secrets"), Some(Kind::GlobalSecret));

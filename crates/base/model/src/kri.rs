@@ -43,14 +43,24 @@ impl Kri {
     }
     /// The same without a section.
     pub fn without_section(&self) -> Kri {
-        Kri { section: String::new(), ..self.clone() }
+        Kri {
+            section: String::new(),
+            ..self.clone()
+        }
     }
 }
 
-/// In the order of the fields. Most have empty ones, which point nowhere: glibc's `memcmp` for AVX-512 takes hundreds of cycles to read none of those.
+/// In the order of the fields. Most have empty ones, which point nowhere: glibc's `memcmp` for
+/// AVX-512 takes hundreds of cycles to read none of those.
 impl Ord for Kri {
     fn cmp(&self, other: &Self) -> Ordering {
-        let texts = |a: &str, b: &str| if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) };
+        let texts = |a: &str, b: &str| {
+            if a.is_empty() || b.is_empty() {
+                a.len().cmp(&b.len())
+            } else {
+                a.cmp(b)
+            }
+        };
         self.kind
             .cmp(&other.kind)
             .then_with(|| texts(&self.mesh, &other.mesh))
@@ -69,35 +79,72 @@ impl PartialOrd for Kri {
 
 impl fmt::Display for Kri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "kri_{}_{}_{}_{}_{}_{}", self.kind.descriptor().short, self.mesh, self.zone, self.namespace, self.name, self.section)
+        write!(
+            f,
+            "kri_{}_{}_{}_{}_{}_{}",
+            self.kind.descriptor().short,
+            self.mesh,
+            self.zone,
+            self.namespace,
+            self.name,
+            self.section
+        )
     }
 }
 
 impl Kri {
-    /// Parses an identifier whose mesh or zone may contain `_`, which also separates the parts. Returns the first reading that `exists`
-    /// accepts, or else the plain one.
+    /// Parses an identifier whose mesh or zone may contain `_`, which also separates the parts.
+    /// Returns the first reading that `exists` accepts, or else the plain one.
     pub fn parse_existing(text: &str, exists: impl Fn(&Kri) -> bool) -> Result<Kri, String> {
         const MAX_UNDERSCORES: usize = 32;
-        let extra = text.matches('_').count().saturating_sub(6).min(MAX_UNDERSCORES);
-        let splits = (0..=extra).flat_map(|total| (0..=total).map(move |in_mesh| (in_mesh, total - in_mesh)));
-        splits.filter_map(|(in_mesh, in_zone)| Kri::read(text, in_mesh, in_zone).ok()).find(exists).map_or_else(|| text.parse(), Ok)
+        let extra = text
+            .matches('_')
+            .count()
+            .saturating_sub(6)
+            .min(MAX_UNDERSCORES);
+        let splits = (0..=extra)
+            .flat_map(|total| (0..=total).map(move |in_mesh| (in_mesh, total - in_mesh)));
+        splits
+            .filter_map(|(in_mesh, in_zone)| Kri::read(text, in_mesh, in_zone).ok())
+            .find(exists)
+            .map_or_else(|| text.parse(), Ok)
     }
 
     /// Parses an identifier with this many underscores in its mesh and in its zone.
     fn read(s: &str, in_mesh: usize, in_zone: usize) -> Result<Kri, String> {
         let mut parts = s.split('_');
-        let mut take = |count: usize| (0..count).map(|_| parts.next()).collect::<Option<Vec<_>>>().map(|pieces| pieces.join("_"));
+        let mut take = |count: usize| {
+            (0..count)
+                .map(|_| parts.next())
+                .collect::<Option<Vec<_>>>()
+                .map(|pieces| pieces.join("_"))
+        };
         // Kuma ignores what follows the seventh part.
-        let [Some(prefix), Some(short), Some(mesh), Some(zone), Some(namespace), Some(name), Some(section)] =
-            [1, 1, 1 + in_mesh, 1 + in_zone, 1, 1, 1].map(&mut take)
+        let [
+            Some(prefix),
+            Some(short),
+            Some(mesh),
+            Some(zone),
+            Some(namespace),
+            Some(name),
+            Some(section),
+        ] = [1, 1, 1 + in_mesh, 1 + in_zone, 1, 1, 1].map(&mut take)
         else {
             return Err(format!("invalid identifier string: {s:?}"));
         };
         if prefix != "kri" {
             return Err(format!("identifier must start with 'kri': {s:?}"));
         }
-        let kind = Kind::by_short(&short).ok_or_else(|| format!("unknown short name of resource type: {short:?}"))?;
-        Ok(Kri { kind, mesh, zone, namespace, name, section })
+        let kind = Kind::by_short(&short)
+            .ok_or_else(|| format!("unknown short name of resource type: {short:?}"))?;
+        Ok(Kri {
+            kind,
+            mesh,
+            zone,
+            namespace,
+            name,
+            section,
+        })
     }
 }
 
@@ -118,11 +165,28 @@ pub fn fnv1a64(parts: &[&str]) -> u64 {
     h
 }
 
-/// The name under which a resource is stored on the other side of KDS: `<name cut to 236>-<16 chars>`.
-pub fn synced_name(mesh: &str, display_name: &str, zone: Option<&str>, namespace: Option<&str>) -> String {
+/// The name under which a resource is stored on the other side of KDS:
+/// `<name cut to 236>-<16 chars>`.
+pub fn synced_name(
+    mesh: &str,
+    display_name: &str,
+    zone: Option<&str>,
+    namespace: Option<&str>,
+) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    let hex = format!("{:016x}", fnv1a64(&[mesh, display_name, zone.unwrap_or(""), namespace.unwrap_or("")]));
-    let suffix: String = hex.bytes().map(|c| char::from(ALPHABET[usize::from(c) % ALPHABET.len()])).collect();
+    let hex = format!(
+        "{:016x}",
+        fnv1a64(&[
+            mesh,
+            display_name,
+            zone.unwrap_or(""),
+            namespace.unwrap_or("")
+        ])
+    );
+    let suffix: String = hex
+        .bytes()
+        .map(|c| char::from(ALPHABET[usize::from(c) % ALPHABET.len()]))
+        .collect();
     let mut cut = display_name.len().min(236);
     while !display_name.is_char_boundary(cut) {
         cut -= 1;
@@ -150,28 +214,61 @@ mod tests {
 
     #[test]
     fn synced_names_of_the_reference() {
-        assert_eq!(synced_name("default", "redis-zone-1", Some("zone-1"), None), "redis-zone-1-2v6wfvvcvbc9f55d");
-        assert_eq!(synced_name("default", "redis-zone-2", Some("zone-2"), None), "redis-zone-2-ff29vc4685c6f594");
+        assert_eq!(
+            synced_name("default", "redis-zone-1", Some("zone-1"), None),
+            "redis-zone-1-2v6wfvvcvbc9f55d"
+        );
+        assert_eq!(
+            synced_name("default", "redis-zone-2", Some("zone-2"), None),
+            "redis-zone-2-ff29vc4685c6f594"
+        );
     }
 
     #[test]
     fn kri_round_trip() {
         let s = "kri_dp_default_default__dp-1_";
         assert_eq!(s.parse::<Kri>().unwrap().to_string(), s);
-        assert_eq!("x".parse::<Kri>().unwrap_err(), "invalid identifier string: \"x\"");
-        assert_eq!("a_b_c_d_e_f_g".parse::<Kri>().unwrap_err(), "identifier must start with 'kri': \"a_b_c_d_e_f_g\"");
-        assert_eq!("kri___default_default__mtp-3_".parse::<Kri>().unwrap_err(), "unknown short name of resource type: \"\"");
-        assert_eq!("kri_b_c_d_e_f_g".parse::<Kri>().unwrap_err(), "unknown short name of resource type: \"b\"");
+        assert_eq!(
+            "x".parse::<Kri>().unwrap_err(),
+            "invalid identifier string: \"x\""
+        );
+        assert_eq!(
+            "a_b_c_d_e_f_g".parse::<Kri>().unwrap_err(),
+            "identifier must start with 'kri': \"a_b_c_d_e_f_g\""
+        );
+        assert_eq!(
+            "kri___default_default__mtp-3_".parse::<Kri>().unwrap_err(),
+            "unknown short name of resource type: \"\""
+        );
+        assert_eq!(
+            "kri_b_c_d_e_f_g".parse::<Kri>().unwrap_err(),
+            "unknown short name of resource type: \"b\""
+        );
     }
 
     #[test]
     fn underscores_in_mesh_and_zone_are_resolved_by_what_exists() {
         let plain: Kri = "kri_mhttpr_default_east__orders_".parse().unwrap();
-        for (mesh, zone) in [("default", "east"), ("default", "on_prem"), ("old_mesh", "a_b_c"), ("old_mesh", "")] {
-            let route = Kri { mesh: mesh.to_owned(), zone: zone.to_owned(), ..plain.clone() };
-            let found = Kri::parse_existing(&format!("{route}rule_0"), |kri| kri.without_section() == route).unwrap();
+        for (mesh, zone) in [
+            ("default", "east"),
+            ("default", "on_prem"),
+            ("old_mesh", "a_b_c"),
+            ("old_mesh", ""),
+        ] {
+            let route = Kri {
+                mesh: mesh.to_owned(),
+                zone: zone.to_owned(),
+                ..plain.clone()
+            };
+            let found = Kri::parse_existing(&format!("{route}rule_0"), |kri| {
+                kri.without_section() == route
+            })
+            .unwrap();
             assert_eq!(found.without_section(), route);
         }
-        assert_eq!(Kri::parse_existing(&plain.to_string(), |_| false), Ok(plain));
+        assert_eq!(
+            Kri::parse_existing(&plain.to_string(), |_| false),
+            Ok(plain)
+        );
     }
 }

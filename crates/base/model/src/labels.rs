@@ -27,7 +27,8 @@ pub const DISPLAY_NAME: &str = "kuma.io/display-name";
 pub const NAMESPACE: &str = "k8s.kuma.io/namespace";
 /// `k8s.kuma.io/service-account`
 pub const SERVICE_ACCOUNT: &str = "k8s.kuma.io/service-account";
-/// The uid of the Kubernetes object that a resource comes from. Only Kubernetes writes a resource that has it, and it stays in its zone.
+/// The uid of the Kubernetes object that a resource comes from. Only Kubernetes writes a resource
+/// that has it, and it stays in its zone.
 pub const KUBERNETES_UID: &str = "ikada.io/kubernetes-uid";
 /// `k8s.kuma.io/service-name`
 pub const SERVICE_NAME: &str = "k8s.kuma.io/service-name";
@@ -35,8 +36,8 @@ pub const SERVICE_NAME: &str = "k8s.kuma.io/service-name";
 pub const SERVICE_PORT: &str = "k8s.kuma.io/service-port";
 /// The value of `kuma.io/managed-by` on what is derived from Services and Pods.
 pub const KUBERNETES_CONTROLLER: &str = "k8s-controller";
-/// With the name of a Service, this is a label of its Pods' Dataplanes in a mesh that has legacy services. The value is the ClusterIP with a
-/// `-` for each `:`, or `None`.
+/// With the name of a Service, this is a label of its Pods' Dataplanes in a mesh that has legacy
+/// services. The value is the ClusterIP with a `-` for each `:`, or `None`.
 pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
 /// `kuma.io/proxy-type`
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
@@ -108,15 +109,30 @@ pub fn validate(rules: &Rules<'_>, kind: Kind, mesh: &str, labels: &Labels, out:
     let get = |key: &str| labels.get(key).map(String::as_str);
     let origin = get(ORIGIN);
     if let Some(v) = origin.filter(|v| !matches!(*v, "global" | "zone")) {
-        out.add(at.key(ORIGIN), format!("unknown resource origin {}", crate::go::quote(v)));
+        out.add(
+            at.key(ORIGIN),
+            format!("unknown resource origin {}", crate::go::quote(v)),
+        );
     }
-    check_origin(rules, kind, origin, Place::Key(&Place::Root("labels"), ORIGIN), out);
+    check_origin(
+        rules,
+        kind,
+        origin,
+        Place::Key(&Place::Root("labels"), ORIGIN),
+        out,
+    );
     if matches!(rules.mode, Mode::Zone { .. }) && origin != Some("global") {
         if get(ZONE).is_some_and(|z| z != rules.zone) {
-            out.add(at.key(ZONE), format!("{ZONE} label should have {} value", rules.zone));
+            out.add(
+                at.key(ZONE),
+                format!("{ZONE} label should have {} value", rules.zone),
+            );
         }
         if get(MESH).is_some_and(|m| m != mesh) {
-            out.add(at.key(MESH), format!("{MESH} label must not differ from mesh set on resource"));
+            out.add(
+                at.key(MESH),
+                format!("{MESH} label must not differ from mesh set on resource"),
+            );
         }
     }
     for (key, value) in labels {
@@ -129,62 +145,102 @@ pub fn validate(rules: &Rules<'_>, kind: Kind, mesh: &str, labels: &Labels, out:
     }
 }
 
-/// The rule on DELETE: only the origin counts, taken from the stored labels. The field is `["kuma.io/origin"]` without prefix.
+/// The rule on DELETE: only the origin counts, taken from the stored labels. The field is
+/// `["kuma.io/origin"]` without prefix.
 pub fn validate_delete(rules: &Rules<'_>, kind: Kind, stored: &Labels, out: &mut Violations) {
-    check_origin(rules, kind, stored.get(ORIGIN).map(String::as_str), Place::Key(&Place::Root(""), ORIGIN), out);
+    check_origin(
+        rules,
+        kind,
+        stored.get(ORIGIN).map(String::as_str),
+        Place::Key(&Place::Root(""), ORIGIN),
+        out,
+    );
 }
 
-fn check_origin(rules: &Rules<'_>, kind: Kind, origin: Option<&str>, at: Place<'_>, out: &mut Violations) {
+fn check_origin(
+    rules: &Rules<'_>,
+    kind: Kind,
+    origin: Option<&str>,
+    at: Place<'_>,
+    out: &mut Violations,
+) {
     if rules.disable_origin_validation {
         return;
     }
     match rules.mode {
         Mode::Global if origin.is_some_and(|v| v != "global") => out.add(at, ORIGIN_GLOBAL),
-        Mode::Zone { federated: true } if kind.descriptor().is_plugin() && origin != Some("zone") => out.add(at, ORIGIN_ZONE),
+        Mode::Zone { federated: true }
+            if kind.descriptor().is_plugin() && origin != Some("zone") =>
+        {
+            out.add(at, ORIGIN_ZONE)
+        }
         _ => {}
     }
 }
 
-/// Labels that an update may add but neither change nor remove, on computed label sets. Fields are `labels["…"]`.
+/// Labels that an update may add but neither change nor remove, on computed label sets. Fields are
+/// `labels["…"]`.
 pub fn check_immutable(before: &Labels, after: &Labels, out: &mut Violations) {
     for key in [ORIGIN, ZONE, DISPLAY_NAME] {
         let Some(old) = before.get(key) else { continue };
         let at = Place::Key(&Place::Root("labels"), key);
         match after.get(key) {
-            None => out.add(at, format!("is immutable, cannot be removed (was {})", crate::go::quote(old))),
+            None => out.add(
+                at,
+                format!(
+                    "is immutable, cannot be removed (was {})",
+                    crate::go::quote(old)
+                ),
+            ),
             Some(new) if new != old => {
-                out.add(at, format!("is immutable, cannot be changed from {} to {}", crate::go::quote(old), crate::go::quote(new)));
+                out.add(
+                    at,
+                    format!(
+                        "is immutable, cannot be changed from {} to {}",
+                        crate::go::quote(old),
+                        crate::go::quote(new)
+                    ),
+                );
             }
             Some(_) => {}
         }
     }
 }
 
-/// Rule on `kuma.io/workload` of a Dataplane that is created. The error is the detail of a 400 `Bad Request`.
+/// Rule on `kuma.io/workload` of a Dataplane that is created. The error is the detail of a 400
+/// `Bad Request`.
 pub fn check_workload(mode: Mode, labels: &Labels) -> Result<(), String> {
-    let Some(workload) = labels.get(WORKLOAD).filter(|w| !w.is_empty()) else { return Ok(()) };
+    let Some(workload) = labels.get(WORKLOAD).filter(|w| !w.is_empty()) else {
+        return Ok(());
+    };
     let at = Path::of("labels").key(WORKLOAD);
     if mode == Mode::Global {
-        return Err(format!("bad request: {at}: not allowed on Global control plane"));
+        return Err(format!(
+            "bad request: {at}: not allowed on Global control plane"
+        ));
     }
     let errors = ident::dns1035_errors(workload);
     if errors.is_empty() {
         return Ok(());
     }
     Err(format!(
-        "bad request: {at}: must be a valid DNS-1035 label (at most 63 characters, matching regex [a-z]([-a-z0-9]*[a-z0-9])?): {}",
+        "bad request: {at}: must be a valid DNS-1035 label (at most 63 characters, matching regex \
+         [a-z]([-a-z0-9]*[a-z0-9])?): {}",
         errors.join("; ")
     ))
 }
 
-const NAME_PART: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric \
-    character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start \
-    and end with an alphanumeric character (e.g. 'example.com', regex used for validation is \
-    '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start \
-    and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is \
-    '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
+const NAME_PART: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start \
+                         and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  \
+                         or '123-abc', regex used for validation is \
+                         '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
+const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric \
+                         characters, '-' or '.', and must start and end with an alphanumeric \
+                         character (e.g. 'example.com', regex used for validation is \
+                         '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or \
+     '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  \
+     or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 
 /// Kubernetes' messages for a label key; empty when it is valid.
 pub fn qualified_name_errors(key: &str) -> Vec<String> {
@@ -206,7 +262,10 @@ pub fn qualified_name_errors(key: &str) -> Vec<String> {
             name
         }
         _ => {
-            return vec![format!("a valid label key {NAME_PART} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')")];
+            return vec![format!(
+                "a valid label key {NAME_PART} with an optional DNS subdomain prefix and '/' \
+                 (e.g. 'example.com/MyName')"
+            )];
         }
     };
     if name.is_empty() {
@@ -237,14 +296,19 @@ fn is_label_name(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.first().is_some_and(u8::is_ascii_alphanumeric)
         && bytes.last().is_some_and(u8::is_ascii_alphanumeric)
-        && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
+        && bytes
+            .iter()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
-/// Adds the labels that the control plane computes. `spec` is the canonical spec (for proxies it decides the proxy type).
+/// Adds the labels that the control plane computes. `spec` is the canonical spec (for proxies it
+/// decides the proxy type).
 pub fn compute(mode: Mode, zone: &str, kind: Kind, mesh: &str, spec: &Value, labels: &mut Labels) {
     let d = kind.descriptor();
     let mut absent = |key: &str, value: &str| {
-        labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+        labels
+            .entry(key.to_owned())
+            .or_insert_with(|| value.to_owned());
     };
     if kind.is_mesh_scoped() {
         absent(MESH, mesh);
@@ -253,18 +317,35 @@ pub fn compute(mode: Mode, zone: &str, kind: Kind, mesh: &str, spec: &Value, lab
         absent(ORIGIN, "zone");
         if labels.get(ORIGIN).map(String::as_str) != Some("global") {
             for (key, value) in [(ZONE, zone), (ENV, "universal")] {
-                labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+                labels
+                    .entry(key.to_owned())
+                    .or_insert_with(|| value.to_owned());
             }
         }
     }
     match kind {
         Kind::Dataplane => {
             let networking = spec.get("networking");
-            let builtin = networking.and_then(|n| n.get("gateway")).and_then(|g| g.get("type")).and_then(Value::as_str) == Some("BUILTIN");
-            labels.insert(PROXY_TYPE.to_owned(), if builtin { "gateway" } else { "sidecar" }.to_owned());
-            let listeners = networking.and_then(|n| n.get("listeners")).and_then(Value::as_array);
-            for (label, wanted) in [(LISTENER_ZONE_INGRESS, "ZoneIngress"), (LISTENER_ZONE_EGRESS, "ZoneEgress")] {
-                let has = listeners.is_some_and(|l| l.iter().any(|x| x.get("type").and_then(Value::as_str) == Some(wanted)));
+            let builtin = networking
+                .and_then(|n| n.get("gateway"))
+                .and_then(|g| g.get("type"))
+                .and_then(Value::as_str)
+                == Some("BUILTIN");
+            labels.insert(
+                PROXY_TYPE.to_owned(),
+                if builtin { "gateway" } else { "sidecar" }.to_owned(),
+            );
+            let listeners = networking
+                .and_then(|n| n.get("listeners"))
+                .and_then(Value::as_array);
+            for (label, wanted) in [
+                (LISTENER_ZONE_INGRESS, "ZoneIngress"),
+                (LISTENER_ZONE_EGRESS, "ZoneEgress"),
+            ] {
+                let has = listeners.is_some_and(|l| {
+                    l.iter()
+                        .any(|x| x.get("type").and_then(Value::as_str) == Some(wanted))
+                });
                 if has {
                     labels.insert(label.to_owned(), "enabled".to_owned());
                 } else {
@@ -290,22 +371,61 @@ mod tests {
     #[test]
     fn standalone_zone() {
         let mut l = Labels::new();
-        compute(Mode::Zone { federated: false }, "default", Kind::Dataplane, "m", &json!({"networking":{}}), &mut l);
-        let want = [(ENV, "universal"), (MESH, "m"), (ORIGIN, "zone"), (PROXY_TYPE, "sidecar"), (ZONE, "default")];
-        assert_eq!(l, want.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect());
+        compute(
+            Mode::Zone { federated: false },
+            "default",
+            Kind::Dataplane,
+            "m",
+            &json!({"networking":{}}),
+            &mut l,
+        );
+        let want = [
+            (ENV, "universal"),
+            (MESH, "m"),
+            (ORIGIN, "zone"),
+            (PROXY_TYPE, "sidecar"),
+            (ZONE, "default"),
+        ];
+        assert_eq!(
+            l,
+            want.into_iter()
+                .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                .collect()
+        );
         let mut l = Labels::new();
-        compute(Mode::Zone { federated: false }, "default", Kind::Mesh, "", &json!({}), &mut l);
+        compute(
+            Mode::Zone { federated: false },
+            "default",
+            Kind::Mesh,
+            "",
+            &json!({}),
+            &mut l,
+        );
         assert!(l.is_empty());
         let mut l = Labels::from([(ORIGIN.to_owned(), "global".to_owned())]);
-        compute(Mode::Zone { federated: true }, "z", Kind::MeshTimeout, "m", &json!({}), &mut l);
+        compute(
+            Mode::Zone { federated: true },
+            "z",
+            Kind::MeshTimeout,
+            "m",
+            &json!({}),
+            &mut l,
+        );
         assert_eq!(l.get(ZONE), None);
     }
 
     fn labels(pairs: &[(&str, &str)]) -> Labels {
-        pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect()
     }
     fn check(mode: Mode, kind: Kind, pairs: &[(&str, &str)]) -> Vec<String> {
-        let rules = Rules { mode, zone: "z", disable_origin_validation: false };
+        let rules = Rules {
+            mode,
+            zone: "z",
+            disable_origin_validation: false,
+        };
         let mut out = Violations::new();
         validate(&rules, kind, "m", &labels(pairs), &mut out);
         out.into_iter().map(|v| v.to_string()).collect()
@@ -316,10 +436,16 @@ mod tests {
     #[test]
     fn origin_and_place() {
         assert!(check(ALONE, Kind::MeshTimeout, &[]).is_empty());
-        assert_eq!(check(FEDERATED, Kind::MeshTimeout, &[]), [r#"labels["kuma.io/origin"]: the origin label must be set to 'zone'"#]);
+        assert_eq!(
+            check(FEDERATED, Kind::MeshTimeout, &[]),
+            [r#"labels["kuma.io/origin"]: the origin label must be set to 'zone'"#]
+        );
         assert!(check(FEDERATED, Kind::Dataplane, &[]).is_empty());
         assert!(check(Mode::Global, Kind::MeshTimeout, &[]).is_empty());
-        assert_eq!(check(Mode::Global, Kind::Mesh, &[(ORIGIN, "zone")]), [r#"labels["kuma.io/origin"]: the origin label must be set to 'global'"#]);
+        assert_eq!(
+            check(Mode::Global, Kind::Mesh, &[(ORIGIN, "zone")]),
+            [r#"labels["kuma.io/origin"]: the origin label must be set to 'global'"#]
+        );
         assert_eq!(
             check(ALONE, Kind::Dataplane, &[(ZONE, "other"), (MESH, "n")]),
             [
@@ -327,16 +453,29 @@ mod tests {
                 r#"labels["kuma.io/mesh"]: kuma.io/mesh label must not differ from mesh set on resource"#
             ]
         );
-        assert!(check(ALONE, Kind::Dataplane, &[(ORIGIN, "global"), (ZONE, "other"), (MESH, "n")]).is_empty());
+        assert!(
+            check(
+                ALONE,
+                Kind::Dataplane,
+                &[(ORIGIN, "global"), (ZONE, "other"), (MESH, "n")]
+            )
+            .is_empty()
+        );
     }
 
     #[test]
     fn keys_and_values() {
         assert_eq!(check(ALONE, Kind::Dataplane, &[("", "")]).len(), 2);
         assert_eq!(check(ALONE, Kind::Dataplane, &[("a/b/c", "")]).len(), 1);
-        assert_eq!(check(ALONE, Kind::Dataplane, &[("/b", "")]), [r#"labels["/b"]: prefix part must be non-empty"#]);
+        assert_eq!(
+            check(ALONE, Kind::Dataplane, &[("/b", "")]),
+            [r#"labels["/b"]: prefix part must be non-empty"#]
+        );
         assert_eq!(check(ALONE, Kind::Dataplane, &[("A_/b", "x")]).len(), 1);
-        assert_eq!(check(ALONE, Kind::Dataplane, &[("a", &"x".repeat(64))]), [r#"labels["a"]: must be no more than 63 characters"#]);
+        assert_eq!(
+            check(ALONE, Kind::Dataplane, &[("a", &"x".repeat(64))]),
+            [r#"labels["a"]: must be no more than 63 characters"#]
+        );
         assert_eq!(check(ALONE, Kind::Dataplane, &[("a", "-x")]).len(), 1);
         assert!(check(ALONE, Kind::Dataplane, &[("example.com/My_Name.1", "v-1")]).is_empty());
     }
@@ -344,7 +483,11 @@ mod tests {
     #[test]
     fn immutable() {
         let mut out = Violations::new();
-        check_immutable(&labels(&[(ORIGIN, "zone"), (ZONE, "a")]), &labels(&[(ZONE, "b"), (DISPLAY_NAME, "new")]), &mut out);
+        check_immutable(
+            &labels(&[(ORIGIN, "zone"), (ZONE, "a")]),
+            &labels(&[(ZONE, "b"), (DISPLAY_NAME, "new")]),
+            &mut out,
+        );
         let texts: Vec<String> = out.into_iter().map(|v| v.to_string()).collect();
         assert_eq!(
             texts,
@@ -357,16 +500,39 @@ mod tests {
 
     #[test]
     fn deletion_and_workload() {
-        let rules = Rules { mode: Mode::Global, zone: "", disable_origin_validation: false };
+        let rules = Rules {
+            mode: Mode::Global,
+            zone: "",
+            disable_origin_validation: false,
+        };
         let mut out = Violations::new();
-        validate_delete(&rules, Kind::MeshTimeout, &labels(&[(ORIGIN, "zone")]), &mut out);
+        validate_delete(
+            &rules,
+            Kind::MeshTimeout,
+            &labels(&[(ORIGIN, "zone")]),
+            &mut out,
+        );
         assert_eq!(out.as_slice()[0].field, r#"["kuma.io/origin"]"#);
         let mut out = Violations::new();
-        validate_delete(&Rules { disable_origin_validation: true, ..rules }, Kind::MeshTimeout, &labels(&[(ORIGIN, "zone")]), &mut out);
+        validate_delete(
+            &Rules {
+                disable_origin_validation: true,
+                ..rules
+            },
+            Kind::MeshTimeout,
+            &labels(&[(ORIGIN, "zone")]),
+            &mut out,
+        );
         assert!(out.is_empty());
         assert_eq!(check_workload(ALONE, &labels(&[(WORKLOAD, "")])), Ok(()));
         assert_eq!(check_workload(ALONE, &labels(&[(WORKLOAD, "a-1")])), Ok(()));
-        assert!(check_workload(ALONE, &labels(&[(WORKLOAD, "1")])).is_err_and(|e| e.contains("must be a valid DNS-1035 label (at most 63")));
-        assert!(check_workload(Mode::Global, &labels(&[(WORKLOAD, "a")])).is_err_and(|e| e.ends_with("not allowed on Global control plane")));
+        assert!(
+            check_workload(ALONE, &labels(&[(WORKLOAD, "1")]))
+                .is_err_and(|e| e.contains("must be a valid DNS-1035 label (at most 63"))
+        );
+        assert!(
+            check_workload(Mode::Global, &labels(&[(WORKLOAD, "a")]))
+                .is_err_and(|e| e.ends_with("not allowed on Global control plane"))
+        );
     }
 }

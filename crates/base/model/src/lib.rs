@@ -1,6 +1,7 @@
 //! Kuma's resources: the registry of kinds, their metadata, their REST form and their validation.
 //!
-//! It uses no clock, I/O or randomness. Names, defaults and error messages are those of Kuma 2.14.3.
+//! It uses no clock, I/O or randomness. Names, defaults and error messages are those of Kuma
+//! 2.14.3.
 
 pub mod access;
 pub mod blame;
@@ -43,7 +44,9 @@ pub use dataplane::Dataplane;
 pub use dataplane_insight::DataplaneInsight;
 pub use decode::{DecodeError, Decoded};
 pub use duration::GoDuration;
-pub use ikada_go_compat::{self as go, json as go_json, regex as go_regex, template as go_template};
+pub use ikada_go_compat::{
+    self as go, json as go_json, regex as go_regex, template as go_template,
+};
 pub use kind::{Kind, Scope};
 pub use kinds::{dataplane, dataplane_insight, mesh, mesh_service};
 pub use kri::Kri;

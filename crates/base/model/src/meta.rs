@@ -8,10 +8,20 @@ use crate::{
 use serde_json::Value;
 
 /// Keys of a body that are no part of a spec; in flat kinds everything else is.
-pub const META_KEYS: &[&str] = &["type", "mesh", "name", "creationTime", "modificationTime", "labels", "kri", "snis"];
+pub const META_KEYS: &[&str] = &[
+    "type",
+    "mesh",
+    "name",
+    "creationTime",
+    "modificationTime",
+    "labels",
+    "kri",
+    "snis",
+];
 
-/// Who the resource is. With empty meta (`ValidateContext::default()`) rules on names do not fire; Kuma validates a body that way
-/// before it knows whether the write creates or updates, and again with the real meta.
+/// Who the resource is. With empty meta (`ValidateContext::default()`) rules on names do not fire;
+/// Kuma validates a body that way before it knows whether the write creates or updates, and again
+/// with the real meta.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ValidateContext<'a> {
     /// Mesh, or "".
@@ -25,7 +35,10 @@ pub struct ValidateContext<'a> {
 impl<'a> ValidateContext<'a> {
     /// Label `kuma.io/display-name`, else the name.
     pub fn display_name(&self) -> &'a str {
-        self.labels.and_then(|l| l.get(DISPLAY_NAME)).filter(|n| !n.is_empty()).map_or(self.name, String::as_str)
+        self.labels
+            .and_then(|l| l.get(DISPLAY_NAME))
+            .filter(|n| !n.is_empty())
+            .map_or(self.name, String::as_str)
     }
 }
 
@@ -40,7 +53,10 @@ pub(crate) struct Meta {
 impl Meta {
     pub(crate) fn read(body: &Value) -> Result<Meta, String> {
         let Value::Object(map) = body else {
-            return Err(format!("json: cannot unmarshal {} into Go value of type v1alpha1.ResourceMeta", go::json_type(body)));
+            return Err(format!(
+                "json: cannot unmarshal {} into Go value of type v1alpha1.ResourceMeta",
+                go::json_type(body)
+            ));
         };
         let text = |key: &str| match map.get(key) {
             None | Some(Value::Null) => Ok(None),
@@ -49,7 +65,12 @@ impl Meta {
         };
         for key in ["creationTime", "modificationTime"] {
             if let Some(t) = text(key)? {
-                Timestamp::parse(&t).map_err(|_| format!("parsing time {0} as \"2006-01-02T15:04:05Z07:00\": cannot parse {0}", go::quote(&t)))?;
+                Timestamp::parse(&t).map_err(|_| {
+                    format!(
+                        "parsing time {0} as \"2006-01-02T15:04:05Z07:00\": cannot parse {0}",
+                        go::quote(&t)
+                    )
+                })?;
             }
         }
         let mut labels = Labels::new();
@@ -77,5 +98,8 @@ impl Meta {
 }
 
 fn field_error(value: &Value, field: &str, want: &str) -> String {
-    format!("json: cannot unmarshal {} into Go struct field ResourceMeta.{field} of type {want}", go::json_type(value))
+    format!(
+        "json: cannot unmarshal {} into Go struct field ResourceMeta.{field} of type {want}",
+        go::json_type(value)
+    )
 }

@@ -1,7 +1,9 @@
-//! Envoy's own resources as people write them into specs, in YAML or JSON. What can be said of them without Envoy's types: whether they can be
-//! read, and have the fields that Envoy cannot do without.
+//! Envoy's own resources as people write them into specs, in YAML or JSON. What can be said of them
+//! without Envoy's types: whether they can be read, and have the fields that Envoy cannot do
+//! without.
 //!
-//! A text that stands for one with a private key ([`hidden`]) passes: it is checked again once the stored text is back in its place.
+//! A text that stands for one with a private key ([`hidden`]) passes: it is checked again once the
+//! stored text is back in its place.
 
 use crate::{
     go_json, hidden,
@@ -13,26 +15,62 @@ use serde_json::Value;
 const NAME: Field = field(1, "name", Type::String);
 
 // Only fields that must have a value. Reading skips the others.
-pub static CLUSTER: Message = Message { name: "envoy.config.cluster.v3.Cluster", fields: &[NAME] };
-pub static LISTENER: Message = Message { name: "envoy.config.listener.v3.Listener", fields: &[] };
-pub static VIRTUAL_HOST: Message =
-    Message { name: "envoy.config.route.v3.VirtualHost", fields: &[NAME, field(2, "domains", Type::List(&Type::String))] };
-pub static NETWORK_FILTER: Message = Message { name: "envoy.config.listener.v3.Filter", fields: &[NAME] };
-pub static HTTP_FILTER: Message = Message { name: "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter", fields: &[NAME] };
-static ASSIGNMENT: Message = Message { name: "envoy.config.endpoint.v3.ClusterLoadAssignment", fields: &[field(1, "clusterName", Type::String)] };
-static ROUTES: Message = Message { name: "envoy.config.route.v3.RouteConfiguration", fields: &[] };
-static SECRET: Message = Message { name: "envoy.extensions.transport_sockets.tls.v3.Secret", fields: &[] };
-static RUNTIME: Message = Message { name: "envoy.service.runtime.v3.Runtime", fields: &[] };
+pub static CLUSTER: Message = Message {
+    name: "envoy.config.cluster.v3.Cluster",
+    fields: &[NAME],
+};
+pub static LISTENER: Message = Message {
+    name: "envoy.config.listener.v3.Listener",
+    fields: &[],
+};
+pub static VIRTUAL_HOST: Message = Message {
+    name: "envoy.config.route.v3.VirtualHost",
+    fields: &[NAME, field(2, "domains", Type::List(&Type::String))],
+};
+pub static NETWORK_FILTER: Message = Message {
+    name: "envoy.config.listener.v3.Filter",
+    fields: &[NAME],
+};
+pub static HTTP_FILTER: Message = Message {
+    name: "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter",
+    fields: &[NAME],
+};
+static ASSIGNMENT: Message = Message {
+    name: "envoy.config.endpoint.v3.ClusterLoadAssignment",
+    fields: &[field(1, "clusterName", Type::String)],
+};
+static ROUTES: Message = Message {
+    name: "envoy.config.route.v3.RouteConfiguration",
+    fields: &[],
+};
+static SECRET: Message = Message {
+    name: "envoy.extensions.transport_sockets.tls.v3.Secret",
+    fields: &[],
+};
+static RUNTIME: Message = Message {
+    name: "envoy.service.runtime.v3.Runtime",
+    fields: &[],
+};
 
 /// What Envoy asks control planes for.
-static RESOURCES: [&Message; 7] = [&CLUSTER, &ASSIGNMENT, &LISTENER, &ROUTES, &VIRTUAL_HOST, &SECRET, &RUNTIME];
+static RESOURCES: [&Message; 7] = [
+    &CLUSTER,
+    &ASSIGNMENT,
+    &LISTENER,
+    &ROUTES,
+    &VIRTUAL_HOST,
+    &SECRET,
+    &RUNTIME,
+];
 
 /// Part of a message, to be merged into one that is there.
 ///
 /// # Errors
 /// What is wrong, in the words of Go's decoder.
 pub fn check_patch(message: &Message, text: &str) -> Result<(), String> {
-    check_with(text, |value| protobuf::canonicalize(message, &value).map(drop))
+    check_with(text, |value| {
+        protobuf::canonicalize(message, &value).map(drop)
+    })
 }
 
 /// A message that has to stand for itself.
@@ -56,31 +94,45 @@ pub fn check_resource(text: &str) -> Result<(), String> {
             Some(url) => url.as_str().unwrap_or_default(),
         };
         let name = url.rsplit('/').next().unwrap_or(url);
-        let message = RESOURCES.iter().find(|m| m.name == name).ok_or_else(|| format!("could not resolve Any message type: {url}"))?;
+        let message = RESOURCES
+            .iter()
+            .find(|m| m.name == name)
+            .ok_or_else(|| format!("could not resolve Any message type: {url}"))?;
         check_value(message, &value)
     })
 }
 
 fn check_with(text: &str, check: impl FnOnce(Value) -> Result<(), String>) -> Result<(), String> {
-    if hidden::as_stand_in(text).is_some() { Ok(()) } else { check(parse(text)?) }
+    if hidden::as_stand_in(text).is_some() {
+        Ok(())
+    } else {
+        check(parse(text)?)
+    }
 }
 
 fn check_value(message: &Message, value: &Value) -> Result<(), String> {
     let value = protobuf::canonicalize(message, value)?;
-    let Some(missing) = message.fields.iter().find(|f| value.get(f.json).is_none()) else { return Ok(()) };
+    let Some(missing) = message.fields.iter().find(|f| value.get(f.json).is_none()) else {
+        return Ok(());
+    };
     let rule = match missing.ty {
         Type::List(_) => "value must contain at least 1 item(s)",
         _ => "value length must be at least 1 runes",
     };
     let short = message.name.rsplit('.').next().unwrap_or(message.name);
     let (first, rest) = missing.json.split_at(1);
-    Err(format!("invalid {short}.{}{rest}: {rule}", first.to_ascii_uppercase()))
+    Err(format!(
+        "invalid {short}.{}{rest}: {rule}",
+        first.to_ascii_uppercase()
+    ))
 }
 
 /// What is no YAML is taken for JSON, and errors are about that.
 fn parse(text: &str) -> Result<Value, String> {
     yaml::parse_snippet(text).map_err(|error| match go_json::syntax_error(text.as_bytes()) {
-        Some(json) if error.message != yaml::NO_ALIASES => json.replace("unexpected end of JSON input", "unexpected EOF"),
+        Some(json) if error.message != yaml::NO_ALIASES => {
+            json.replace("unexpected end of JSON input", "unexpected EOF")
+        }
         _ => error.to_string(),
     })
 }
@@ -94,33 +146,72 @@ mod tests {
     fn whole_messages_and_patches() {
         assert_eq!(check(&VIRTUAL_HOST, "name: a\ndomains: ['*']"), Ok(()));
         for (text, error) in [
-            ("", "invalid VirtualHost.Name: value length must be at least 1 runes"),
-            ("domains: ['*']", "invalid VirtualHost.Name: value length must be at least 1 runes"),
-            (r#"{"name": "a", "domains": []}"#, "invalid VirtualHost.Domains: value must contain at least 1 item(s)"),
+            (
+                "",
+                "invalid VirtualHost.Name: value length must be at least 1 runes",
+            ),
+            (
+                "domains: ['*']",
+                "invalid VirtualHost.Name: value length must be at least 1 runes",
+            ),
+            (
+                r#"{"name": "a", "domains": []}"#,
+                "invalid VirtualHost.Domains: value must contain at least 1 item(s)",
+            ),
         ] {
             assert_eq!(check(&VIRTUAL_HOST, text), Err(error.to_owned()), "{text}");
             assert_eq!(check_patch(&VIRTUAL_HOST, text), Ok(()), "{text}");
         }
         for (text, error) in [
             ("{", "unexpected EOF"),
-            ("a: b: c", "invalid character 'a' looking for beginning of value"),
-            ("name", "json: cannot unmarshal string into Go value of type map[string]json.RawMessage"),
-            ("name: &a b\nx: *a", "yaml: line 2: aliases are not supported here"),
-            ("name: 5", "json: cannot unmarshal number into Go value of type string"),
+            (
+                "a: b: c",
+                "invalid character 'a' looking for beginning of value",
+            ),
+            (
+                "name",
+                "json: cannot unmarshal string into Go value of type map[string]json.RawMessage",
+            ),
+            (
+                "name: &a b\nx: *a",
+                "yaml: line 2: aliases are not supported here",
+            ),
+            (
+                "name: 5",
+                "json: cannot unmarshal number into Go value of type string",
+            ),
         ] {
             assert_eq!(check(&VIRTUAL_HOST, text), Err(error.to_owned()), "{text}");
-            assert_eq!(check_patch(&VIRTUAL_HOST, text), Err(error.to_owned()), "{text}");
+            assert_eq!(
+                check_patch(&VIRTUAL_HOST, text),
+                Err(error.to_owned()),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn resources_say_what_they_are() {
-        assert_eq!(check_resource("'@type': type.googleapis.com/envoy.config.listener.v3.Listener"), Ok(()));
-        assert_eq!(check_resource("'@type': x/envoy.config.endpoint.v3.ClusterLoadAssignment\ncluster_name: a"), Ok(()));
+        assert_eq!(
+            check_resource("'@type': type.googleapis.com/envoy.config.listener.v3.Listener"),
+            Ok(())
+        );
+        assert_eq!(
+            check_resource(
+                "'@type': x/envoy.config.endpoint.v3.ClusterLoadAssignment\ncluster_name: a"
+            ),
+            Ok(())
+        );
         for (text, error) in [
             ("name: a", "Any JSON doesn't have '@type'"),
-            ("[]", "json: cannot unmarshal array into Go value of type map[string]json.RawMessage"),
-            ("'@type': x/envoy.Nothing", "could not resolve Any message type: x/envoy.Nothing"),
+            (
+                "[]",
+                "json: cannot unmarshal array into Go value of type map[string]json.RawMessage",
+            ),
+            (
+                "'@type': x/envoy.Nothing",
+                "could not resolve Any message type: x/envoy.Nothing",
+            ),
             (
                 "'@type': x/envoy.config.endpoint.v3.ClusterLoadAssignment",
                 "invalid ClusterLoadAssignment.ClusterName: value length must be at least 1 runes",
@@ -133,7 +224,11 @@ mod tests {
     #[test]
     fn texts_that_stand_for_hidden_ones_pass() {
         let shown = format!("{}0123456789abcdef", hidden::MARK);
-        for text in [hidden::write(&shown, Form::Text), hidden::write(&shown, Form::Base64), format!(" {shown}\n")] {
+        for text in [
+            hidden::write(&shown, Form::Text),
+            hidden::write(&shown, Form::Base64),
+            format!(" {shown}\n"),
+        ] {
             assert_eq!(check(&VIRTUAL_HOST, &text), Ok(()), "{text}");
             assert_eq!(check_patch(&VIRTUAL_HOST, &text), Ok(()), "{text}");
             assert_eq!(check_resource(&text), Ok(()), "{text}");

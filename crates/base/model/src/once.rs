@@ -21,13 +21,21 @@ struct Table<T> {
 
 impl<T> Default for Table<T> {
     fn default() -> Self {
-        Table { all: HashMap::new(), sweep_at: 0 }
+        Table {
+            all: HashMap::new(),
+            sweep_at: 0,
+        }
     }
 }
 
 impl<T: Eq> Table<T> {
     fn once(&mut self, hash: u64, new: Arc<T>) -> Arc<T> {
-        if let Some(known) = self.all.get(&hash).and_then(Weak::upgrade).filter(|known| *known == new) {
+        if let Some(known) = self
+            .all
+            .get(&hash)
+            .and_then(Weak::upgrade)
+            .filter(|known| *known == new)
+        {
             return known;
         }
         if self.all.len() >= self.sweep_at.max(SWEEP_FROM) {
@@ -43,7 +51,11 @@ type Shared<T> = LazyLock<(RandomState, Mutex<Table<T>>)>;
 
 fn once<T: Eq + Hash>(table: &Shared<T>, new: Arc<T>) -> Arc<T> {
     let hash = table.0.hash_one(&new);
-    table.1.lock().unwrap_or_else(PoisonError::into_inner).once(hash, new)
+    table
+        .1
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .once(hash, new)
 }
 
 /// Reads tags; equal ones of all dataplanes are one object.
@@ -52,10 +64,16 @@ pub(crate) fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Tags>, D::E
     Ok(once(&TABLE, Arc::deserialize(from)?))
 }
 
-/// The same of lists of outbounds. A vector, so that one that is gone takes no room until it is swept.
-pub(crate) fn outbounds<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Vec<Outbound>>, D::Error> {
+/// The same of lists of outbounds. A vector, so that one that is gone takes no room until it is
+/// swept.
+pub(crate) fn outbounds<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Arc<Vec<Outbound>>, D::Error> {
     static TABLE: Shared<Vec<Outbound>> = LazyLock::new(Default::default);
-    Ok(once(&TABLE, Arc::new(Box::<[Outbound]>::deserialize(from)?.into_vec())))
+    Ok(once(
+        &TABLE,
+        Arc::new(Box::<[Outbound]>::deserialize(from)?.into_vec()),
+    ))
 }
 
 #[cfg(test)]
@@ -68,7 +86,11 @@ mod tests {
         let tags = |n: usize| Arc::new(Tags::from([("n".to_owned(), n.to_string())]));
         let one = table.once(1, tags(1));
         assert!(Arc::ptr_eq(&one, &table.once(1, tags(1))));
-        assert_eq!(table.once(1, tags(2)), tags(2), "another one with the same hash");
+        assert_eq!(
+            table.once(1, tags(2)),
+            tags(2),
+            "another one with the same hash"
+        );
         for n in 0..100_000 {
             table.once(n as u64, tags(n));
         }

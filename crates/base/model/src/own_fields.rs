@@ -1,7 +1,8 @@
-//! The fields that were added to a kind after its first release, and what a control plane gets in place of what it does not know.
+//! The fields that were added to a kind after its first release, and what a control plane gets in
+//! place of what it does not know.
 //!
-//! Kuma and older releases of Ikada drop an unknown field and skip an unknown kind. If that would allow more traffic, they are sent something
-//! that allows less.
+//! Kuma and older releases of Ikada drop an unknown field and skip an unknown kind. If that would
+//! allow more traffic, they are sent something that allows less.
 
 use crate::{
     Json, Labels, decode,
@@ -20,20 +21,25 @@ const NO_GATEWAY: &str = "needs-ikada.invalid";
 
 /// The filters of a route that replace `CORS` and `WebSocket`.
 const NO_ORIGIN: &str = r#"{"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["access-control-allow-origin"]}}"#;
-const NO_UPGRADE: &str = r#"{"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["upgrade"]}}"#;
+const NO_UPGRADE: &str =
+    r#"{"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["upgrade"]}}"#;
 
-/// A last step of [`OwnField::path`]: the field `path`, but only with a value that matches no request if it is compared literally.
+/// A last step of [`OwnField::path`]: the field `path`, but only with a value that matches no
+/// request if it is compared literally.
 const PATH_TEMPLATE: &str = "path?template";
 
-/// A last step of [`OwnField::path`]: the string before it, but only if it names an external CA. No [`Fallback`] changes it.
+/// A last step of [`OwnField::path`]: the string before it, but only if it names an external CA. No
+/// [`Fallback`] changes it.
 const EXTERNAL_CA: &str = "?external";
 /// The same for the type `certmanager`, which came later.
 const CERT_MANAGER: &str = "?certmanager";
 
-/// The label of a resource that a zone has in place of one that it cannot read. Its value is the kind of that resource.
+/// The label of a resource that a zone has in place of one that it cannot read. Its value is the
+/// kind of that resource.
 pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
 
-/// A network filter that closes every connection. It has a name of its own, so that patches of the RBAC filter leave it alone.
+/// A network filter that closes every connection. It has a name of its own, so that patches of the
+/// RBAC filter leave it alone.
 const DENY_ALL: &str = "\
 name: ikada.unsupported_policy
 typedConfig:
@@ -49,10 +55,11 @@ pub enum Fallback {
     Omit,
     /// It is a condition of a denial. It is left out, so that more is denied.
     WidenDenial,
-    /// It is a condition of a permission. Its item is replaced by one that matches no client. The item must not be removed: an inbound without
-    /// `rules` falls back to other permissions.
+    /// It is a condition of a permission. Its item is replaced by one that matches no client. The
+    /// item must not be removed: an inbound without `rules` falls back to other permissions.
     AllowNobody,
-    /// It decides who may connect to a gateway's listener. All listeners of that port are left out, because a wildcard would take over the host name.
+    /// It decides who may connect to a gateway's listener. All listeners of that port are left out,
+    /// because a wildcard would take over the host name.
     ClosePort,
     /// The item that has it is replaced by this JSON.
     ReplaceItem(&'static str),
@@ -299,9 +306,15 @@ fn is_set(value: &Value, path: &str) -> bool {
     let (step, rest) = path.split_once('/').unwrap_or((path, ""));
     match step {
         "" => !matches!(value, Value::Null | Value::Bool(false)),
-        "*" => value.as_array().is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
-        PATH_TEMPLATE => value["path"]["value"].as_str().is_some_and(|path| !request_path::is_literal(path)),
-        EXTERNAL_CA => value.as_str().is_some_and(|name| external_ca::TYPES.contains(&name) && name != external_ca::CERT_MANAGER),
+        "*" => value
+            .as_array()
+            .is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
+        PATH_TEMPLATE => value["path"]["value"]
+            .as_str()
+            .is_some_and(|path| !request_path::is_literal(path)),
+        EXTERNAL_CA => value.as_str().is_some_and(|name| {
+            external_ca::TYPES.contains(&name) && name != external_ca::CERT_MANAGER
+        }),
         CERT_MANAGER => value == external_ca::CERT_MANAGER,
         names => names.split('|').any(|name| is_set(&value[name], rest)),
     }
@@ -309,9 +322,13 @@ fn is_set(value: &Value, path: &str) -> bool {
 
 fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
     match (path.split_once('/'), value) {
-        (Some(("*", rest)), Value::Array(items)) => items.iter_mut().for_each(|item| fall_back(item, rest, fallback)),
+        (Some(("*", rest)), Value::Array(items)) => items
+            .iter_mut()
+            .for_each(|item| fall_back(item, rest, fallback)),
         (Some((names, rest)), Value::Object(fields)) => {
-            let named = fields.iter_mut().filter(|(name, _)| names.split('|').any(|wanted| wanted == *name));
+            let named = fields
+                .iter_mut()
+                .filter(|(name, _)| names.split('|').any(|wanted| wanted == *name));
             named.for_each(|(_, field)| fall_back(field, rest, fallback));
         }
         (None, item) if matches!(fallback, Fallback::ReplaceItem(_)) => {
@@ -319,19 +336,35 @@ fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
                 *item = serde_json::from_str(other).unwrap_or_default();
             }
         }
-        (None, item) if (fallback == Fallback::AllowNobody || path == PATH_TEMPLATE) && !is_set(item, path) => {}
-        (None, item) if fallback == Fallback::AllowNobody => *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}}),
+        (None, item)
+            if (fallback == Fallback::AllowNobody || path == PATH_TEMPLATE)
+                && !is_set(item, path) => {}
+        (None, item) if fallback == Fallback::AllowNobody => {
+            *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}})
+        }
         (None, item) if path == PATH_TEMPLATE => fall_back(item, "path", fallback),
-        (None, Value::Object(fields)) => fields.retain(|name, _| path.split('|').all(|unknown| unknown != name)),
+        (None, Value::Object(fields)) => {
+            fields.retain(|name, _| path.split('|').all(|unknown| unknown != name))
+        }
         _ => {}
     }
 }
 
-/// Removes the ports on which a listener has the field at `path`. A MeshGateway needs a listener, so one that would have none selects nothing.
+/// Removes the ports on which a listener has the field at `path`. A MeshGateway needs a listener,
+/// so one that would have none selects nothing.
 fn close_ports(gateway: &mut Value, path: &str) {
     let field = path.trim_start_matches("conf/listeners/*/");
-    let Some(listeners) = gateway.pointer_mut("/conf/listeners").and_then(Value::as_array_mut) else { return };
-    let closed: BTreeSet<Option<u64>> = listeners.iter().filter(|one| is_set(one, field)).map(|one| one["port"].as_u64()).collect();
+    let Some(listeners) = gateway
+        .pointer_mut("/conf/listeners")
+        .and_then(Value::as_array_mut)
+    else {
+        return;
+    };
+    let closed: BTreeSet<Option<u64>> = listeners
+        .iter()
+        .filter(|one| is_set(one, field))
+        .map(|one| one["port"].as_u64())
+        .collect();
     let is_open = |listener: &Value| !closed.contains(&listener["port"].as_u64());
     if listeners.iter().any(is_open) {
         listeners.retain(is_open);
@@ -355,28 +388,51 @@ impl OwnField {
     }
 }
 
-/// Whether a zone that lacks the kind of this policy gets a [denial](deny_all) in its place. One that only logs needs none.
+/// Whether a zone that lacks the kind of this policy gets a [denial](deny_all) in its place. One
+/// that only logs needs none.
 pub fn needs_stand_in(kind: Kind, spec: &Value) -> bool {
     kind.guards_inbounds() && mesh_opa::Conf::of(kind, spec).is_none_or(|conf| conf.enforces())
 }
 
 /// What a zone does with a policy whose kind it lacks.
 pub fn without_kind(kind: Kind, spec: &Value) -> &'static str {
-    if needs_stand_in(kind, spec) { "the proxies that it selects there deny all inbound connections" } else { "it has no effect there" }
+    if needs_stand_in(kind, spec) {
+        "the proxies that it selects there deny all inbound connections"
+    } else {
+        "it has no effect there"
+    }
 }
 
-/// The spec of the MeshProxyPatch that replaces a policy of a kind that [guards inbounds](Kind::guards_inbounds). It closes the inbounds and
-/// gateway listeners of the selected proxies. Unlike a permission it needs no mTLS, and no other policy overrides it, because patches add up.
+/// The spec of the MeshProxyPatch that replaces a policy of a kind that [guards
+/// inbounds](Kind::guards_inbounds). It closes the inbounds and gateway listeners of the selected
+/// proxies. Unlike a permission it needs no mTLS, and no other policy overrides it, because patches
+/// add up.
 pub fn deny_all(mesh: &str, labels: &Labels, policy: &Json) -> Value {
-    let close = |origin| json!({"networkFilter": {"operation": "AddFirst", "match": {"origin": origin}, "value": DENY_ALL}});
-    let patch = |target: Value| json!({"targetRef": target, "default": {"appendModifications": [close("inbound"), close("gateway")]}});
-    // A patch selects whole proxies. If it cannot have the policy's target at all, it selects the mesh.
+    let close = |origin| {
+        json!({
+            "networkFilter": {"operation": "AddFirst", "match": {"origin": origin}, "value": DENY_ALL},
+        })
+    };
+    let patch = |target: Value| {
+        json!({
+            "targetRef": target,
+            "default": {"appendModifications": [close("inbound"), close("gateway")]},
+        })
+    };
+    // A patch selects whole proxies. If it cannot have the policy's target at all, it selects the
+    // mesh.
     let policy = policy.parsed();
-    let target = policy["targetRef"].as_object().cloned().or_else(|| subset_of_selectors(&policy)).map(|mut target| {
-        target.remove("sectionName");
-        patch(target.into())
+    let target = policy["targetRef"]
+        .as_object()
+        .cloned()
+        .or_else(|| subset_of_selectors(&policy))
+        .map(|mut target| {
+            target.remove("sectionName");
+            patch(target.into())
+        });
+    let valid = target.filter(|spec| {
+        decode::validate(Kind::MeshProxyPatch, mesh, "deny-all", labels, spec).is_empty()
     });
-    let valid = target.filter(|spec| decode::validate(Kind::MeshProxyPatch, mesh, "deny-all", labels, spec).is_empty());
     valid.unwrap_or_else(|| patch(json!({"kind": "Mesh"})))
 }
 
@@ -384,8 +440,16 @@ pub fn deny_all(mesh: &str, labels: &Labels, policy: &Json) -> Value {
 fn subset_of_selectors(policy: &Value) -> Option<serde_json::Map<String, Value>> {
     let selectors = policy["selectors"].as_array()?;
     let mut tags = selectors.first()?["match"].as_object()?.clone();
-    tags.retain(|name, value| value != "*" && selectors.iter().all(|selector| selector["match"][name] == *value));
-    json!({"kind": "MeshSubset", "tags": tags}).as_object().filter(|_| !tags.is_empty()).cloned()
+    tags.retain(|name, value| {
+        value != "*"
+            && selectors
+                .iter()
+                .all(|selector| selector["match"][name] == *value)
+    });
+    json!({"kind": "MeshSubset", "tags": tags})
+        .as_object()
+        .filter(|_| !tags.is_empty())
+        .cloned()
 }
 
 #[cfg(test)]
@@ -404,59 +468,139 @@ mod tests {
     fn remove(schema: &mut Value, path: &str) -> bool {
         match path.split_once('/') {
             Some(("*", rest)) => remove(&mut schema["items"], rest),
-            Some((names, rest)) => names.split('|').all(|name| remove(&mut schema["properties"][name], rest)),
+            Some((names, rest)) => names
+                .split('|')
+                .all(|name| remove(&mut schema["properties"][name], rest)),
             None if [PATH_TEMPLATE, EXTERNAL_CA, CERT_MANAGER].contains(&path) => true,
-            None => path.split('|').all(|name| schema["properties"].as_object_mut().is_some_and(|all| all.remove(name).is_some())),
+            None => path.split('|').all(|name| {
+                schema["properties"]
+                    .as_object_mut()
+                    .is_some_and(|all| all.remove(name).is_some())
+            }),
         }
     }
 
     fn count(schema: &Value) -> usize {
-        let fields = schema["properties"].as_object().into_iter().flatten().map(|(_, field)| 1 + count(field));
-        fields.chain(["items", "additionalProperties"].into_iter().filter_map(|inner| schema.get(inner)).map(count)).sum()
+        let fields = schema["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(_, field)| 1 + count(field));
+        fields
+            .chain(
+                ["items", "additionalProperties"]
+                    .into_iter()
+                    .filter_map(|inner| schema.get(inner))
+                    .map(count),
+            )
+            .sum()
     }
 
     #[test]
     fn every_later_field_of_a_kind_has_a_row() {
         let first_fields = |kind: Kind| {
             let mut schema = spec_schema(kind);
-            ALL.iter().filter(|field| field.kind == kind).for_each(|field| assert!(remove(&mut schema, field.path), "no such path: {field:?}"));
+            ALL.iter()
+                .filter(|field| field.kind == kind)
+                .for_each(|field| {
+                    assert!(remove(&mut schema, field.path), "no such path: {field:?}")
+                });
             format!("{kind}:{}", count(&schema))
         };
-        let found: Vec<String> = Kind::all().filter(|kind| !kind.descriptor().insight).map(first_fields).collect();
+        let found: Vec<String> = Kind::all()
+            .filter(|kind| !kind.descriptor().insight)
+            .map(first_fields)
+            .collect();
         let known = std::fs::read_to_string(FIRST_FIELDS).unwrap();
-        let changed: Vec<&str> = found.iter().map(String::as_str).filter(|kind| !known.lines().any(|known| known == *kind)).collect();
-        assert!(changed.is_empty(), "add a new field to ALL, and only a new kind to {FIRST_FIELDS}:\n{}", changed.join("\n"));
+        let changed: Vec<&str> = found
+            .iter()
+            .map(String::as_str)
+            .filter(|kind| !known.lines().any(|known| known == *kind))
+            .collect();
+        assert!(
+            changed.is_empty(),
+            "add a new field to ALL, and only a new kind to {FIRST_FIELDS}:\n{}",
+            changed.join("\n")
+        );
     }
 
     #[test]
     fn a_permission_without_its_conditions_is_valid_and_allows_no_more() {
-        let (web, kind) = (json!({"type": "Exact", "value": "spiffe://default/web"}), Kind::MeshTrafficPermission);
-        let (plain, narrow) = (json!({"spiffeID": web}), json!({"spiffeID": web, "method": "GET"}));
-        let spec =
-            |allow: &Value, deny: &Value| json!({"rules": [{"default": {"allow": [plain, allow], "allowWithShadowDeny": [allow], "deny": [deny]}}]});
+        let (web, kind) = (
+            json!({"type": "Exact", "value": "spiffe://default/web"}),
+            Kind::MeshTrafficPermission,
+        );
+        let (plain, narrow) = (
+            json!({"spiffeID": web}),
+            json!({"spiffeID": web, "method": "GET"}),
+        );
+        let spec = |allow: &Value, deny: &Value| {
+            json!({
+                "rules": [{
+                    "default": {
+                        "allow": [plain, allow],
+                        "allowWithShadowDeny": [allow],
+                        "deny": [deny],
+                    },
+                }],
+            })
+        };
         let mut sent = spec(&narrow, &narrow);
-        ALL.iter().filter(|field| field.kind == kind).for_each(|field| field.fall_back(&mut sent));
-        assert_eq!(sent, spec(&json!({"spiffeID": {"type": "Exact", "value": NOBODY}}), &plain));
+        ALL.iter()
+            .filter(|field| field.kind == kind)
+            .for_each(|field| field.fall_back(&mut sent));
+        assert_eq!(
+            sent,
+            spec(
+                &json!({"spiffeID": {"type": "Exact", "value": NOBODY}}),
+                &plain
+            )
+        );
         assert!(!ALL.iter().any(|field| field.is_set(&sent)));
-        decode::decode(kind, &json!({"type": kind.name(), "name": "p", "spec": sent})).unwrap();
+        decode::decode(
+            kind,
+            &json!({"type": kind.name(), "name": "p", "spec": sent}),
+        )
+        .unwrap();
     }
 
     #[test]
     fn a_release_that_compares_paths_literally_allows_no_more() {
-        let item = |value| json!({"spiffeID": {"type": "Exact", "value": "spiffe://default/web"}, "path": {"type": "Exact", "value": value}});
+        let item = |value| {
+            json!({
+                "spiffeID": {"type": "Exact", "value": "spiffe://default/web"},
+                "path": {"type": "Exact", "value": value},
+            })
+        };
         let mut items = [item("/a:b"), item("/{*}/b"), item("/a%2Fb"), item("/a:b")];
         items[3]["methods"] = json!(["GET"]);
         let mut sent = json!({"rules": [{"default": {"allow": items, "deny": items}}]});
-        let later = ALL.iter().filter(|field| field.kind == Kind::MeshTrafficPermission && !field.id.ends_with("Conditions"));
+        let later = ALL.iter().filter(|field| {
+            field.kind == Kind::MeshTrafficPermission && !field.id.ends_with("Conditions")
+        });
         later.for_each(|field| field.fall_back(&mut sent));
-        let (nobody, client) = (json!({"spiffeID": {"type": "Exact", "value": NOBODY}}), json!({"spiffeID": items[0]["spiffeID"]}));
-        assert_eq!(sent["rules"][0]["default"], json!({"allow": [items[0], nobody, nobody, nobody], "deny": [items[0], client, client, items[0]]}));
+        let (nobody, client) = (
+            json!({"spiffeID": {"type": "Exact", "value": NOBODY}}),
+            json!({"spiffeID": items[0]["spiffeID"]}),
+        );
+        assert_eq!(
+            sent["rules"][0]["default"],
+            json!({
+                "allow": [items[0], nobody, nobody, nobody],
+                "deny": [items[0], client, client, items[0]],
+            })
+        );
     }
 
     /// What Kuma is sent, which must be valid.
     fn for_kuma(kind: Kind, mut spec: Value) -> Value {
-        ALL.iter().filter(|field| field.kind == kind).for_each(|field| field.fall_back(&mut spec));
-        assert!(!ALL.iter().any(|field| field.kind == kind && field.is_set(&spec)));
+        ALL.iter()
+            .filter(|field| field.kind == kind)
+            .for_each(|field| field.fall_back(&mut spec));
+        assert!(
+            !ALL.iter()
+                .any(|field| field.kind == kind && field.is_set(&spec))
+        );
         let violations = decode::validate(kind, "default", "p", &Labels::new(), &spec);
         assert!(violations.is_empty(), "{:?}", violations.as_slice());
         spec
@@ -466,50 +610,128 @@ mod tests {
     fn a_port_that_restricts_its_clients_is_closed() {
         let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "s"}]});
         let wildcard = json!({"port": 443, "protocol": "HTTPS", "tls": tls});
-        let mut strict = json!({"port": 443, "protocol": "HTTPS", "hostname": "admin.test", "tls": tls});
+        let mut strict =
+            json!({"port": 443, "protocol": "HTTPS", "hostname": "admin.test", "tls": tls});
         strict["tls"]["frontendValidation"] = json!({"caCertificateRefs": [{"secret": "ca"}]});
-        let (plain, proxied) = (json!({"port": 80, "protocol": "HTTP"}), json!({"port": 81, "protocol": "TCP", "proxyProtocol": true}));
-        let gateway = |listeners: Value| json!({"selectors": [{"match": {"kuma.io/service": "edge"}}], "conf": {"listeners": listeners}});
-        assert_eq!(for_kuma(Kind::MeshGateway, gateway(json!([wildcard, plain, strict, proxied]))), gateway(json!([plain])));
-        let sent = for_kuma(Kind::MeshGateway, gateway(json!([wildcard, strict, proxied])));
+        let (plain, proxied) = (
+            json!({"port": 80, "protocol": "HTTP"}),
+            json!({"port": 81, "protocol": "TCP", "proxyProtocol": true}),
+        );
+        let gateway = |listeners: Value| {
+            json!({
+                "selectors": [{"match": {"kuma.io/service": "edge"}}],
+                "conf": {"listeners": listeners},
+            })
+        };
+        assert_eq!(
+            for_kuma(
+                Kind::MeshGateway,
+                gateway(json!([wildcard, plain, strict, proxied]))
+            ),
+            gateway(json!([plain]))
+        );
+        let sent = for_kuma(
+            Kind::MeshGateway,
+            gateway(json!([wildcard, strict, proxied])),
+        );
         assert_eq!(sent["selectors"][0]["match"]["kuma.io/service"], NO_GATEWAY);
     }
 
     #[test]
     fn filters_that_kuma_lacks_become_filters_that_allow_nothing() {
         let route = |filters: Value| {
-            let default = json!({"filters": filters, "backendRefs": [{"kind": "MeshService", "name": "web"}]});
-            let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": default}]);
-            json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [{"targetRef": {"kind": "Mesh"}, "rules": rules}]})
+            let default = json!({
+                "filters": filters,
+                "backendRefs": [{"kind": "MeshService", "name": "web"}],
+            });
+            let rules = json!([{
+                "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
+                "default": default,
+            }]);
+            json!({
+                "targetRef": {"kind": "MeshGateway", "name": "edge"},
+                "to": [{"targetRef": {"kind": "Mesh"}, "rules": rules}],
+            })
         };
         let other = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "a"}});
-        let written = json!([{"type": "CORS", "cors": {"allowOrigins": ["*"]}}, other, {"type": "WebSocket", "webSocket": {"enabled": false}}]);
-        let [no_origin, no_upgrade] = [NO_ORIGIN, NO_UPGRADE].map(|filter| serde_json::from_str::<Value>(filter).unwrap());
-        assert_eq!(for_kuma(Kind::MeshHTTPRoute, route(written)), route(json!([no_origin, other, no_upgrade])));
+        let written = json!([
+            {"type": "CORS", "cors": {"allowOrigins": ["*"]}},
+            other,
+            {"type": "WebSocket", "webSocket": {"enabled": false}},
+        ]);
+        let [no_origin, no_upgrade] =
+            [NO_ORIGIN, NO_UPGRADE].map(|filter| serde_json::from_str::<Value>(filter).unwrap());
+        assert_eq!(
+            for_kuma(Kind::MeshHTTPRoute, route(written)),
+            route(json!([no_origin, other, no_upgrade]))
+        );
     }
 
     #[test]
     fn the_replacement_of_a_policy_selects_at_least_its_proxies() {
         let target = |target: Value| {
-            let spec = deny_all("default", &Labels::new(), &Json::from_value(&json!({"targetRef": target})));
-            decode::decode(Kind::MeshProxyPatch, &json!({"type": "MeshProxyPatch", "name": "p", "spec": spec})).unwrap();
+            let spec = deny_all(
+                "default",
+                &Labels::new(),
+                &Json::from_value(&json!({"targetRef": target})),
+            );
+            decode::decode(
+                Kind::MeshProxyPatch,
+                &json!({"type": "MeshProxyPatch", "name": "p", "spec": spec}),
+            )
+            .unwrap();
             spec["targetRef"].clone()
         };
-        assert_eq!(target(json!({"kind": "Dataplane", "name": "web", "sectionName": "http"})), json!({"kind": "Dataplane", "name": "web"}));
-        assert_eq!(target(json!({"kind": "MeshHTTPRoute", "name": "r"})), json!({"kind": "Mesh"}));
+        assert_eq!(
+            target(json!({"kind": "Dataplane", "name": "web", "sectionName": "http"})),
+            json!({"kind": "Dataplane", "name": "web"})
+        );
+        assert_eq!(
+            target(json!({"kind": "MeshHTTPRoute", "name": "r"})),
+            json!({"kind": "Mesh"})
+        );
         assert_eq!(target(Value::Null), json!({"kind": "Mesh"}));
-        let selected =
-            |selectors: Value| deny_all("default", &Labels::new(), &Json::from_value(&json!({"selectors": selectors})))["targetRef"].clone();
-        let two = json!([{"match": {"kuma.io/service": "a", "team": "x", "v": "*"}}, {"match": {"kuma.io/service": "b", "team": "x", "v": "*"}}]);
-        assert_eq!(selected(two), json!({"kind": "MeshSubset", "tags": {"team": "x"}}));
-        assert_eq!(selected(json!([{"match": {"kuma.io/service": "*"}}])), json!({"kind": "Mesh"}));
+        let selected = |selectors: Value| {
+            deny_all(
+                "default",
+                &Labels::new(),
+                &Json::from_value(&json!({"selectors": selectors})),
+            )["targetRef"]
+                .clone()
+        };
+        let two = json!([
+            {"match": {"kuma.io/service": "a", "team": "x", "v": "*"}},
+            {"match": {"kuma.io/service": "b", "team": "x", "v": "*"}},
+        ]);
+        assert_eq!(
+            selected(two),
+            json!({"kind": "MeshSubset", "tags": {"team": "x"}})
+        );
+        assert_eq!(
+            selected(json!([{"match": {"kuma.io/service": "*"}}])),
+            json!({"kind": "Mesh"})
+        );
     }
 
     #[test]
     fn only_modules_that_can_deny_close_a_zone_without_their_kind() {
-        let closes = |items: Value| needs_stand_in(Kind::MeshOPA, &json!({"default": {"appendPolicies": items}}));
-        let (plain, shadow) = (json!({"rego": {"secret": "a"}}), json!({"rego": {"secret": "a"}, "shadow": true}));
-        assert!(closes(json!([shadow, plain])) && closes(json!([])) && needs_stand_in(Kind::OPAPolicy, &json!({})));
-        assert!(!closes(json!([shadow, {"rego": {"secret": "b"}, "ignoreDecision": true}])));
+        let closes = |items: Value| {
+            needs_stand_in(
+                Kind::MeshOPA,
+                &json!({"default": {"appendPolicies": items}}),
+            )
+        };
+        let (plain, shadow) = (
+            json!({"rego": {"secret": "a"}}),
+            json!({"rego": {"secret": "a"}, "shadow": true}),
+        );
+        assert!(
+            closes(json!([shadow, plain]))
+                && closes(json!([]))
+                && needs_stand_in(Kind::OPAPolicy, &json!({}))
+        );
+        assert!(!closes(
+            json!([shadow, {"rego": {"secret": "b"}, "ignoreDecision": true}])
+        ));
     }
 }

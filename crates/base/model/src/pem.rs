@@ -14,9 +14,17 @@ type Block<'t> = (&'t str, Option<Vec<u8>>);
 
 fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
     text.split("-----BEGIN ").skip(1).map(|block| {
-        let Some((label, rest)) = block.split_once("-----") else { return ("", None) };
-        let data = rest.split_once(&format!("-----END {label}-----")).map(|(data, _)| data.split_whitespace().collect::<String>());
-        (label, data.and_then(|d| BASE64.decode(d).ok()).filter(|bytes| !bytes.is_empty()))
+        let Some((label, rest)) = block.split_once("-----") else {
+            return ("", None);
+        };
+        let data = rest
+            .split_once(&format!("-----END {label}-----"))
+            .map(|(data, _)| data.split_whitespace().collect::<String>());
+        (
+            label,
+            data.and_then(|d| BASE64.decode(d).ok())
+                .filter(|bytes| !bytes.is_empty()),
+        )
     })
 }
 
@@ -33,7 +41,8 @@ fn unreadable(der: &[u8]) -> Option<String> {
 pub enum Flaw {
     /// It is not PEM.
     Format,
-    /// It has something that is no certificate; a text for people, without anything of the contents.
+    /// It has something that is no certificate; a text for people, without anything of the
+    /// contents.
     Contents(String),
     /// It has a certificate that cannot be read, and which nobody gets. Kuma takes those.
     Unreadable(String),
@@ -49,12 +58,20 @@ pub fn check_certificates(text: &str) -> Result<(), Flaw> {
         count += 1;
         let data = data.ok_or(Flaw::Format)?;
         if label != CERTIFICATE {
-            return Err(Flaw::Contents(format!("block {count} ({label}) is no certificate, and everybody can read this")));
+            return Err(Flaw::Contents(format!(
+                "block {count} ({label}) is no certificate, and everybody can read this"
+            )));
         }
         if data.first() != Some(&SEQUENCE) {
-            return Err(Flaw::Contents(format!("block {count} does not begin like a certificate")));
+            return Err(Flaw::Contents(format!(
+                "block {count} does not begin like a certificate"
+            )));
         }
-        let flaw = |why| Flaw::Unreadable(format!("certificate {count} cannot be read ({why}), and no proxy gets it"));
+        let flaw = |why| {
+            Flaw::Unreadable(format!(
+                "certificate {count} cannot be read ({why}), and no proxy gets it"
+            ))
+        };
         unread = unread.or_else(|| unreadable(&data).map(flaw));
     }
     match unread {
@@ -64,10 +81,15 @@ pub fn check_certificates(text: &str) -> Result<(), Flaw> {
     }
 }
 
-/// The certificates of a text that can be read, each in the same form; nothing else of it, keys least of all.
+/// The certificates of a text that can be read, each in the same form; nothing else of it, keys
+/// least of all.
 pub fn certificates(text: &str) -> String {
     let mut all = String::new();
-    for der in blocks(text).filter(|(label, _)| *label == CERTIFICATE).filter_map(|(_, data)| data).filter(|der| unreadable(der).is_none()) {
+    for der in blocks(text)
+        .filter(|(label, _)| *label == CERTIFICATE)
+        .filter_map(|(_, data)| data)
+        .filter(|der| unreadable(der).is_none())
+    {
         all.push_str("-----BEGIN CERTIFICATE-----\n");
         let body = BASE64.encode(der);
         let mut rest = body.as_str();
@@ -105,7 +127,12 @@ AQH/MAoGCCqGSM49BAMCA0cAMEQCIHqj0oaxyTHEoc/hA8pJR4aC/wpqkwJeVVIw
 
     #[test]
     fn nothing_but_certificates_that_can_be_read() {
-        for text in [CA.to_owned(), format!("# mine\n{CA}"), CA.replace('\n', "\r\n"), CA.replace('\n', "")] {
+        for text in [
+            CA.to_owned(),
+            format!("# mine\n{CA}"),
+            CA.replace('\n', "\r\n"),
+            CA.replace('\n', ""),
+        ] {
             assert_eq!(check_certificates(&text), Ok(()), "{text}");
             assert_eq!(certificates(&text), CA);
         }
@@ -115,14 +142,31 @@ AQH/MAoGCCqGSM49BAMCA0cAMEQCIHqj0oaxyTHEoc/hA8pJR4aC/wpqkwJeVVIw
             (block("CERTIFICATE"), "block 2 does not begin"),
         ] {
             let text = format!("{CA}{other}{CA}");
-            assert!(matches!(check_certificates(&text), Err(Flaw::Contents(e)) if e.starts_with(why)), "{why}");
+            assert!(
+                matches!(check_certificates(&text), Err(Flaw::Contents(e)) if e.starts_with(why)),
+                "{why}"
+            );
             assert_eq!(certificates(&text), format!("{CA}{CA}"));
         }
-        let cut = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", CA.lines().nth(1).unwrap_or_default());
-        assert!(matches!(check_certificates(&format!("{CA}{cut}")), Err(Flaw::Unreadable(e)) if e.starts_with("certificate 2")));
-        assert!(matches!(check_certificates(&format!("{cut}{}", block("PRIVATE KEY"))), Err(Flaw::Contents(_))));
+        let cut = format!(
+            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+            CA.lines().nth(1).unwrap_or_default()
+        );
+        assert!(matches!(
+            check_certificates(&format!("{CA}{cut}")),
+            Err(Flaw::Unreadable(e)) if e.starts_with("certificate 2")
+        ));
+        assert!(matches!(
+            check_certificates(&format!("{cut}{}", block("PRIVATE KEY"))),
+            Err(Flaw::Contents(_))
+        ));
         assert_eq!(certificates(&format!("{cut}{CA}")), CA);
-        for text in ["", "x", "-----BEGIN CERTIFICATE-----\nTUlJ", "-----BEGIN CERTIFICATE-----\n%\n-----END CERTIFICATE-----"] {
+        for text in [
+            "",
+            "x",
+            "-----BEGIN CERTIFICATE-----\nTUlJ",
+            "-----BEGIN CERTIFICATE-----\n%\n-----END CERTIFICATE-----",
+        ] {
             assert_eq!(check_certificates(text), Err(Flaw::Format));
             assert_eq!(certificates(text), "");
         }

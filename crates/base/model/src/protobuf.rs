@@ -28,7 +28,8 @@ pub struct Field {
     pub json: &'static str,
     /// Type.
     pub ty: Type,
-    /// Fields of one message with the same non-empty name exclude each other: the one that stands last in the table wins.
+    /// Fields of one message with the same non-empty name exclude each other: the one that stands
+    /// last in the table wins.
     pub oneof: &'static str,
     /// The description that users read.
     pub about: &'static str,
@@ -36,12 +37,24 @@ pub struct Field {
 
 /// A field.
 pub const fn field(number: u32, json: &'static str, ty: Type) -> Field {
-    Field { number, json, ty, oneof: "", about: "" }
+    Field {
+        number,
+        json,
+        ty,
+        oneof: "",
+        about: "",
+    }
 }
 
 /// A field that belongs to a oneof.
 pub const fn one_of(oneof: &'static str, number: u32, json: &'static str, ty: Type) -> Field {
-    Field { number, json, ty, oneof, about: "" }
+    Field {
+        number,
+        json,
+        ty,
+        oneof,
+        about: "",
+    }
 }
 
 /// An enum type.
@@ -96,17 +109,20 @@ pub enum Type {
     Map(&'static Type),
 }
 
-/// The canonical form of `value` read as `message`: JSON names only, unknown fields and `null`s gone, default scalars, empty lists and
-/// empty maps left out, present messages kept (even as `{}`), enums by name, 64-bit integers as text, durations in seconds.
+/// The canonical form of `value` read as `message`: JSON names only, unknown fields and `null`s
+/// gone, default scalars, empty lists and empty maps left out, present messages kept (even as
+/// `{}`), enums by name, 64-bit integers as text, durations in seconds.
 ///
-/// Canonical form is a fixed point. Errors are the texts of Go's decoder, without the resource they belong to.
+/// Canonical form is a fixed point. Errors are the texts of Go's decoder, without the resource they
+/// belong to.
 pub fn canonicalize(message: &Message, value: &Value) -> Result<Value, String> {
     let mut out = as_given(message, value)?;
     drop_empty_maps(message, &mut out);
     Ok(out)
 }
 
-/// The canonical form with the empty maps that were written. Go's validators see that they are there; an empty list is to them as none.
+/// The canonical form with the empty maps that were written. Go's validators see that they are
+/// there; an empty list is to them as none.
 pub fn as_given(message: &Message, value: &Value) -> Result<Value, String> {
     let map = match value {
         Value::Object(m) => m,
@@ -116,7 +132,11 @@ pub fn as_given(message: &Message, value: &Value) -> Result<Value, String> {
     let mut out = Map::new();
     for f in message.fields {
         // The JSON name wins when both spellings are there.
-        let raw = match map.get(f.json).or_else(|| map.iter().find(|(k, _)| is_snake_of(k, f.json)).map(|(_, v)| v)) {
+        let raw = match map.get(f.json).or_else(|| {
+            map.iter()
+                .find(|(k, _)| is_snake_of(k, f.json))
+                .map(|(_, v)| v)
+        }) {
             None | Some(Value::Null) => continue,
             Some(raw) => raw,
         };
@@ -150,17 +170,36 @@ pub fn drop_empty_maps(message: &Message, value: &mut Value) {
 fn drop_empty_maps_in(ty: &Type, value: &mut Value) {
     match (ty, value) {
         (Type::Message(message), value) => drop_empty_maps(message, value),
-        (Type::List(item), Value::Array(items)) => items.iter_mut().for_each(|v| drop_empty_maps_in(item, v)),
-        (Type::Map(item), Value::Object(map)) => map.values_mut().for_each(|v| drop_empty_maps_in(item, v)),
+        (Type::List(item), Value::Array(items)) => {
+            items.iter_mut().for_each(|v| drop_empty_maps_in(item, v))
+        }
+        (Type::Map(item), Value::Object(map)) => {
+            map.values_mut().for_each(|v| drop_empty_maps_in(item, v))
+        }
         _ => {}
     }
 }
 
-/// Reports fields that `message` does not have, down to the last message of a value. `beside`: names that are no fields of it and known all the
-/// same.
-pub fn unknown_fields(message: &Message, value: &Value, at: &Path, beside: &[&str], unknown: &mut Unknown) {
-    for (name, value) in value.as_object().into_iter().flatten().filter(|(name, v)| !v.is_null() && !beside.contains(&name.as_str())) {
-        match message.fields.iter().find(|f| f.json == name || is_snake_of(name, f.json)) {
+/// Reports fields that `message` does not have, down to the last message of a value. `beside`:
+/// names that are no fields of it and known all the same.
+pub fn unknown_fields(
+    message: &Message,
+    value: &Value,
+    at: &Path,
+    beside: &[&str],
+    unknown: &mut Unknown,
+) {
+    for (name, value) in value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, v)| !v.is_null() && !beside.contains(&name.as_str()))
+    {
+        match message
+            .fields
+            .iter()
+            .find(|f| f.json == name || is_snake_of(name, f.json))
+        {
             Some(f) => unknown_in(&f.ty, value, &|| at.field(f.json), unknown),
             None => unknown.add(at, name, message.fields.iter().map(|f| f.json)),
         }
@@ -171,9 +210,13 @@ fn unknown_in(ty: &Type, value: &Value, at: &dyn Fn() -> Path, unknown: &mut Unk
     match (ty, value) {
         (Type::Message(message), _) => unknown_fields(message, value, &at(), &[], unknown),
         (Type::List(items), Value::Array(list)) => {
-            list.iter().enumerate().for_each(|(i, v)| unknown_in(items, v, &|| at().index(i), unknown));
+            list.iter()
+                .enumerate()
+                .for_each(|(i, v)| unknown_in(items, v, &|| at().index(i), unknown));
         }
-        (Type::Map(values), Value::Object(map)) => map.iter().for_each(|(k, v)| unknown_in(values, v, &|| at().key(k), unknown)),
+        (Type::Map(values), Value::Object(map)) => map
+            .iter()
+            .for_each(|(k, v)| unknown_in(values, v, &|| at().key(k), unknown)),
         _ => {}
     }
 }
@@ -190,7 +233,9 @@ fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
             Value::Null => Value::Bool(false),
             other => return Err(unmarshal_error(other, "bool")),
         },
-        Type::U32 | Type::U32Value => u32::try_from(unsigned(raw, "uint32")?).map(Value::from).map_err(|_| unmarshal_error(raw, "uint32"))?,
+        Type::U32 | Type::U32Value => u32::try_from(unsigned(raw, "uint32")?)
+            .map(Value::from)
+            .map_err(|_| unmarshal_error(raw, "uint32"))?,
         Type::U64 => Value::String(unsigned(raw, "uint64")?.to_string()),
         Type::Float | Type::FloatValue => float(raw)?,
         Type::Double | Type::DoubleValue => double(raw, "float64")?,
@@ -198,7 +243,9 @@ fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
             Value::String(s) => {
                 // Go's decoder skips line breaks.
                 let text: String = s.chars().filter(|c| !matches!(c, '\n' | '\r')).collect();
-                let bytes = BASE64.decode(&text).map_err(|e| base64_error(&e, text.len()))?;
+                let bytes = BASE64
+                    .decode(&text)
+                    .map_err(|e| base64_error(&e, text.len()))?;
                 Value::String(BASE64.encode(bytes))
             }
             Value::Null => Value::String(String::new()),
@@ -217,21 +264,36 @@ fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
             let Value::String(s) = raw else {
                 return Err(unmarshal_error(raw, "string"));
             };
-            Value::String(timestamp(s).ok_or_else(|| format!("bad Timestamp: parsing time {}", go::quote(s)))?)
+            Value::String(
+                timestamp(s)
+                    .ok_or_else(|| format!("bad Timestamp: parsing time {}", go::quote(s)))?,
+            )
         }
         Type::Struct => match raw {
             Value::Object(_) => free(raw),
             Value::Null => Value::Object(Map::new()),
             other => {
-                return Err(format!("bad StructValue: {}", unmarshal_error(other, "map[string]json.RawMessage")));
+                return Err(format!(
+                    "bad StructValue: {}",
+                    unmarshal_error(other, "map[string]json.RawMessage")
+                ));
             }
         },
         Type::List(item) => match raw {
-            Value::Array(items) => Value::Array(items.iter().map(|v| convert(item, v)).collect::<Result<_, _>>()?),
+            Value::Array(items) => Value::Array(
+                items
+                    .iter()
+                    .map(|v| convert(item, v))
+                    .collect::<Result<_, _>>()?,
+            ),
             other => return Err(unmarshal_error(other, "[]json.RawMessage")),
         },
         Type::Map(item) => match raw {
-            Value::Object(m) => Value::Object(m.iter().map(|(k, v)| Ok((k.clone(), convert(item, v)?))).collect::<Result<_, String>>()?),
+            Value::Object(m) => Value::Object(
+                m.iter()
+                    .map(|(k, v)| Ok((k.clone(), convert(item, v)?)))
+                    .collect::<Result<_, String>>()?,
+            ),
             other => return Err(unmarshal_error(other, "map[string]json.RawMessage")),
         },
     })
@@ -245,7 +307,10 @@ fn is_default(ty: &Type, value: &Value) -> bool {
         Type::U32 => value.as_u64() == Some(0),
         Type::U64 => value.as_str() == Some("0"),
         Type::Float | Type::Double => value.as_f64() == Some(0.0),
-        Type::Enum(e) => e.values.iter().any(|(name, number)| *number == 0 && value.as_str() == Some(name)),
+        Type::Enum(e) => e
+            .values
+            .iter()
+            .any(|(name, number)| *number == 0 && value.as_str() == Some(name)),
         Type::List(_) => value.as_array().is_some_and(Vec::is_empty),
         Type::Map(_) => value.as_object().is_some_and(Map::is_empty),
         Type::Message(_)
@@ -265,7 +330,9 @@ fn is_default(ty: &Type, value: &Value) -> bool {
 fn unsigned(raw: &Value, go_type: &str) -> Result<u64, String> {
     match raw {
         Value::Null => Ok(0),
-        Value::Number(n) => n.as_u64().ok_or_else(|| format!("json: cannot unmarshal number {n} into Go value of type {go_type}")),
+        Value::Number(n) => n.as_u64().ok_or_else(|| {
+            format!("json: cannot unmarshal number {n} into Go value of type {go_type}")
+        }),
         Value::String(s) => s.parse().map_err(|_| unmarshal_error(raw, go_type)),
         other => Err(unmarshal_error(other, go_type)),
     }
@@ -281,7 +348,8 @@ fn float(raw: &Value) -> Result<Value, String> {
     }
 }
 
-/// A finite number of single precision, with no more digits than it needs: 33.3, not 33.29999923706055.
+/// A finite number of single precision, with no more digits than it needs: 33.3, not
+/// 33.29999923706055.
 fn single(f: f32) -> Value {
     let wide = f.to_string().parse().ok().and_then(Number::from_f64);
     wide.map_or(Value::Null, |n| Value::Number(shortest(&n)))
@@ -292,10 +360,17 @@ fn double(raw: &Value, go_type: &str) -> Result<Value, String> {
         Value::Null => Ok(Value::from(0)),
         Value::Number(n) => Ok(Value::Number(shortest(n))),
         // Not numbers in JSON; protobuf JSON writes them as these texts.
-        Value::String(s) if matches!(s.as_str(), "NaN" | "Infinity" | "-Infinity") => Ok(raw.clone()),
+        Value::String(s) if matches!(s.as_str(), "NaN" | "Infinity" | "-Infinity") => {
+            Ok(raw.clone())
+        }
         Value::String(s) => {
-            let n = s.parse::<f64>().ok().filter(|n| n.is_finite()).and_then(Number::from_f64);
-            n.map(|n| Value::Number(shortest(&n))).ok_or_else(|| unmarshal_error(raw, go_type))
+            let n = s
+                .parse::<f64>()
+                .ok()
+                .filter(|n| n.is_finite())
+                .and_then(Number::from_f64);
+            n.map(|n| Value::Number(shortest(&n)))
+                .ok_or_else(|| unmarshal_error(raw, go_type))
         }
         other => Err(unmarshal_error(other, go_type)),
     }
@@ -324,16 +399,32 @@ fn free(value: &Value) -> Value {
 fn enumeration(e: &Enum, raw: &Value) -> Result<Value, String> {
     let number = match raw {
         Value::String(s) if e.values.iter().any(|(name, _)| name == s) => return Ok(raw.clone()),
-        Value::String(s) => return Err(format!("unknown value {} for enum {}", go::quote(&go::quote(s)), e.name)),
+        Value::String(s) => {
+            return Err(format!(
+                "unknown value {} for enum {}",
+                go::quote(&go::quote(s)),
+                e.name
+            ));
+        }
         Value::Null => 0,
         Value::Number(n) => n
             .as_i64()
             .and_then(|n| i32::try_from(n).ok())
-            .ok_or_else(|| format!("json: cannot unmarshal number {n} into Go value of type protoreflect.EnumNumber"))?,
+            .ok_or_else(|| {
+                format!(
+                    "json: cannot unmarshal number {n} into Go value of type \
+                     protoreflect.EnumNumber"
+                )
+            })?,
         other => return Err(unmarshal_error(other, "protoreflect.EnumNumber")),
     };
-    // Kuma keeps numbers that it does not know. Refused here: whatever is stored must be readable for every consumer.
-    let known = e.values.iter().find(|(_, n)| *n == number).map(|(name, _)| Value::from(*name));
+    // Kuma keeps numbers that it does not know. Refused here: whatever is stored must be readable
+    // for every consumer.
+    let known = e
+        .values
+        .iter()
+        .find(|(_, n)| *n == number)
+        .map(|(name, _)| Value::from(*name));
     known.ok_or_else(|| format!("unknown value {number} for enum {}", e.name))
 }
 
@@ -360,13 +451,18 @@ fn unmarshal_error(value: &Value, go_type: &str) -> String {
         Value::Number(n) if go_type.starts_with("uint") || go_type == "float32" => {
             format!("json: cannot unmarshal number {n} into Go value of type {go_type}")
         }
-        other => format!("json: cannot unmarshal {} into Go value of type {go_type}", go::json_type(other)),
+        other => format!(
+            "json: cannot unmarshal {} into Go value of type {go_type}",
+            go::json_type(other)
+        ),
     }
 }
 
 fn base64_error(error: &base64::DecodeError, len: usize) -> String {
     let at = match error {
-        base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => *at,
+        base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => {
+            *at
+        }
         base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => len,
     };
     format!("illegal base64 data at input byte {at}")
@@ -376,8 +472,11 @@ fn base64_error(error: &base64::DecodeError, len: usize) -> String {
 fn is_snake_of(key: &str, json: &str) -> bool {
     let mut rest = key.bytes();
     for b in json.bytes() {
-        let matches =
-            if b.is_ascii_uppercase() { rest.next() == Some(b'_') && rest.next() == Some(b.to_ascii_lowercase()) } else { rest.next() == Some(b) };
+        let matches = if b.is_ascii_uppercase() {
+            rest.next() == Some(b'_') && rest.next() == Some(b.to_ascii_lowercase())
+        } else {
+            rest.next() == Some(b)
+        };
         if !matches {
             return false;
         }
@@ -390,8 +489,14 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    static COLOR: Enum = Enum { name: "test.Color", values: &[("RED", 0), ("BLUE", 1)] };
-    static INNER: Message = Message { name: "test.Inner", fields: &[field(1, "a", Type::String)] };
+    static COLOR: Enum = Enum {
+        name: "test.Color",
+        values: &[("RED", 0), ("BLUE", 1)],
+    };
+    static INNER: Message = Message {
+        name: "test.Inner",
+        fields: &[field(1, "a", Type::String)],
+    };
     static ALL: Message = Message {
         name: "test.All",
         fields: &[
@@ -419,25 +524,74 @@ mod tests {
     fn ok(input: Value, want: Value) {
         let got = canonicalize(&ALL, &input).unwrap();
         assert_eq!(got, want);
-        assert_eq!(canonicalize(&ALL, &got).unwrap(), want, "canonical form must be a fixed point");
-        assert_eq!(wire::decode(&ALL, &wire::encode(&ALL, &want).unwrap()).unwrap(), want, "nothing may get lost on the way");
+        assert_eq!(
+            canonicalize(&ALL, &got).unwrap(),
+            want,
+            "canonical form must be a fixed point"
+        );
+        assert_eq!(
+            wire::decode(&ALL, &wire::encode(&ALL, &want).unwrap()).unwrap(),
+            want,
+            "nothing may get lost on the way"
+        );
     }
 
     #[test]
     fn canonical() {
-        ok(json!({"some_text": "a", "unknown": 1}), json!({"someText": "a"}));
-        ok(json!({"some_text": "a", "someText": "b"}), json!({"someText": "b"}));
-        ok(json!({"someText": "", "flag": false, "u32": 0, "u64": "0", "color": "RED", "list": [], "map": {}}), json!({}));
-        ok(json!({"u32": "7", "u64": 9, "color": 1, "ratio": 80.0}), json!({"u32": 7, "u64": "9", "color": "BLUE", "ratio": 80}));
-        ok(json!({"percent": 33.3, "plain": "0.1"}), json!({"percent": 33.3, "plain": 0.1}));
-        ok(json!({"percent": 50.0000001, "plain": 0}), json!({"percent": 50}));
+        ok(
+            json!({"some_text": "a", "unknown": 1}),
+            json!({"someText": "a"}),
+        );
+        ok(
+            json!({"some_text": "a", "someText": "b"}),
+            json!({"someText": "b"}),
+        );
+        ok(
+            json!({
+                "someText": "",
+                "flag": false,
+                "u32": 0,
+                "u64": "0",
+                "color": "RED",
+                "list": [],
+                "map": {},
+            }),
+            json!({}),
+        );
+        ok(
+            json!({"u32": "7", "u64": 9, "color": 1, "ratio": 80.0}),
+            json!({"u32": 7, "u64": "9", "color": "BLUE", "ratio": 80}),
+        );
+        ok(
+            json!({"percent": 33.3, "plain": "0.1"}),
+            json!({"percent": 33.3, "plain": 0.1}),
+        );
+        ok(
+            json!({"percent": 50.0000001, "plain": 0}),
+            json!({"percent": 50}),
+        );
         ok(json!({"percent": "NaN"}), json!({"percent": "NaN"}));
-        ok(json!({"inner": {}, "maybe": false, "conf": {}}), json!({"inner": {}, "maybe": false, "conf": {}}));
-        ok(json!({"inner": null, "maybe": null, "flag": null}), json!({}));
-        ok(json!({"list": [null, {"a": "", "b": 1}], "map": {"k": ""}}), json!({"list": [{}, {}], "map": {"k": ""}}));
-        ok(json!({"wait": "1h", "at": "2026-01-01T01:00:00.5+01:00"}), json!({"wait": "3600s", "at": "2026-01-01T00:00:00.500Z"}));
+        ok(
+            json!({"inner": {}, "maybe": false, "conf": {}}),
+            json!({"inner": {}, "maybe": false, "conf": {}}),
+        );
+        ok(
+            json!({"inner": null, "maybe": null, "flag": null}),
+            json!({}),
+        );
+        ok(
+            json!({"list": [null, {"a": "", "b": 1}], "map": {"k": ""}}),
+            json!({"list": [{}, {}], "map": {"k": ""}}),
+        );
+        ok(
+            json!({"wait": "1h", "at": "2026-01-01T01:00:00.5+01:00"}),
+            json!({"wait": "3600s", "at": "2026-01-01T00:00:00.500Z"}),
+        );
         ok(json!({"data": "YWJj\n"}), json!({"data": "YWJj"}));
-        ok(json!({"conf": {"port": 5670.0, "f": 1.5, "n": null}}), json!({"conf": {"port": 5670, "f": 1.5, "n": null}}));
+        ok(
+            json!({"conf": {"port": 5670.0, "f": 1.5, "n": null}}),
+            json!({"conf": {"port": 5670, "f": 1.5, "n": null}}),
+        );
         ok(json!({"left": "", "right": null}), json!({"left": ""}));
         ok(json!({"left": "l", "right": {}}), json!({"right": {}}));
     }
@@ -452,11 +606,25 @@ mod tests {
                 field(3, "free", Type::Struct),
             ],
         };
-        let written = json!({"one": {"map": {}, "list": [], "conf": {}}, "all": {"a": [{"map": {}}]}, "free": {"map": {}}});
+        let written = json!({
+            "one": {"map": {}, "list": [], "conf": {}},
+            "all": {"a": [{"map": {}}]},
+            "free": {"map": {}},
+        });
         let mut given = as_given(&OUTER, &written).unwrap();
-        assert_eq!(given, json!({"one": {"map": {}, "conf": {}}, "all": {"a": [{"map": {}}]}, "free": {"map": {}}}));
+        assert_eq!(
+            given,
+            json!({
+                "one": {"map": {}, "conf": {}},
+                "all": {"a": [{"map": {}}]},
+                "free": {"map": {}},
+            })
+        );
         drop_empty_maps(&OUTER, &mut given);
-        assert_eq!(given, json!({"one": {"conf": {}}, "all": {"a": [{}]}, "free": {"map": {}}}));
+        assert_eq!(
+            given,
+            json!({"one": {"conf": {}}, "all": {"a": [{}]}, "free": {"map": {}}})
+        );
         assert_eq!(given, canonicalize(&OUTER, &written).unwrap());
     }
 
@@ -464,25 +632,70 @@ mod tests {
     fn floats_take_four_bytes() {
         let sent = wire::encode(&ALL, &json!({"percent": 33.3, "plain": 0.5})).unwrap();
         // Key, length and the message of the wrapper; then key and number.
-        assert_eq!(sent, [&[0x8a, 0x01, 5, 0x0d][..], &33.3_f32.to_le_bytes(), &[0x95, 0x01], &0.5_f32.to_le_bytes()].concat());
+        assert_eq!(
+            sent,
+            [
+                &[0x8a, 0x01, 5, 0x0d][..],
+                &33.3_f32.to_le_bytes(),
+                &[0x95, 0x01],
+                &0.5_f32.to_le_bytes()
+            ]
+            .concat()
+        );
     }
 
     #[test]
     fn refused() {
         for (input, error) in [
-            (json!({"someText": 1}), "json: cannot unmarshal number into Go value of type string"),
-            (json!({"flag": "true"}), "json: cannot unmarshal string into Go value of type bool"),
-            (json!({"u32": -1}), "json: cannot unmarshal number -1 into Go value of type uint32"),
-            (json!({"u32": 1.5}), "json: cannot unmarshal number 1.5 into Go value of type uint32"),
-            (json!({"u32": 4294967296u64}), "json: cannot unmarshal number 4294967296 into Go value of type uint32"),
-            (json!({"percent": 1e300}), "json: cannot unmarshal number 1e+300 into Go value of type float32"),
-            (json!({"percent": true}), "json: cannot unmarshal bool into Go value of type float32"),
-            (json!({"color": "GREEN"}), r#"unknown value "\"GREEN\"" for enum test.Color"#),
+            (
+                json!({"someText": 1}),
+                "json: cannot unmarshal number into Go value of type string",
+            ),
+            (
+                json!({"flag": "true"}),
+                "json: cannot unmarshal string into Go value of type bool",
+            ),
+            (
+                json!({"u32": -1}),
+                "json: cannot unmarshal number -1 into Go value of type uint32",
+            ),
+            (
+                json!({"u32": 1.5}),
+                "json: cannot unmarshal number 1.5 into Go value of type uint32",
+            ),
+            (
+                json!({"u32": 4294967296u64}),
+                "json: cannot unmarshal number 4294967296 into Go value of type uint32",
+            ),
+            (
+                json!({"percent": 1e300}),
+                "json: cannot unmarshal number 1e+300 into Go value of type float32",
+            ),
+            (
+                json!({"percent": true}),
+                "json: cannot unmarshal bool into Go value of type float32",
+            ),
+            (
+                json!({"color": "GREEN"}),
+                r#"unknown value "\"GREEN\"" for enum test.Color"#,
+            ),
             (json!({"color": 5}), "unknown value 5 for enum test.Color"),
-            (json!({"inner": []}), "json: cannot unmarshal array into Go value of type map[string]json.RawMessage"),
-            (json!({"list": {}}), "json: cannot unmarshal object into Go value of type []json.RawMessage"),
-            (json!({"wait": "1d"}), "bad Duration: time: unknown unit \"d\" in duration \"1d\""),
-            (json!({"data": "a-b="}), "illegal base64 data at input byte 1"),
+            (
+                json!({"inner": []}),
+                "json: cannot unmarshal array into Go value of type map[string]json.RawMessage",
+            ),
+            (
+                json!({"list": {}}),
+                "json: cannot unmarshal object into Go value of type []json.RawMessage",
+            ),
+            (
+                json!({"wait": "1d"}),
+                "bad Duration: time: unknown unit \"d\" in duration \"1d\"",
+            ),
+            (
+                json!({"data": "a-b="}),
+                "illegal base64 data at input byte 1",
+            ),
         ] {
             assert_eq!(canonicalize(&ALL, &input), Err(error.to_owned()), "{input}");
         }

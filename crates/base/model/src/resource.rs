@@ -15,7 +15,8 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-/// Identity of a resource. Ordered by kind, then mesh, then name (byte order), which is the order of lists.
+/// Identity of a resource. Ordered by kind, then mesh, then name (byte order), which is the order
+/// of lists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// Kind.
@@ -29,7 +30,15 @@ pub struct Key {
 impl Key {
     /// A key; `mesh` is dropped for global kinds.
     pub fn new(kind: Kind, mesh: &str, name: &str) -> Self {
-        Key { kind, mesh: if kind.is_mesh_scoped() { mesh.into() } else { Arc::default() }, name: name.into() }
+        Key {
+            kind,
+            mesh: if kind.is_mesh_scoped() {
+                mesh.into()
+            } else {
+                Arc::default()
+            },
+            name: name.into(),
+        }
     }
 }
 
@@ -50,13 +59,15 @@ impl fmt::Debug for Key {
 
 /// JSON that is kept as canonical text (keys sorted, no blanks) and parsed when first looked at.
 ///
-/// Text takes a fraction of a parsed tree's memory; most resources are only ever read through their typed view.
+/// Text takes a fraction of a parsed tree's memory; most resources are only ever read through their
+/// typed view.
 pub struct Json {
     text: Arc<str>,
     value: OnceLock<Value>,
 }
 
-/// Not by `Display`, which takes every piece through a formatter. A tree has nothing that cannot be written.
+/// Not by `Display`, which takes every piece through a formatter. A tree has nothing that cannot be
+/// written.
 fn text_of(value: &Value) -> Arc<str> {
     serde_json::to_string(value).map_or_else(|_| "null".into(), Into::into)
 }
@@ -64,7 +75,10 @@ fn text_of(value: &Value) -> Arc<str> {
 impl Json {
     /// From a tree.
     pub fn from_value(value: &Value) -> Self {
-        Json { text: text_of(value), value: OnceLock::new() }
+        Json {
+            text: text_of(value),
+            value: OnceLock::new(),
+        }
     }
     /// From text that must be JSON. Errors when it is not.
     pub fn from_text(text: &str) -> Result<Self, serde_json::Error> {
@@ -74,7 +88,10 @@ impl Json {
     /// From what [`Json::text`] gave before, which stays as it is. Errors when it is no JSON.
     pub fn from_canonical(text: &str) -> Result<Self, serde_json::Error> {
         serde_json::from_str::<serde::de::IgnoredAny>(text)?;
-        Ok(Json { text: text.into(), value: OnceLock::new() })
+        Ok(Json {
+            text: text.into(),
+            value: OnceLock::new(),
+        })
     }
     /// Canonical text.
     pub fn text(&self) -> &str {
@@ -82,7 +99,8 @@ impl Json {
     }
     /// The tree, parsed once and kept. Not for what exists once for each proxy.
     pub fn value(&self) -> &Value {
-        self.value.get_or_init(|| serde_json::from_str(&self.text).unwrap_or(Value::Null))
+        self.value
+            .get_or_init(|| serde_json::from_str(&self.text).unwrap_or(Value::Null))
     }
     /// The tree, for who looks once: it takes many times the memory of the text, and is not kept.
     pub fn parsed(&self) -> Value {
@@ -98,13 +116,19 @@ impl Json {
 }
 impl Clone for Json {
     fn clone(&self) -> Self {
-        Json { text: self.text.clone(), value: OnceLock::new() }
+        Json {
+            text: self.text.clone(),
+            value: OnceLock::new(),
+        }
     }
 }
 /// Keeps the value, for who reads it next. A clone has the text alone.
 impl From<Value> for Json {
     fn from(value: Value) -> Self {
-        Json { text: text_of(&value), value: value.into() }
+        Json {
+            text: text_of(&value),
+            value: value.into(),
+        }
     }
 }
 impl PartialEq for Json {
@@ -116,7 +140,10 @@ impl Eq for Json {}
 impl Default for Json {
     fn default() -> Self {
         static EMPTY: LazyLock<Arc<str>> = LazyLock::new(|| "{}".into());
-        Json { text: EMPTY.clone(), value: OnceLock::new() }
+        Json {
+            text: EMPTY.clone(),
+            value: OnceLock::new(),
+        }
     }
 }
 impl fmt::Debug for Json {
@@ -129,8 +156,8 @@ impl fmt::Debug for Json {
 pub trait View: DeserializeOwned + Send + Sync + 'static {
     /// The kind it reads.
     const KIND: Kind;
-    /// Which kinds it reads, for views that serve several (the policies). A kind must have one view type only: the first
-    /// reading is cached with the resource.
+    /// Which kinds it reads, for views that serve several (the policies). A kind must have one view
+    /// type only: the first reading is cached with the resource.
     fn reads(kind: Kind) -> bool {
         kind == Self::KIND
     }
@@ -140,17 +167,25 @@ pub trait View: DeserializeOwned + Send + Sync + 'static {
     }
 }
 
-/// Spec or status text for `Debug`: that of kinds for administrators alone (secrets) and of the internal `Config` (the CA of a cluster) is
-/// left out, and so are keys that stand in other resources: no log line shows a key.
+/// Spec or status text for `Debug`: that of kinds for administrators alone (secrets) and of the
+/// internal `Config` (the CA of a cluster) is left out, and so are keys that stand in other
+/// resources: no log line shows a key.
 pub struct Shown<'a>(pub Option<Kind>, pub &'a str);
 
 impl fmt::Debug for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A kind that is not known might be one of those.
-        if self.0.is_none_or(|k| k.descriptor().admin_only || k == Kind::Config) {
+        if self
+            .0
+            .is_none_or(|k| k.descriptor().admin_only || k == Kind::Config)
+        {
             return f.write_str("<redacted>");
         }
-        if hidden::may_hold(self.1) { f.write_str(&hidden::masked(self.1)) } else { f.write_str(self.1) }
+        if hidden::may_hold(self.1) {
+            f.write_str(&hidden::masked(self.1))
+        } else {
+            f.write_str(self.1)
+        }
     }
 }
 
@@ -164,7 +199,8 @@ pub struct Resource {
     pub creation_time: Timestamp,
     /// When it was last changed.
     pub modification_time: Timestamp,
-    /// The revision of the world that wrote it last; optimistic versions compare it. 0 before it is stored.
+    /// The revision of the world that wrote it last; optimistic versions compare it. 0 before it is
+    /// stored.
     pub version: u64,
     /// Deleted together with its owner.
     pub owner: Option<Key>,
@@ -179,8 +215,12 @@ pub struct Resource {
 impl PartialEq for Resource {
     fn eq(&self, other: &Self) -> bool {
         let times = |r: &Self| (r.version, r.creation_time, r.modification_time);
-        let texts = |a: &Self, b: &Self| a.labels == b.labels && a.spec == b.spec && a.status == b.status;
-        times(self) == times(other) && self.key == other.key && self.owner == other.owner && texts(self, other)
+        let texts =
+            |a: &Self, b: &Self| a.labels == b.labels && a.spec == b.spec && a.status == b.status;
+        times(self) == times(other)
+            && self.key == other.key
+            && self.owner == other.owner
+            && texts(self, other)
     }
 }
 impl Eq for Resource {}
@@ -252,7 +292,9 @@ impl Resource {
     }
     /// Label `kuma.io/display-name`, else the name.
     pub fn display_name(&self) -> &str {
-        self.label(labels::DISPLAY_NAME).filter(|s| !s.is_empty()).unwrap_or(self.name())
+        self.label(labels::DISPLAY_NAME)
+            .filter(|s| !s.is_empty())
+            .unwrap_or(self.name())
     }
     /// Label `kuma.io/zone` or "".
     pub fn zone(&self) -> &str {
@@ -266,18 +308,23 @@ impl Resource {
     pub fn kubernetes_uid(&self) -> Option<&str> {
         self.label(labels::KUBERNETES_UID)
     }
-    /// Whether it is a MeshService, MeshZoneAddress or Workload that this zone derives from its cluster's Services and Pods.
+    /// Whether it is a MeshService, MeshZoneAddress or Workload that this zone derives from its
+    /// cluster's Services and Pods.
     pub fn is_derived_from_kubernetes(&self) -> bool {
-        self.kubernetes_uid().is_some() && self.label(labels::MANAGED_BY) == Some(labels::KUBERNETES_CONTROLLER)
+        self.kubernetes_uid().is_some()
+            && self.label(labels::MANAGED_BY) == Some(labels::KUBERNETES_CONTROLLER)
     }
-    /// The spec read as `V`, parsed once per stored version. `None` when the kind is another one or the spec does not parse
-    /// (only possible for data that bypassed validation).
+    /// The spec read as `V`, parsed once per stored version. `None` when the kind is another one or
+    /// the spec does not parse (only possible for data that bypassed validation).
     pub fn view<V: View>(&self) -> Option<&V> {
         if !V::reads(self.key.kind) {
             return None;
         }
         self.view
-            .get_or_init(|| V::parse(self.key.kind, self.spec.text()).map(|v| Box::new(v) as Box<dyn Any + Send + Sync>))
+            .get_or_init(|| {
+                V::parse(self.key.kind, self.spec.text())
+                    .map(|v| Box::new(v) as Box<dyn Any + Send + Sync>)
+            })
             .as_ref()?
             .downcast_ref()
     }
@@ -296,12 +343,26 @@ mod tests {
 
     #[test]
     fn secrets_are_not_shown() {
-        let show = |kind| format!("{:?}", Resource::new(Key::new(kind, "m", "n"), Json::from_text(r#"{"data":"a2V5"}"#).unwrap()));
+        let show = |kind| {
+            format!(
+                "{:?}",
+                Resource::new(
+                    Key::new(kind, "m", "n"),
+                    Json::from_text(r#"{"data":"a2V5"}"#).unwrap()
+                )
+            )
+        };
         assert!(!show(Kind::Secret).contains("a2V5") && !show(Kind::GlobalSecret).contains("a2V5"));
         assert!(!show(Kind::Config).contains("a2V5"));
         assert!(show(Kind::MeshTimeout).contains("a2V5"));
-        let mesh = Json::from_text(r#"{"mtls":{"backends":[{"name":"b","conf":{"key":{"inline":"a2V5"}}}]}}"#).unwrap();
+        let mesh = Json::from_text(
+            r#"{"mtls":{"backends":[{"name":"b","conf":{"key":{"inline":"a2V5"}}}]}}"#,
+        )
+        .unwrap();
         let mesh = format!("{:?}", Resource::new(Key::new(Kind::Mesh, "", "m"), mesh));
-        assert!(!mesh.contains("a2V5") && mesh.contains(r#""name":"b""#), "{mesh}");
+        assert!(
+            !mesh.contains("a2V5") && mesh.contains(r#""name":"b""#),
+            "{mesh}"
+        );
     }
 }

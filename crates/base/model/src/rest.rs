@@ -2,7 +2,10 @@
 
 use crate::{
     kind::{Body, Kind},
-    kinds::{self, mesh_external_service::MeshExternalService, mesh_multi_zone_service::MeshMultiZoneService, mesh_service::MeshService},
+    kinds::{
+        self, mesh_external_service::MeshExternalService,
+        mesh_multi_zone_service::MeshMultiZoneService, mesh_service::MeshService,
+    },
     kri::{Kri, sni},
     labels::Labels,
     meta::META_KEYS,
@@ -42,7 +45,10 @@ pub fn meta(r: &Resource) -> Map<String, Value> {
     }
     m.insert("name".into(), r.name().into());
     m.insert("creationTime".into(), r.creation_time.to_string().into());
-    m.insert("modificationTime".into(), r.modification_time.to_string().into());
+    m.insert(
+        "modificationTime".into(),
+        r.modification_time.to_string().into(),
+    );
     if !r.labels.is_empty() {
         m.insert("labels".into(), json!(r.labels));
     }
@@ -71,7 +77,8 @@ fn status_with_defaults(kind: Kind, status: &Value) -> Value {
             s.entry("vip").or_insert_with(|| json!({}));
         }
         Kind::Workload => {
-            s.entry("dataplaneProxies").or_insert_with(|| json!({"connected": 0, "healthy": 0, "total": 0}));
+            s.entry("dataplaneProxies")
+                .or_insert_with(|| json!({"connected": 0, "healthy": 0, "total": 0}));
         }
         _ => {}
     }
@@ -79,46 +86,80 @@ fn status_with_defaults(kind: Kind, status: &Value) -> Value {
 }
 
 fn snis(r: &Resource) -> Vec<Value> {
-    let entry = |port: u64, section: &str| json!({"port": port, "sni": sni(r.kind(), r.mesh(), r.display_name(), &r.labels, section)});
+    let entry = |port: u64, section: &str| {
+        json!({
+            "port": port,
+            "sni": sni(r.kind(), r.mesh(), r.display_name(), &r.labels, section),
+        })
+    };
     match r.kind() {
         Kind::MeshService => {
-            let Some(ms) = r.view::<MeshService>() else { return Vec::new() };
+            let Some(ms) = r.view::<MeshService>() else {
+                return Vec::new();
+            };
             let mut ports: Vec<_> = ms.ports.iter().collect();
             ports.sort_by_key(|p| p.port);
-            ports.iter().map(|p| entry(p.port.into(), &p.section())).collect()
+            ports
+                .iter()
+                .map(|p| entry(p.port.into(), &p.section()))
+                .collect()
         }
         Kind::MeshExternalService => {
-            let port = r.view::<MeshExternalService>().map(|s| s.traffic.port).filter(|p| *p > 0);
-            port.map(|p| entry(p.into(), &p.to_string())).into_iter().collect()
+            let port = r
+                .view::<MeshExternalService>()
+                .map(|s| s.traffic.port)
+                .filter(|p| *p > 0);
+            port.map(|p| entry(p.into(), &p.to_string()))
+                .into_iter()
+                .collect()
         }
         Kind::MeshMultiZoneService => {
-            let Some(service) = r.view::<MeshMultiZoneService>() else { return Vec::new() };
-            let mut ports: Vec<_> = service.ports().iter().map(|p| (p.port, p.section())).collect();
+            let Some(service) = r.view::<MeshMultiZoneService>() else {
+                return Vec::new();
+            };
+            let mut ports: Vec<_> = service
+                .ports()
+                .iter()
+                .map(|p| (p.port, p.section()))
+                .collect();
             ports.sort();
-            ports.iter().map(|(n, section)| entry((*n).into(), section)).collect()
+            ports
+                .iter()
+                .map(|(n, section)| entry((*n).into(), section))
+                .collect()
         }
         _ => Vec::new(),
     }
 }
 
-/// A resource read verbatim from its REST form: nothing is computed or validated beyond the shape, and defaults are only those that
-/// decoding fills in (those of the schemas of `spec`-bodied kinds).
+/// A resource read verbatim from its REST form: nothing is computed or validated beyond the shape,
+/// and defaults are only those that decoding fills in (those of the schemas of `spec`-bodied
+/// kinds).
 /// Used for bundles. Errors are texts for people.
 pub fn from_value_verbatim(body: &Value) -> Result<Resource, String> {
-    let Value::Object(m) = body else { return Err("a resource must be a JSON object".into()) };
+    let Value::Object(m) = body else {
+        return Err("a resource must be a JSON object".into());
+    };
     let text = |k: &str| m.get(k).and_then(Value::as_str);
     let type_name = text("type").ok_or("a resource must have a \"type\"")?;
-    let kind = Kind::by_name(type_name).ok_or_else(|| format!("unknown resource type {type_name:?}"))?;
+    let kind =
+        Kind::by_name(type_name).ok_or_else(|| format!("unknown resource type {type_name:?}"))?;
     let name = text("name").ok_or_else(|| format!("a {kind} must have a \"name\""))?;
     let mesh = text("mesh").filter(|s| !s.is_empty()).unwrap_or("default");
     let (spec, status) = match kind.descriptor().body {
         Body::Flat => {
-            let spec: Map<_, _> = m.iter().filter(|(k, _)| !META_KEYS.contains(&k.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect();
+            let spec: Map<_, _> = m
+                .iter()
+                .filter(|(k, _)| !META_KEYS.contains(&k.as_str()))
+                .map(|(k, v)| (k.clone(), v.clone()))
+                .collect();
             (Value::Object(spec), Value::Null)
         }
         _ => {
             let spec = m.get("spec").cloned().unwrap_or_else(|| json!({}));
-            let spec = kinds::spec_of(kind).canonical(&spec).map_err(|e| format!("spec of {kind} {name:?}: {e}"))?;
+            let spec = kinds::spec_of(kind)
+                .canonical(&spec)
+                .map_err(|e| format!("spec of {kind} {name:?}: {e}"))?;
             (spec, m.get("status").cloned().unwrap_or(Value::Null))
         }
     };
@@ -129,9 +170,11 @@ pub fn from_value_verbatim(body: &Value) -> Result<Resource, String> {
     };
     let labels: Labels = match m.get("labels") {
         None | Some(Value::Null) => Labels::new(),
-        Some(v) => serde_json::from_value(v.clone()).map_err(|e| format!("labels of {kind} {name:?}: {e}"))?,
+        Some(v) => serde_json::from_value(v.clone())
+            .map_err(|e| format!("labels of {kind} {name:?}: {e}"))?,
     };
-    let mut r = Resource::new(Key::new(kind, mesh, name), Json::from_value(&spec)).with_labels(labels);
+    let mut r =
+        Resource::new(Key::new(kind, mesh, name), Json::from_value(&spec)).with_labels(labels);
     r.creation_time = time("creationTime")?;
     r.modification_time = time("modificationTime")?;
     if !status.is_null() {

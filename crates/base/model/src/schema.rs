@@ -1,6 +1,7 @@
 //! Declarative schemas of `spec`-bodied kinds, applied as Kuma applies their OpenAPI schemas:
 //! [`Schema::fill_defaults`], then [`Schema::check`] with the wording of kube-openapi, then
-//! [`Schema::canonicalize`], which gives the form that Go's typed decoding and encoding would leave behind.
+//! [`Schema::canonicalize`], which gives the form that Go's typed decoding and encoding would leave
+//! behind.
 
 mod derive;
 mod json;
@@ -15,7 +16,8 @@ use crate::{
 };
 use serde_json::{Map, Number, Value};
 
-/// [`Schema::check`] looks no further once it has this many errors: a body of a megabyte could otherwise cause an answer of fifty.
+/// [`Schema::check`] looks no further once it has this many errors: a body of a megabyte could
+/// otherwise cause an answer of fifty.
 pub const MAX_ERRORS: usize = 256;
 
 /// A regular expression of a schema: its text for the message, and the same rule as a function.
@@ -27,7 +29,8 @@ pub struct Pattern {
     pub matches: fn(&str) -> bool,
 }
 
-/// Integer types of the typed form; the schema knows only 32 and 64 bits, the rest is refused by the typed decoding.
+/// Integer types of the typed form; the schema knows only 32 and 64 bits, the rest is refused by
+/// the typed decoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Int {
     /// `int32`
@@ -43,10 +46,22 @@ pub enum Int {
 enum Type {
     Object(Vec<Property>),
     Map(Box<Schema>),
-    List { items: Box<Schema>, min: usize, max: usize },
-    Text { min: usize, max: usize, pattern: Option<Pattern> },
+    List {
+        items: Box<Schema>,
+        min: usize,
+        max: usize,
+    },
+    Text {
+        min: usize,
+        max: usize,
+        pattern: Option<Pattern>,
+    },
     Duration,
-    Int { kind: Int, min: Option<i64>, max: Option<i64> },
+    Int {
+        kind: Int,
+        min: Option<i64>,
+        max: Option<i64>,
+    },
     IntOrText,
     Bool,
     Anything,
@@ -88,19 +103,32 @@ pub fn text_map() -> Schema {
 }
 /// A list.
 pub fn list(items: Schema) -> Schema {
-    Schema::of(Type::List { items: Box::new(items), min: 0, max: usize::MAX })
+    Schema::of(Type::List {
+        items: Box::new(items),
+        min: 0,
+        max: usize::MAX,
+    })
 }
 /// A text.
 pub fn text() -> Schema {
-    Schema::of(Type::Text { min: 0, max: usize::MAX, pattern: None })
+    Schema::of(Type::Text {
+        min: 0,
+        max: usize::MAX,
+        pattern: None,
+    })
 }
-/// A Go duration. Only its being a text is a matter of the schema; what does not parse fails in [`Schema::canonicalize`].
+/// A Go duration. Only its being a text is a matter of the schema; what does not parse fails in
+/// [`Schema::canonicalize`].
 pub fn duration() -> Schema {
     Schema::of(Type::Duration)
 }
 /// An integer.
 pub fn int(kind: Int) -> Schema {
-    Schema::of(Type::Int { kind, min: None, max: None })
+    Schema::of(Type::Int {
+        kind,
+        min: None,
+        max: None,
+    })
 }
 /// An integer, or a number as text.
 pub fn int_or_text() -> Schema {
@@ -116,7 +144,13 @@ pub fn anything() -> Schema {
 }
 /// An optional field.
 pub fn field(name: &'static str, schema: Schema) -> Property {
-    Property { name, schema, required: false, always: false, omit_empty: false }
+    Property {
+        name,
+        schema,
+        required: false,
+        always: false,
+        omit_empty: false,
+    }
 }
 
 impl Property {
@@ -130,9 +164,17 @@ impl Property {
         self.omit_empty = true;
         self
     }
-    /// Its value. Most objects have a few fields, and names of different length are told apart without reading them.
+    /// Its value. Most objects have a few fields, and names of different length are told apart
+    /// without reading them.
     fn in_object<'v>(&self, object: &'v Map<String, Value>) -> Option<&'v Value> {
-        if object.len() > 8 { object.get(self.name) } else { object.iter().find(|(name, _)| *name == self.name).map(|(_, v)| v) }
+        if object.len() > 8 {
+            object.get(self.name)
+        } else {
+            object
+                .iter()
+                .find(|(name, _)| *name == self.name)
+                .map(|(_, v)| v)
+        }
     }
     /// The typed form has no place for this value. A null is a value where anything can stand.
     fn drops(&self, value: &Value) -> bool {
@@ -148,7 +190,9 @@ impl Property {
 impl Type {
     fn has_defaults(&self) -> bool {
         match self {
-            Type::Object(fields) => fields.iter().any(|p| p.schema.default.is_some() || p.schema.has_defaults),
+            Type::Object(fields) => fields
+                .iter()
+                .any(|p| p.schema.default.is_some() || p.schema.has_defaults),
             Type::Map(inner) | Type::List { items: inner, .. } => inner.has_defaults,
             _ => false,
         }
@@ -157,7 +201,13 @@ impl Type {
 
 impl Schema {
     fn of(ty: Type) -> Self {
-        Schema { has_defaults: ty.has_defaults(), ty, default: None, one_of: Vec::new(), about: "" }
+        Schema {
+            has_defaults: ty.has_defaults(),
+            ty,
+            default: None,
+            one_of: Vec::new(),
+            about: "",
+        }
     }
     /// The description that users read.
     pub fn description(&self) -> &'static str {
@@ -217,8 +267,12 @@ impl Schema {
                     }
                 }
             }
-            (Type::Map(values), Value::Object(map)) => map.values_mut().for_each(|v| values.fill_defaults(v)),
-            (Type::List { items, .. }, Value::Array(list)) => list.iter_mut().for_each(|v| items.fill_defaults(v)),
+            (Type::Map(values), Value::Object(map)) => {
+                map.values_mut().for_each(|v| values.fill_defaults(v))
+            }
+            (Type::List { items, .. }, Value::Array(list)) => {
+                list.iter_mut().for_each(|v| items.fill_defaults(v))
+            }
             _ => {}
         }
     }
@@ -242,19 +296,35 @@ impl Schema {
             Type::Anything => true,
         };
         if !fits {
-            // An integer or a string is an `anyOf`, of which kube-openapi reports the first alternative.
+            // An integer or a string is an `anyOf`, of which kube-openapi reports the first
+            // alternative.
             let is_any_of = matches!(self.ty, Type::IntOrText);
             if is_any_of {
-                errors.push(format!("\"{path}\" must validate at least one schema (anyOf)"));
+                errors.push(format!(
+                    "\"{path}\" must validate at least one schema (anyOf)"
+                ));
             }
-            errors.push(format!("{path} in body must be of type {}: {}", self.type_name(), go::quote(type_of(value))));
+            errors.push(format!(
+                "{path} in body must be of type {}: {}",
+                self.type_name(),
+                go::quote(type_of(value))
+            ));
             if is_any_of && value.is_number() {
-                errors.push(format!("Checked value must be of type integer (default format) in {path}"));
+                errors.push(format!(
+                    "Checked value must be of type integer (default format) in {path}"
+                ));
             }
         }
         if !self.one_of.is_empty() && !self.one_of.iter().any(|v| same(v, value)) {
-            let values: Vec<String> = self.one_of.iter().map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned)).collect();
-            errors.push(format!("{path} in body should be one of [{}]", values.join(" ")));
+            let values: Vec<String> = self
+                .one_of
+                .iter()
+                .map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned))
+                .collect();
+            errors.push(format!(
+                "{path} in body should be one of [{}]",
+                values.join(" ")
+            ));
         }
         if !fits {
             return;
@@ -264,7 +334,9 @@ impl Schema {
                 for p in fields {
                     match p.in_object(map) {
                         Some(v) => p.schema.check_at(v, &Place::Field(path, p.name), errors),
-                        None if p.required => errors.push(format!("{path}.{} in body is required", p.name)),
+                        None if p.required => {
+                            errors.push(format!("{path}.{} in body is required", p.name))
+                        }
                         None => {}
                     }
                 }
@@ -291,7 +363,9 @@ impl Schema {
                     errors.push(format!("{path} in body should be at most {max} chars long"));
                 }
                 if chars < *min {
-                    errors.push(format!("{path} in body should be at least {min} chars long"));
+                    errors.push(format!(
+                        "{path} in body should be at least {min} chars long"
+                    ));
                 }
                 if let Some(p) = pattern
                     && !(p.matches)(s)
@@ -304,19 +378,25 @@ impl Schema {
                 if let Some(max) = max
                     && n > i128::from(*max)
                 {
-                    errors.push(format!("{path} in body should be less than or equal to {max}"));
+                    errors.push(format!(
+                        "{path} in body should be less than or equal to {max}"
+                    ));
                 }
                 if let Some(min) = min
                     && n < i128::from(*min)
                 {
-                    errors.push(format!("{path} in body should be greater than or equal to {min}"));
+                    errors.push(format!(
+                        "{path} in body should be greater than or equal to {min}"
+                    ));
                 }
                 let (fits, format) = match kind {
                     Int::I32 | Int::U32 => (i32::try_from(n).is_ok(), "int32"),
                     Int::I64 => (i64::try_from(n).is_ok(), "int64"),
                 };
                 if !fits {
-                    errors.push(format!("Checked value must be of type integer with format {format} in {path}"));
+                    errors.push(format!(
+                        "Checked value must be of type integer with format {format} in {path}"
+                    ));
                 }
             }
             _ => {}
@@ -329,15 +409,22 @@ impl Schema {
             (Type::Object(fields), Value::Object(map)) => {
                 for (name, value) in map.iter().filter(|(_, v)| !v.is_null()) {
                     match fields.iter().find(|p| p.name == name) {
-                        Some(p) if p.schema.has_fields() => p.schema.unknown_fields(value, &Place::Field(at, name), unknown),
+                        Some(p) if p.schema.has_fields() => {
+                            p.schema
+                                .unknown_fields(value, &Place::Field(at, name), unknown)
+                        }
                         Some(_) => {}
                         None => unknown.add(&at.path(), name, fields.iter().map(|p| p.name)),
                     }
                 }
             }
-            (Type::Map(values), Value::Object(map)) => map.iter().for_each(|(k, v)| values.unknown_fields(v, &Place::Key(at, k), unknown)),
+            (Type::Map(values), Value::Object(map)) => map
+                .iter()
+                .for_each(|(k, v)| values.unknown_fields(v, &Place::Key(at, k), unknown)),
             (Type::List { items, .. }, Value::Array(list)) => {
-                list.iter().enumerate().for_each(|(i, v)| items.unknown_fields(v, &Place::Index(at, i), unknown));
+                list.iter()
+                    .enumerate()
+                    .for_each(|(i, v)| items.unknown_fields(v, &Place::Index(at, i), unknown));
             }
             _ => {}
         }
@@ -352,24 +439,37 @@ impl Schema {
         }
     }
 
-    /// Gives a checked value its canonical form: unknown fields dropped, durations and numbers as Go writes them. Errors with Go's
-    /// text when the typed decoding would fail (a duration that does not parse, a negative unsigned number).
+    /// Gives a checked value its canonical form: unknown fields dropped, durations and numbers as
+    /// Go writes them. Errors with Go's text when the typed decoding would fail (a duration that
+    /// does not parse, a negative unsigned number).
     pub fn canonicalize(&self, value: &mut Value) -> Result<(), String> {
         match &self.ty {
             Type::Object(fields) => {
-                let Value::Object(map) = value else { return Ok(()) };
+                let Value::Object(map) = value else {
+                    return Ok(());
+                };
                 map.retain(|name, v| fields.iter().any(|p| p.name == name && !p.drops(v)));
                 for p in fields {
                     if p.always && !map.contains_key(p.name) {
                         map.insert(p.name.to_owned(), Value::Object(Map::new()));
                     }
                     // What is left is no more than the schema has.
-                    map.iter_mut().find(|(name, _)| *name == p.name).map_or(Ok(()), |(_, v)| p.schema.canonicalize(v))?;
+                    map.iter_mut()
+                        .find(|(name, _)| *name == p.name)
+                        .map_or(Ok(()), |(_, v)| p.schema.canonicalize(v))?;
                 }
                 Ok(())
             }
-            Type::Map(values) => value.as_object_mut().into_iter().flatten().try_for_each(|(_, v)| values.canonicalize(v)),
-            Type::List { items, .. } => value.as_array_mut().into_iter().flatten().try_for_each(|v| items.canonicalize(v)),
+            Type::Map(values) => value
+                .as_object_mut()
+                .into_iter()
+                .flatten()
+                .try_for_each(|(_, v)| values.canonicalize(v)),
+            Type::List { items, .. } => value
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .try_for_each(|v| items.canonicalize(v)),
             Type::Duration => {
                 if let Some(text) = value.as_str() {
                     *value = Value::String(go::format_duration(go::parse_duration(text)?));
@@ -377,20 +477,26 @@ impl Schema {
                 Ok(())
             }
             Type::Int { kind, .. } => {
-                let Some(n) = as_integer(value) else { return Ok(()) };
+                let Some(n) = as_integer(value) else {
+                    return Ok(());
+                };
                 let (number, name) = match kind {
                     Int::I32 => (i32::try_from(n).ok().map(Number::from), "int32"),
                     Int::I64 => (i64::try_from(n).ok().map(Number::from), "int64"),
                     Int::U32 => (u32::try_from(n).ok().map(Number::from), "uint32"),
                 };
-                let number = number.ok_or_else(|| format!("json: cannot unmarshal number {n} into Go value of type {name}"))?;
+                let number = number.ok_or_else(|| {
+                    format!("json: cannot unmarshal number {n} into Go value of type {name}")
+                })?;
                 *value = Value::Number(number);
                 Ok(())
             }
             Type::IntOrText => {
                 if let Some(n) = as_integer(value) {
                     // The typed form is a 32-bit integer.
-                    let n = i32::try_from(n).map_err(|_| format!("json: cannot unmarshal number {n} into Go value of type int32"))?;
+                    let n = i32::try_from(n).map_err(|_| {
+                        format!("json: cannot unmarshal number {n} into Go value of type int32")
+                    })?;
                     *value = Value::from(n);
                 }
                 Ok(())
@@ -399,12 +505,24 @@ impl Schema {
         }
     }
 
-    /// The paths of all lists and maps in it, with `*` for their elements: `/to`, `/to/*/default/backends`.
+    /// The paths of all lists and maps in it, with `*` for their elements: `/to`,
+    /// `/to/*/default/backends`.
     pub fn collections(&self) -> Vec<String> {
-        let below = |step: &str, inner: &Schema| inner.collections().into_iter().map(|path| format!("/{step}{path}")).collect::<Vec<_>>();
+        let below = |step: &str, inner: &Schema| {
+            inner
+                .collections()
+                .into_iter()
+                .map(|path| format!("/{step}{path}"))
+                .collect::<Vec<_>>()
+        };
         match &self.ty {
-            Type::Object(fields) => fields.iter().flat_map(|p| below(p.name, &p.schema)).collect(),
-            Type::Map(inner) | Type::List { items: inner, .. } => [vec![String::new()], below("*", inner)].concat(),
+            Type::Object(fields) => fields
+                .iter()
+                .flat_map(|p| below(p.name, &p.schema))
+                .collect(),
+            Type::Map(inner) | Type::List { items: inner, .. } => {
+                [vec![String::new()], below("*", inner)].concat()
+            }
             _ => Vec::new(),
         }
     }
@@ -413,11 +531,20 @@ impl Schema {
     #[cfg(test)]
     pub(crate) fn example(&self) -> Value {
         use serde_json::json;
-        if let Some(v) = self.default.clone().or_else(|| self.one_of.first().cloned()) {
+        if let Some(v) = self
+            .default
+            .clone()
+            .or_else(|| self.one_of.first().cloned())
+        {
             return v;
         }
         match &self.ty {
-            Type::Object(fields) => Value::Object(fields.iter().map(|p| (p.name.to_owned(), p.schema.example())).collect()),
+            Type::Object(fields) => Value::Object(
+                fields
+                    .iter()
+                    .map(|p| (p.name.to_owned(), p.schema.example()))
+                    .collect(),
+            ),
             Type::Map(values) => json!({ "key": values.example() }),
             Type::List { items, .. } => json!([items.example()]),
             Type::Text { .. } => json!("some-text"),
@@ -441,7 +568,8 @@ impl Schema {
     }
 }
 
-/// A schema error as a violation: a text whose first word is a path below `spec` gives that path, any other an empty one.
+/// A schema error as a violation: a text whose first word is a path below `spec` gives that path,
+/// any other an empty one.
 pub fn violation(error: &str) -> Violation {
     match error.split_once(' ') {
         Some((path, rest)) if path.starts_with("spec.") => Violation::new(path, rest),
@@ -456,14 +584,17 @@ fn as_integer(value: &Value) -> Option<i128> {
         return Some(i);
     }
     // 5.0 is an integer in JSON schemas; beyond 2^64 nothing fits any of the integer types anyway.
-    n.as_f64().filter(|f| f.fract() == 0.0 && f.abs() <= 1.9e19).map(|f| f as i128)
+    n.as_f64()
+        .filter(|f| f.fract() == 0.0 && f.abs() <= 1.9e19)
+        .map(|f| f as i128)
 }
 
 fn same(a: &Value, b: &Value) -> bool {
     a == b || matches!((as_integer(a), as_integer(b)), (Some(x), Some(y)) if x == y)
 }
 
-/// JSON schema's name of a value's type. Numbers are read as floats before validation, hence `number` for integers too.
+/// JSON schema's name of a value's type. Numbers are read as floats before validation, hence
+/// `number` for integers too.
 fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -488,10 +619,20 @@ mod tests {
             field("code", int(Int::I32).one_of(&[301, 302])),
             field(
                 "name",
-                text().at_least(1).at_most(3).matching(Pattern { text: "^[a-z]*$", matches: |s| s.bytes().all(|b| b.is_ascii_lowercase()) }),
+                text().at_least(1).at_most(3).matching(Pattern {
+                    text: "^[a-z]*$",
+                    matches: |s| s.bytes().all(|b| b.is_ascii_lowercase()),
+                }),
             ),
             field("tags", text_map()),
-            field("items", list(object(vec![field("every", duration()), field("value", text()).omit_empty()])).at_least(1)),
+            field(
+                "items",
+                list(object(vec![
+                    field("every", duration()),
+                    field("value", text()).omit_empty(),
+                ]))
+                .at_least(1),
+            ),
             field("percent", int_or_text()),
             field("on", boolean()),
             field("inner", object(vec![field("x", text())])).always(),
@@ -510,7 +651,14 @@ mod tests {
     fn wording() {
         assert_eq!(errors(json!({"kind": "A"})), Vec::<String>::new());
         assert_eq!(
-            errors(json!({"kind": "C", "port": 70000, "name": "", "items": [], "code": 300, "tags": {"a": 1}})),
+            errors(json!({
+                "kind": "C",
+                "port": 70000,
+                "name": "",
+                "items": [],
+                "code": 300,
+                "tags": {"a": 1},
+            })),
             [
                 "spec.kind in body should be one of [A B]",
                 "spec.port in body should be less than or equal to 65535",
@@ -521,7 +669,14 @@ mod tests {
             ]
         );
         assert_eq!(
-            errors(json!({"port": 0, "name": "ABCD", "items": [{"every": 5}], "percent": true, "on": "x", "inner": null})),
+            errors(json!({
+                "port": 0,
+                "name": "ABCD",
+                "items": [{"every": 5}],
+                "percent": true,
+                "on": "x",
+                "inner": null,
+            })),
             [
                 "spec.kind in body is required",
                 "spec.port in body should be greater than or equal to 1",
@@ -534,12 +689,18 @@ mod tests {
                 "spec.inner in body must be of type object: \"null\"",
             ]
         );
-        assert_eq!(errors(json!([])), ["spec in body must be of type object: \"array\""]);
+        assert_eq!(
+            errors(json!([])),
+            ["spec in body must be of type object: \"array\""]
+        );
         assert_eq!(
             errors(json!({"kind": "A", "weight": 4294967295_u32})),
             ["Checked value must be of type integer with format int32 in spec.weight"]
         );
-        assert_eq!(errors(json!({"kind": "A", "weight": 1.5})), ["spec.weight in body must be of type integer: \"number\""]);
+        assert_eq!(
+            errors(json!({"kind": "A", "weight": 1.5})),
+            ["spec.weight in body must be of type integer: \"number\""]
+        );
     }
 
     #[test]
@@ -550,17 +711,38 @@ mod tests {
 
     #[test]
     fn violations_of_texts() {
-        assert_eq!(violation("spec.match in body is required"), Violation::new("spec.match", "in body is required"));
-        assert_eq!(violation("type in body should be one of [X]"), Violation::new("", "type in body should be one of [X]"));
+        assert_eq!(
+            violation("spec.match in body is required"),
+            Violation::new("spec.match", "in body is required")
+        );
+        assert_eq!(
+            violation("type in body should be one of [X]"),
+            Violation::new("", "type in body should be one of [X]")
+        );
     }
 
     #[test]
     fn defaults_and_canonical_form() {
         let s = sample();
-        let mut v = json!({"zzz": 1, "kind": "A", "weight": null, "percent": 50.0, "items": [{"every": "2h", "value": "", "b": 1}]});
+        let mut v = json!({
+            "zzz": 1,
+            "kind": "A",
+            "weight": null,
+            "percent": 50.0,
+            "items": [{"every": "2h", "value": "", "b": 1}],
+        });
         s.fill_defaults(&mut v);
         s.canonicalize(&mut v).unwrap();
-        assert_eq!(v, json!({"kind": "A", "weight": 1, "percent": 50, "items": [{"every": "2h0m0s"}], "inner": {}}));
+        assert_eq!(
+            v,
+            json!({
+                "kind": "A",
+                "weight": 1,
+                "percent": 50,
+                "items": [{"every": "2h0m0s"}],
+                "inner": {},
+            })
+        );
         let mut free = json!({"free": {"a": [1.5, null]}, "inner": {}});
         s.canonicalize(&mut free).unwrap();
         assert_eq!(free, json!({"free": {"a": [1.5, null]}, "inner": {}}));
@@ -568,8 +750,14 @@ mod tests {
         s.canonicalize(&mut nothing).unwrap();
         assert_eq!(nothing, json!({"free": null, "inner": {}}));
         let mut bad = json!({"items": [{"every": "x"}]});
-        assert_eq!(s.canonicalize(&mut bad).unwrap_err(), "time: invalid duration \"x\"");
+        assert_eq!(
+            s.canonicalize(&mut bad).unwrap_err(),
+            "time: invalid duration \"x\""
+        );
         let mut bad = json!({"weight": -1});
-        assert_eq!(s.canonicalize(&mut bad).unwrap_err(), "json: cannot unmarshal number -1 into Go value of type uint32");
+        assert_eq!(
+            s.canonicalize(&mut bad).unwrap_err(),
+            "json: cannot unmarshal number -1 into Go value of type uint32"
+        );
     }
 }

@@ -4,9 +4,11 @@ use crate::labels::Labels;
 use serde::{Serialize, Serializer};
 use std::{collections::btree_map, fmt, ops::Deref, sync::Arc};
 
-/// The labels of a stored resource. A map of four takes 800 bytes, and most resources have the same ones as their neighbours.
+/// The labels of a stored resource. A map of four takes 800 bytes, and most resources have the same
+/// ones as their neighbours.
 ///
-/// It is not `Clone`: `clone()` gives [`Labels`] that can be changed, [`SharedLabels::share`] the same map once more.
+/// It is not `Clone`: `clone()` gives [`Labels`] that can be changed, [`SharedLabels::share`] the
+/// same map once more.
 #[derive(Default, PartialEq, Eq, Hash)]
 pub struct SharedLabels(Arc<Labels>);
 

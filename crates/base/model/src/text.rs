@@ -1,12 +1,16 @@
-//! Text of files as people and their programs save it: UTF-8 with or without a byte-order mark, UTF-16 with one.
+//! Text of files as people and their programs save it: UTF-8 with or without a byte-order mark,
+//! UTF-16 with one.
 
 use std::{io, path::Path};
 
-/// What to do with a certificate or a key that is saved in its binary form: one ASN.1 sequence, whose length is that of the file.
+/// What to do with a certificate or a key that is saved in its binary form: one ASN.1 sequence,
+/// whose length is that of the file.
 fn der_advice(bytes: &[u8]) -> Option<&'static str> {
     let (length, content) = match bytes {
         [0x30, 0x81, length, content @ ..] => (usize::from(*length), content),
-        [0x30, 0x82, high, low, content @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), content),
+        [0x30, 0x82, high, low, content @ ..] => {
+            (usize::from(u16::from_be_bytes([*high, *low])), content)
+        }
         [0x30, length @ ..=0x7f, content @ ..] => (usize::from(*length), content),
         _ => return None,
     };
@@ -31,24 +35,37 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
 fn text_of(mut bytes: Vec<u8>) -> Result<String, String> {
     const ADVICE: &str = "save the file as UTF-8";
     // Programs that join files leave several.
-    let marks = bytes.as_chunks::<3>().0.iter().take_while(|mark| **mark == [0xef, 0xbb, 0xbf]).count();
+    let marks = bytes
+        .as_chunks::<3>()
+        .0
+        .iter()
+        .take_while(|mark| **mark == [0xef, 0xbb, 0xbf])
+        .count();
     bytes.drain(..3 * marks);
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks::<2>();
-        let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-        text.ok().filter(|_| odd.is_empty()).ok_or_else(|| format!("it begins as UTF-16 and is cut or damaged: {ADVICE}"))
+        let text: Result<String, _> =
+            char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
+        text.ok()
+            .filter(|_| odd.is_empty())
+            .ok_or_else(|| format!("it begins as UTF-16 and is cut or damaged: {ADVICE}"))
     };
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes).map_err(|e| {
-            let good = e.as_bytes().get(..e.utf8_error().valid_up_to()).unwrap_or_default();
+            let good = e
+                .as_bytes()
+                .get(..e.utf8_error().valid_up_to())
+                .unwrap_or_default();
             let line = good.iter().filter(|b| **b == b'\n').count() + 1;
             format!("line {line} holds a character that is not in UTF-8: {ADVICE}")
         })?,
     };
     if text.contains('\0') {
-        return Err(format!("it holds zero bytes, as UTF-16 without its mark does: {ADVICE}"));
+        return Err(format!(
+            "it holds zero bytes, as UTF-16 without its mark does: {ADVICE}"
+        ));
     }
     Ok(text)
 }
@@ -58,7 +75,8 @@ fn text_of(mut bytes: Vec<u8>) -> Result<String, String> {
 /// # Errors
 /// As [`std::fs::read`] and [`decode`].
 pub fn read(path: &Path) -> io::Result<String> {
-    decode(std::fs::read(path)?).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))
+    decode(std::fs::read(path)?)
+        .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))
 }
 
 #[cfg(test)]
@@ -68,23 +86,55 @@ mod tests {
     #[test]
     fn every_way_of_saving_gives_the_same_text() {
         let text = "type: Mesh\r\nname: zürich-𝕏\n";
-        let wide = |mark: [u8; 2], unit: fn(u16) -> [u8; 2]| mark.into_iter().chain(text.encode_utf16().flat_map(unit)).collect::<Vec<u8>>();
+        let wide = |mark: [u8; 2], unit: fn(u16) -> [u8; 2]| {
+            mark.into_iter()
+                .chain(text.encode_utf16().flat_map(unit))
+                .collect::<Vec<u8>>()
+        };
         let marked = [b"\xef\xbb\xbf", text.as_bytes()].concat();
-        for bytes in [text.as_bytes().to_vec(), marked, wide([0xff, 0xfe], u16::to_le_bytes), wide([0xfe, 0xff], u16::to_be_bytes)] {
+        for bytes in [
+            text.as_bytes().to_vec(),
+            marked,
+            wide([0xff, 0xfe], u16::to_le_bytes),
+            wide([0xfe, 0xff], u16::to_be_bytes),
+        ] {
             assert_eq!(decode(bytes).as_deref(), Ok(text));
         }
         assert_eq!(decode(Vec::new()).as_deref(), Ok(""));
-        assert_eq!(decode([b"\xef\xbb\xbf".repeat(1_000_000), b"a".to_vec()].concat()).as_deref(), Ok("a"));
+        assert_eq!(
+            decode([b"\xef\xbb\xbf".repeat(1_000_000), b"a".to_vec()].concat()).as_deref(),
+            Ok("a")
+        );
     }
 
     #[test]
     fn other_encodings_are_named() {
-        assert!(decode(b"a: 1\nname: z\xfcrich\n".to_vec()).unwrap_err().starts_with("line 2 "));
+        assert!(
+            decode(b"a: 1\nname: z\xfcrich\n".to_vec())
+                .unwrap_err()
+                .starts_with("line 2 ")
+        );
         assert!(decode(b"a\0:\0".to_vec()).unwrap_err().contains("UTF-16"));
-        assert!(decode(b"\xff\xfea\0:".to_vec()).unwrap_err().contains("cut"));
-        assert!(decode(b"\x30\x03\x30\x01\0".to_vec()).unwrap_err().contains("openssl x509 -inform der"));
-        assert!(decode([&b"\x30\x81\x80\x02"[..], &[0xff; 127]].concat()).unwrap_err().contains("openssl pkey -inform der"));
+        assert!(
+            decode(b"\xff\xfea\0:".to_vec())
+                .unwrap_err()
+                .contains("cut")
+        );
+        assert!(
+            decode(b"\x30\x03\x30\x01\0".to_vec())
+                .unwrap_err()
+                .contains("openssl x509 -inform der")
+        );
+        assert!(
+            decode([&b"\x30\x81\x80\x02"[..], &[0xff; 127]].concat())
+                .unwrap_err()
+                .contains("openssl pkey -inform der")
+        );
         let text = format!("0 0{}", "x".repeat(31));
-        assert_eq!(decode(text.clone().into_bytes()), Ok(text), "looks like DER and is text");
+        assert_eq!(
+            decode(text.clone().into_bytes()),
+            Ok(text),
+            "looks like DER and is text"
+        );
     }
 }

@@ -7,7 +7,8 @@ use std::{
 };
 use time::{OffsetDateTime, UtcOffset, format_description::well_known::Rfc3339};
 
-/// Nanoseconds since the Unix epoch, UTC. [`Timestamp::ZERO`] is Go's zero time (`0001-01-01T00:00:00Z`).
+/// Nanoseconds since the Unix epoch, UTC. [`Timestamp::ZERO`] is Go's zero time
+/// (`0001-01-01T00:00:00Z`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(pub i64);
 
@@ -17,7 +18,11 @@ impl Timestamp {
 
     /// From milliseconds since the Unix epoch.
     pub fn from_millis(ms: u64) -> Self {
-        Timestamp(i64::try_from(ms).unwrap_or(i64::MAX / 1_000_000).saturating_mul(1_000_000))
+        Timestamp(
+            i64::try_from(ms)
+                .unwrap_or(i64::MAX / 1_000_000)
+                .saturating_mul(1_000_000),
+        )
     }
     /// Whether it is "no time".
     pub fn is_zero(self) -> bool {
@@ -33,15 +38,22 @@ impl Timestamp {
     }
     /// RFC 3339 text, any offset. Times before 1970 count as zero.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let t = OffsetDateTime::parse(text, &Rfc3339).map_err(|e| format!("cannot parse {text:?} as RFC 3339 time: {e}"))?;
+        let t = OffsetDateTime::parse(text, &Rfc3339)
+            .map_err(|e| format!("cannot parse {text:?} as RFC 3339 time: {e}"))?;
         let n = t.unix_timestamp_nanos();
-        Ok(if n <= 0 { Timestamp::ZERO } else { Timestamp(i64::try_from(n).unwrap_or(i64::MAX)) })
+        Ok(if n <= 0 {
+            Timestamp::ZERO
+        } else {
+            Timestamp(i64::try_from(n).unwrap_or(i64::MAX))
+        })
     }
 }
 
 impl From<SystemTime> for Timestamp {
     fn from(at: SystemTime) -> Self {
-        let nanos = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_nanos());
+        let nanos = at
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |d| d.as_nanos());
         Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
     }
 }
@@ -56,7 +68,9 @@ impl fmt::Display for Timestamp {
         if self.is_zero() {
             return f.write_str("0001-01-01T00:00:00Z");
         }
-        match OffsetDateTime::from_unix_timestamp_nanos(self.0 as i128).map(|t| t.to_offset(UtcOffset::UTC).format(&Rfc3339)) {
+        match OffsetDateTime::from_unix_timestamp_nanos(self.0 as i128)
+            .map(|t| t.to_offset(UtcOffset::UTC).format(&Rfc3339))
+        {
             Ok(Ok(s)) => f.write_str(&s),
             _ => f.write_str("0001-01-01T00:00:00Z"),
         }
@@ -86,9 +100,20 @@ mod tests {
     #[test]
     fn prints_as_go_does() {
         assert_eq!(Timestamp::ZERO.to_string(), "0001-01-01T00:00:00Z");
-        assert_eq!(Timestamp::from_millis(1_700_000_000_500).to_string(), "2023-11-14T22:13:20.5Z");
-        assert_eq!(Timestamp::parse("2018-07-17T16:05:36.995Z").unwrap().to_string(), "2018-07-17T16:05:36.995Z");
-        assert_eq!(Timestamp::parse("0001-01-01T00:00:00Z").unwrap(), Timestamp::ZERO);
+        assert_eq!(
+            Timestamp::from_millis(1_700_000_000_500).to_string(),
+            "2023-11-14T22:13:20.5Z"
+        );
+        assert_eq!(
+            Timestamp::parse("2018-07-17T16:05:36.995Z")
+                .unwrap()
+                .to_string(),
+            "2018-07-17T16:05:36.995Z"
+        );
+        assert_eq!(
+            Timestamp::parse("0001-01-01T00:00:00Z").unwrap(),
+            Timestamp::ZERO
+        );
         assert!(Timestamp::parse("yesterday").is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! The fields of a body that its kind does not have. They cause a warning, because Kuma accepts them, but a security policy is rejected for them.
+//! The fields of a body that its kind does not have. They cause a warning, because Kuma accepts
+//! them, but a security policy is rejected for them.
 
 use crate::violation::{Path, Violation};
 
@@ -22,24 +23,48 @@ impl Unknown {
             self.more += 1;
             return;
         }
-        let letters =
-            |text: &str| text.trim_end_matches('s').bytes().filter(u8::is_ascii_alphanumeric).map(|b| b.to_ascii_lowercase()).collect::<Vec<_>>();
+        let letters = |text: &str| {
+            text.trim_end_matches('s')
+                .bytes()
+                .filter(u8::is_ascii_alphanumeric)
+                .map(|b| b.to_ascii_lowercase())
+                .collect::<Vec<_>>()
+        };
         let wanted = letters(name);
         let known: Vec<&str> = known.collect();
-        let same = known.iter().find(|k| !wanted.is_empty() && letters(k) == wanted);
-        let hint = same.or_else(|| crate::spelling::closest(name, &known)).map(|k| format!("; {k:?} is known")).unwrap_or_default();
-        let plain = !name.is_empty() && name.len() <= MAX_NAME && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'));
-        let at = if plain { at.field(name) } else { at.key(&name.chars().take(MAX_NAME).collect::<String>()) };
+        let same = known
+            .iter()
+            .find(|k| !wanted.is_empty() && letters(k) == wanted);
+        let hint = same
+            .or_else(|| crate::spelling::closest(name, &known))
+            .map(|k| format!("; {k:?} is known"))
+            .unwrap_or_default();
+        let plain = !name.is_empty()
+            && name.len() <= MAX_NAME
+            && name
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'));
+        let at = if plain {
+            at.field(name)
+        } else {
+            at.key(&name.chars().take(MAX_NAME).collect::<String>())
+        };
         self.named.push((at, hint));
     }
     /// A violation for each of those that are named.
     pub fn violations(&self) -> Vec<Violation> {
-        self.named.iter().map(|(at, hint)| Violation::new(at.as_str(), format!("unknown field{hint}"))).collect()
+        self.named
+            .iter()
+            .map(|(at, hint)| Violation::new(at.as_str(), format!("unknown field{hint}")))
+            .collect()
     }
     /// A line for each, and one for those that are not named.
     pub fn into_texts(self) -> Vec<String> {
         let Unknown { named, more } = self;
-        let mut named: Vec<String> = named.into_iter().map(|(at, hint)| format!("{at}: unknown field, it has no effect{hint}")).collect();
+        let mut named: Vec<String> = named
+            .into_iter()
+            .map(|(at, hint)| format!("{at}: unknown field, it has no effect{hint}"))
+            .collect();
         if more > 0 {
             named.push(format!("{more} more unknown fields have no effect"));
         }

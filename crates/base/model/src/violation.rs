@@ -7,7 +7,8 @@ use std::fmt::{self, Display};
 /// One broken rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Violation {
-    /// Path: dot-separated, `[i]` for list elements, `["key"]` for map keys. Empty = the whole body.
+    /// Path: dot-separated, `[i]` for list elements, `["key"]` for map keys. Empty = the whole
+    /// body.
     pub field: String,
     /// What is wrong; part of the contract, clients compare it.
     pub message: String,
@@ -16,18 +17,25 @@ pub struct Violation {
 impl Violation {
     /// A violation.
     pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
-        Violation { field: field.into(), message: message.into() }
+        Violation {
+            field: field.into(),
+            message: message.into(),
+        }
     }
 }
 
 impl Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.field.is_empty() { f.write_str(&self.message) } else { write!(f, "{}: {}", self.field, self.message) }
+        if self.field.is_empty() {
+            f.write_str(&self.message)
+        } else {
+            write!(f, "{}: {}", self.field, self.message)
+        }
     }
 }
 
-/// Path of a field. Immutable: every step returns a longer path. Validators make one for each field that they look at, so those of a usual length
-/// are not on the heap.
+/// Path of a field. Immutable: every step returns a longer path. Validators make one for each field
+/// that they look at, so those of a usual length are not on the heap.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Path(SmallVec<[u8; 64]>);
 
@@ -42,13 +50,19 @@ impl Path {
     }
     fn with(&self, parts: &[&str]) -> Self {
         let mut text = SmallVec::from_slice(&self.0);
-        parts.iter().for_each(|part| text.extend_from_slice(part.as_bytes()));
+        parts
+            .iter()
+            .for_each(|part| text.extend_from_slice(part.as_bytes()));
         Path(text)
     }
     /// `<path>.name`, or `name` below the root.
     #[must_use]
     pub fn field(&self, name: &str) -> Self {
-        if self.0.is_empty() { Path::of(name) } else { self.with(&[".", name]) }
+        if self.0.is_empty() {
+            Path::of(name)
+        } else {
+            self.with(&[".", name])
+        }
     }
     /// `<path>[index]`.
     #[must_use]
@@ -114,10 +128,12 @@ impl Display for Place<'_> {
     }
 }
 
-/// Most violations that are listed. A body of a megabyte can hold a hundred thousand faults; nobody reads the answer to it.
+/// Most violations that are listed. A body of a megabyte can hold a hundred thousand faults; nobody
+/// reads the answer to it.
 pub const MAX_VIOLATIONS: usize = 1000;
 
-/// Collects violations in the order in which they are found: the first [`MAX_VIOLATIONS`], then one that tells how many more there are.
+/// Collects violations in the order in which they are found: the first [`MAX_VIOLATIONS`], then one
+/// that tells how many more there are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Violations {
     listed: Vec<Violation>,
@@ -133,7 +149,10 @@ impl Violations {
     /// Adds one.
     pub fn add(&mut self, path: impl Display, message: impl Into<String>) {
         if self.listed.len() < MAX_VIOLATIONS {
-            self.listed.push(Violation { field: path.to_string(), message: message.into() });
+            self.listed.push(Violation {
+                field: path.to_string(),
+                message: message.into(),
+            });
         } else {
             self.more += 1;
         }
@@ -169,7 +188,10 @@ impl Violations {
     /// What was found.
     pub fn into_vec(mut self) -> Vec<Violation> {
         if self.more > 0 {
-            self.listed.push(Violation::new("", format!("{} more violations are not listed", self.more)));
+            self.listed.push(Violation::new(
+                "",
+                format!("{} more violations are not listed", self.more),
+            ));
         }
         self.listed
     }
@@ -189,8 +211,16 @@ mod tests {
 
     #[test]
     fn paths() {
-        let p = Path::root().field("networking").field("inbound").index(0).field("tags").key("kuma.io/service");
-        assert_eq!(p.as_str(), r#"networking.inbound[0].tags["kuma.io/service"]"#);
+        let p = Path::root()
+            .field("networking")
+            .field("inbound")
+            .index(0)
+            .field("tags")
+            .key("kuma.io/service");
+        assert_eq!(
+            p.as_str(),
+            r#"networking.inbound[0].tags["kuma.io/service"]"#
+        );
         let mut inner = Violations::new();
         inner.add(Path::root().index(1).field("a"), "x");
         inner.add("b", "y");
@@ -212,6 +242,9 @@ mod tests {
         outer.add_under(&Path::of("a"), all);
         let list = outer.into_vec();
         assert_eq!(list.len(), MAX_VIOLATIONS + 1);
-        assert_eq!(list.last().map(|v| v.message.as_str()), Some("6 more violations are not listed"));
+        assert_eq!(
+            list.last().map(|v| v.message.as_str()),
+            Some("6 more violations are not listed")
+        );
     }
 }

@@ -1,6 +1,7 @@
-//! YAML to JSON as Kuma's tools read it, i.e. by the rules of YAML 1.1 that Go's `sigs.k8s.io/yaml` follows: `yes`, `on` and `y` are
-//! booleans, `010` is 8, a repeated key replaces the earlier one, `<<` merges. Built on the event parser of `serde-saphyr`, whose own
-//! scalar rules are those of YAML 1.2.
+//! YAML to JSON as Kuma's tools read it, i.e. by the rules of YAML 1.1 that Go's `sigs.k8s.io/yaml`
+//! follows: `yes`, `on` and `y` are booleans, `010` is 8, a repeated key replaces the earlier one,
+//! `<<` merges. Built on the event parser of `serde-saphyr`, whose own scalar rules are those of
+//! YAML 1.2.
 
 mod aliases;
 mod lines;
@@ -38,32 +39,66 @@ pub struct YamlError {
 
 /// The documents of a text, in order. Empty ones are left out.
 ///
-/// Errors: no YAML, keys that are no scalars, undefined aliases, or a limit of this module exceeded.
+/// Errors: no YAML, keys that are no scalars, undefined aliases, or a limit of this module
+/// exceeded.
 pub fn parse_documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    read(text, Rules { in_file: true, literal_keys: false }, &mut AliasBudget::default())
+    read(
+        text,
+        Rules {
+            in_file: true,
+            literal_keys: false,
+        },
+        &mut AliasBudget::default(),
+    )
 }
 
-/// The first document of a text that stands in a resource; `null` when there is none. It has no aliases: with them a body with many short
-/// texts would take minutes to read. Errors otherwise as [`parse_documents`].
+/// The first document of a text that stands in a resource; `null` when there is none. It has no
+/// aliases: with them a body with many short texts would take minutes to read. Errors otherwise as
+/// [`parse_documents`].
 pub fn parse_snippet(text: &str) -> Result<Value, YamlError> {
-    Ok(read(text, Rules { in_file: false, literal_keys: false }, &mut AliasBudget::default())?.into_iter().next().unwrap_or_default())
+    Ok(read(
+        text,
+        Rules {
+            in_file: false,
+            literal_keys: false,
+        },
+        &mut AliasBudget::default(),
+    )?
+    .into_iter()
+    .next()
+    .unwrap_or_default())
 }
 
-/// The single document of a file that a person wrote: as [`parse`], but keys are what is written, so that a tag called `on` keeps its name,
-/// and a repeated one is an error: one of the two would have no effect, and nobody would learn of it.
+/// The single document of a file that a person wrote: as [`parse`], but keys are what is written,
+/// so that a tag called `on` keeps its name, and a repeated one is an error: one of the two would
+/// have no effect, and nobody would learn of it.
 pub fn parse_file(text: &str) -> Result<Value, YamlError> {
     parse_file_within(text, &mut AliasBudget::default())
 }
 
 fn parse_file_within(text: &str, budget: &mut AliasBudget) -> Result<Value, YamlError> {
-    single(read(text, Rules { in_file: true, literal_keys: true }, budget).map_err(|e| with_hint(text, e))?)
+    single(
+        read(
+            text,
+            Rules {
+                in_file: true,
+                literal_keys: true,
+            },
+            budget,
+        )
+        .map_err(|e| with_hint(text, e))?,
+    )
 }
 
 /// The parser stumbles over a no-break space only a line later, and nobody sees it.
 fn with_hint(text: &str, mut e: YamlError) -> YamlError {
-    let mut near = text.lines().zip(1..=e.line.unwrap_or(0)).skip(e.line.unwrap_or(0).saturating_sub(2));
+    let mut near = text
+        .lines()
+        .zip(1..=e.line.unwrap_or(0))
+        .skip(e.line.unwrap_or(0).saturating_sub(2));
     if let Some((_, line)) = near.find(|(text, _)| text.contains(":\u{a0}")) {
-        e.message += &format!("; in line {line} U+00A0 follows a colon, which only looks like a blank");
+        e.message +=
+            &format!("; in line {line} U+00A0 follows a colon, which only looks like a blank");
     }
     e
 }
@@ -73,13 +108,17 @@ fn with_hint(text: &str, mut e: YamlError) -> YamlError {
 struct Rules {
     /// Aliases are followed, and what only looks like indentation is refused.
     in_file: bool,
-    /// Keys are what is written, and each occurs once. Otherwise they are resolved as values are, and the last of equal ones counts.
+    /// Keys are what is written, and each occurs once. Otherwise they are resolved as values are,
+    /// and the last of equal ones counts.
     literal_keys: bool,
 }
 
 fn read(text: &str, rules: Rules, budget: &mut AliasBudget) -> Result<Vec<Value>, YamlError> {
     if text.len() > MAX_BYTES {
-        return Err(YamlError { line: None, message: format!("the text has more than {MAX_BYTES} bytes; split it") });
+        return Err(YamlError {
+            line: None,
+            message: format!("the text has more than {MAX_BYTES} bytes; split it"),
+        });
     }
     // JSON is read as such: no surprises with numbers.
     if text.trim_start().starts_with(['{', '['])
@@ -126,7 +165,8 @@ fn read_yaml(text: &str, rules: Rules, budget: &mut AliasBudget) -> Result<Vec<V
     }
 }
 
-/// The single document of a text; `null` when there is none. Errors as [`parse_documents`], and when there are several.
+/// The single document of a text; `null` when there is none. Errors as [`parse_documents`], and
+/// when there are several.
 pub fn parse(text: &str) -> Result<Value, YamlError> {
     single(parse_documents(text)?)
 }
@@ -134,7 +174,10 @@ pub fn parse(text: &str) -> Result<Value, YamlError> {
 fn single(mut documents: Vec<Value>) -> Result<Value, YamlError> {
     match documents.len() {
         0 | 1 => Ok(documents.pop().unwrap_or(Value::Null)),
-        n => Err(YamlError { line: None, message: format!("one document is expected, the text has {n}") }),
+        n => Err(YamlError {
+            line: None,
+            message: format!("one document is expected, the text has {n}"),
+        }),
     }
 }
 
@@ -144,7 +187,8 @@ struct Reader<'a> {
     anchors: HashMap<usize, (Value, Size)>,
     budget: &'a mut AliasBudget,
     nodes: usize,
-    /// Where the text ends, when its last line has no line break. A block text there has none either; the parser adds one.
+    /// Where the text ends, when its last line has no line break. A block text there has none
+    /// either; the parser adds one.
     open_end: Option<usize>,
 }
 
@@ -153,8 +197,18 @@ impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, Span), YamlError> {
         loop {
             match self.parser.next_event() {
-                None => return Err(YamlError { line: None, message: "the text ends within a document".into() }),
-                Some(Err(e)) => return Err(YamlError { line: Some(e.marker().line()), message: first_line(&e.info()) }),
+                None => {
+                    return Err(YamlError {
+                        line: None,
+                        message: "the text ends within a document".into(),
+                    });
+                }
+                Some(Err(e)) => {
+                    return Err(YamlError {
+                        line: Some(e.marker().line()),
+                        message: first_line(&e.info()),
+                    });
+                }
                 Some(Ok((Event::Comment(..) | Event::Anchor(..), _))) => {}
                 Some(Ok(event)) => return Ok(event),
             }
@@ -164,7 +218,10 @@ impl<'a> Reader<'a> {
     fn count(&mut self, nodes: usize, span: Span) -> Result<(), YamlError> {
         self.nodes = self.nodes.saturating_add(nodes);
         if self.nodes > MAX_NODES {
-            return Err(error(span, format!("more than {MAX_NODES} values, those repeated by aliases included")));
+            return Err(error(
+                span,
+                format!("more than {MAX_NODES} values, those repeated by aliases included"),
+            ));
         }
         Ok(())
     }
@@ -177,9 +234,19 @@ impl<'a> Reader<'a> {
         let (value, anchor) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
-                let at_end = is_block && self.open_end.is_some_and(|end| span.byte_range().is_some_and(|range| range.end >= end));
-                let text = if at_end { text.strip_suffix('\n').unwrap_or(&text) } else { &text };
-                (scalar(text, style, tag.as_deref()).map_err(|m| error(span, m))?, anchor)
+                let at_end = is_block
+                    && self
+                        .open_end
+                        .is_some_and(|end| span.byte_range().is_some_and(|range| range.end >= end));
+                let text = if at_end {
+                    text.strip_suffix('\n').unwrap_or(&text)
+                } else {
+                    &text
+                };
+                (
+                    scalar(text, style, tag.as_deref()).map_err(|m| error(span, m))?,
+                    anchor,
+                )
             }
             Event::SequenceStart(_, anchor, _) => {
                 let mut items = Vec::new();
@@ -193,21 +260,30 @@ impl<'a> Reader<'a> {
             Event::MappingStart(_, anchor, _) => (self.map(depth)?, anchor),
             Event::Alias(_) if !self.rules.in_file => return Err(error(span, NO_ALIASES.into())),
             Event::Alias(id) => {
-                let (value, size) = self.anchors.get(&id).ok_or_else(|| error(span, "an alias contains itself".into()))?;
+                let (value, size) = self
+                    .anchors
+                    .get(&id)
+                    .ok_or_else(|| error(span, "an alias contains itself".into()))?;
                 if depth + size.height > MAX_DEPTH {
                     return Err(too_deep(span));
                 }
-                self.budget.charge(*size).map_err(|message| error(span, message))?;
+                self.budget
+                    .charge(*size)
+                    .map_err(|message| error(span, message))?;
                 let (value, nodes) = (value.clone(), size.nodes);
                 self.count(nodes, span)?;
                 return Ok(value);
             }
-            Event::UnresolvedAlias(name) => return Err(error(span, format!("unknown anchor '{name}' referenced"))),
+            Event::UnresolvedAlias(name) => {
+                return Err(error(span, format!("unknown anchor '{name}' referenced")));
+            }
             _ => return Err(error(span, "a value is expected".into())),
         };
         if anchor != 0 && self.rules.in_file {
             let size = Size::of(&value);
-            self.budget.charge(size).map_err(|message| error(span, message))?;
+            self.budget
+                .charge(size)
+                .map_err(|message| error(span, message))?;
             self.anchors.insert(anchor, (value.clone(), size));
         }
         Ok(value)
@@ -221,7 +297,8 @@ impl<'a> Reader<'a> {
                 (Event::MappingEnd, _) => break,
                 other => other,
             };
-            let is_merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
+            let is_merge =
+                matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
             if let (true, Event::Scalar(key, ScalarStyle::Plain, ..)) = (self.rules.in_file, &event)
                 && let Some(message) = false_indentation(key)
             {
@@ -237,7 +314,9 @@ impl<'a> Reader<'a> {
                 (None, Value::Bool(b)) => b.to_string(),
                 (None, Value::Number(n)) => n.to_string(),
                 (None, Value::Null) => "null".to_owned(),
-                (None, Value::Array(_) | Value::Object(_)) => return Err(error(span, "a key must be a scalar".into())),
+                (None, Value::Array(_) | Value::Object(_)) => {
+                    return Err(error(span, "a key must be a scalar".into()));
+                }
             };
             let at = span;
             let (event, span) = self.next()?;
@@ -253,10 +332,26 @@ impl<'a> Reader<'a> {
                 Value::Object(m) => vec![m],
                 Value::Array(items) => items
                     .into_iter()
-                    .map(|i| if let Value::Object(m) = i { Some(m) } else { None })
+                    .map(|i| {
+                        if let Value::Object(m) = i {
+                            Some(m)
+                        } else {
+                            None
+                        }
+                    })
                     .collect::<Option<_>>()
-                    .ok_or_else(|| error(span, "map merge requires map or sequence of maps as the value".into()))?,
-                _ => return Err(error(span, "map merge requires map or sequence of maps as the value".into())),
+                    .ok_or_else(|| {
+                        error(
+                            span,
+                            "map merge requires map or sequence of maps as the value".into(),
+                        )
+                    })?,
+                _ => {
+                    return Err(error(
+                        span,
+                        "map merge requires map or sequence of maps as the value".into(),
+                    ));
+                }
             };
             merged.extend(sources);
         }
@@ -270,18 +365,31 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What is wrong with a key that begins with a blank that is none for YAML, as text from a web page has: it stands elsewhere than it seems.
+/// What is wrong with a key that begins with a blank that is none for YAML, as text from a web page
+/// has: it stands elsewhere than it seems.
 pub fn false_indentation(key: &str) -> Option<String> {
-    let first = key.chars().next().filter(|c| !c.is_ascii() && (c.is_whitespace() || *c == '\u{200b}'))?;
-    Some(format!("the line is indented with U+{:04X}, which only looks like a blank: replace it by spaces", u32::from(first)))
+    let first = key
+        .chars()
+        .next()
+        .filter(|c| !c.is_ascii() && (c.is_whitespace() || *c == '\u{200b}'))?;
+    Some(format!(
+        "the line is indented with U+{:04X}, which only looks like a blank: replace it by spaces",
+        u32::from(first)
+    ))
 }
 
 fn error(span: Span, message: String) -> YamlError {
-    YamlError { line: Some(span.start.line()), message }
+    YamlError {
+        line: Some(span.start.line()),
+        message,
+    }
 }
 
 fn too_deep(span: Span) -> YamlError {
-    error(span, format!("lists and maps are nested deeper than {MAX_DEPTH}"))
+    error(
+        span,
+        format!("lists and maps are nested deeper than {MAX_DEPTH}"),
+    )
 }
 
 fn first_line(text: &str) -> String {
@@ -302,7 +410,14 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
                 "bool" => value.is_boolean(),
                 _ => value.is_null(),
             };
-            if fits { Ok(value) } else { Err(format!("cannot decode {} as a !!{tag}", crate::go::quote(text))) }
+            if fits {
+                Ok(value)
+            } else {
+                Err(format!(
+                    "cannot decode {} as a !!{tag}",
+                    crate::go::quote(text)
+                ))
+            }
         }
         Some(Some("timestamp")) => Ok(Value::String(text.to_owned())),
         Some(Some(other)) => Err(format!("tag !!{other} is not supported")),
@@ -312,11 +427,17 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
 /// A plain scalar by the rules of YAML 1.1.
 fn plain(text: &str) -> Result<Value, String> {
     match text {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => return Ok(Value::Bool(true)),
-        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => return Ok(Value::Bool(false)),
+        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
+            return Ok(Value::Bool(true));
+        }
+        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
+            return Ok(Value::Bool(false));
+        }
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
         ".nan" | ".NaN" | ".NAN" => return Err("json: unsupported value: NaN".into()),
-        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => return Err("json: unsupported value: +Inf".into()),
+        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => {
+            return Err("json: unsupported value: +Inf".into());
+        }
         "-.inf" | "-.Inf" | "-.INF" => return Err("json: unsupported value: -Inf".into()),
         _ => {}
     }
@@ -342,7 +463,11 @@ fn integer(text: &str) -> Option<Number> {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let prefixed = |lower: &str, upper: &str| digits.strip_prefix(lower).or_else(|| digits.strip_prefix(upper));
+    let prefixed = |lower: &str, upper: &str| {
+        digits
+            .strip_prefix(lower)
+            .or_else(|| digits.strip_prefix(upper))
+    };
     let (digits, radix) = if let Some(rest) = prefixed("0x", "0X") {
         (rest, 16)
     } else if let Some(rest) = prefixed("0o", "0O") {
@@ -358,7 +483,11 @@ fn integer(text: &str) -> Option<Number> {
         return None;
     }
     let magnitude = u64::from_str_radix(digits, radix).ok()?;
-    if negative { 0i64.checked_sub_unsigned(magnitude).map(Number::from) } else { Some(Number::from(magnitude)) }
+    if negative {
+        0i64.checked_sub_unsigned(magnitude).map(Number::from)
+    } else {
+        Some(Number::from(magnitude))
+    }
 }
 
 /// `[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?`
@@ -424,48 +553,110 @@ mod tests {
             ("|\n  a\n  b\n", json!("a\nb\n")),
             (">-\n  a\n  b\n", json!("a b")),
         ] {
-            assert_eq!(parse(&format!("v: {text}")).or_else(|_| parse(&format!("v:\n  {text}"))).unwrap(), json!({ "v": want }), "{text}");
+            assert_eq!(
+                parse(&format!("v: {text}"))
+                    .or_else(|_| parse(&format!("v:\n  {text}")))
+                    .unwrap(),
+                json!({ "v": want }),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn structure() {
-        assert_eq!(parse("a: 1\na: 2").unwrap(), json!({"a": 2}), "the last of equal keys counts");
-        assert_eq!(parse("1: a\ntrue: b\n1.5: c\n~: d").unwrap(), json!({"1": "a", "true": "b", "1.5": "c", "null": "d"}));
-        assert_eq!(parse("y: 1").unwrap(), json!({"true": 1}), "keys are resolved as values are");
-        assert_eq!(parse("x: &a {k: 1}\nz: *a").unwrap(), json!({"x": {"k": 1}, "z": {"k": 1}}));
         assert_eq!(
-            parse("x: &a {k: 1, l: 2}\nw:\n  <<: *a\n  k: 3\nz:\n  <<: [*a, {m: 4, k: 9}]").unwrap(),
+            parse("a: 1\na: 2").unwrap(),
+            json!({"a": 2}),
+            "the last of equal keys counts"
+        );
+        assert_eq!(
+            parse("1: a\ntrue: b\n1.5: c\n~: d").unwrap(),
+            json!({"1": "a", "true": "b", "1.5": "c", "null": "d"})
+        );
+        assert_eq!(
+            parse("y: 1").unwrap(),
+            json!({"true": 1}),
+            "keys are resolved as values are"
+        );
+        assert_eq!(
+            parse("x: &a {k: 1}\nz: *a").unwrap(),
+            json!({"x": {"k": 1}, "z": {"k": 1}})
+        );
+        assert_eq!(
+            parse("x: &a {k: 1, l: 2}\nw:\n  <<: *a\n  k: 3\nz:\n  <<: [*a, {m: 4, k: 9}]")
+                .unwrap(),
             json!({"x": {"k": 1, "l": 2}, "w": {"k": 3, "l": 2}, "z": {"k": 1, "l": 2, "m": 4}})
         );
         assert_eq!(parse("{\"a\":\t1}").unwrap(), json!({"a": 1}));
-        assert_eq!(parse_documents("---\n---\na: 1\n---\n# nothing\n---\nb: 2\n...\n").unwrap(), [json!({"a": 1}), json!({"b": 2})]);
+        assert_eq!(
+            parse_documents("---\n---\na: 1\n---\n# nothing\n---\nb: 2\n...\n").unwrap(),
+            [json!({"a": 1}), json!({"b": 2})]
+        );
         assert_eq!(parse_documents("").unwrap(), Vec::<Value>::new());
-        assert_eq!(parse_documents("a: |\n  b\n  c\n").unwrap(), [json!({"a": "b\nc\n"})]);
-        assert_eq!(parse_documents("a: |\n  b\n  c").unwrap(), [json!({"a": "b\nc"})]);
-        assert_eq!(parse_documents("a: |\n  b\nc: |\n  d").unwrap(), [json!({"a": "b\n", "c": "d"})]);
-        assert_eq!(parse_documents("# only a comment\n").unwrap(), Vec::<Value>::new());
+        assert_eq!(
+            parse_documents("a: |\n  b\n  c\n").unwrap(),
+            [json!({"a": "b\nc\n"})]
+        );
+        assert_eq!(
+            parse_documents("a: |\n  b\n  c").unwrap(),
+            [json!({"a": "b\nc"})]
+        );
+        assert_eq!(
+            parse_documents("a: |\n  b\nc: |\n  d").unwrap(),
+            [json!({"a": "b\n", "c": "d"})]
+        );
+        assert_eq!(
+            parse_documents("# only a comment\n").unwrap(),
+            Vec::<Value>::new()
+        );
         assert_eq!(parse("").unwrap(), Value::Null);
     }
 
     #[test]
     fn files_have_a_key_once() {
-        assert_eq!(parse_file("a: yes\nb: {a: 1}\n").unwrap(), json!({"a": true, "b": {"a": 1}}));
-        assert_eq!(parse_file("x: &x {a: 1}\nz:\n  <<: *x\n  a: 2\n").unwrap()["z"], json!({"a": 2}));
-        assert_eq!(parse_file("on: 1\n010: {y: no}\n").unwrap(), json!({"on": 1, "010": {"y": false}}));
-        let twice = YamlError { line: Some(3), message: "the key occurs twice: \"a\"".to_owned() };
+        assert_eq!(
+            parse_file("a: yes\nb: {a: 1}\n").unwrap(),
+            json!({"a": true, "b": {"a": 1}})
+        );
+        assert_eq!(
+            parse_file("x: &x {a: 1}\nz:\n  <<: *x\n  a: 2\n").unwrap()["z"],
+            json!({"a": 2})
+        );
+        assert_eq!(
+            parse_file("on: 1\n010: {y: no}\n").unwrap(),
+            json!({"on": 1, "010": {"y": false}})
+        );
+        let twice = YamlError {
+            line: Some(3),
+            message: "the key occurs twice: \"a\"".to_owned(),
+        };
         assert_eq!(parse_file("a: 1\nb: 2\na: 1\n"), Err(twice.clone()));
         assert_eq!(parse_file("{\"a\": 1,\n\"b\": 2,\n\"a\": 1}"), Err(twice));
-        assert_eq!(parse_file("{\"a\": \"\\ud83d\\ude00\",\t\"b\": 1}").unwrap(), json!({"a": "\u{1f600}", "b": 1}));
+        assert_eq!(
+            parse_file("{\"a\": \"\\ud83d\\ude00\",\t\"b\": 1}").unwrap(),
+            json!({"a": "\u{1f600}", "b": 1})
+        );
         assert!(parse_file("a: 1\n---\nb: 2\n").is_err());
-        assert!(parse_file("a:\u{a0}1\nb: 2\n").unwrap_err().message.contains("in line 1 U+00A0"));
+        assert!(
+            parse_file("a:\u{a0}1\nb: 2\n")
+                .unwrap_err()
+                .message
+                .contains("in line 1 U+00A0")
+        );
     }
 
     #[test]
     fn snippets() {
-        assert_eq!(parse_snippet("a: &x 1\n---\nb: 2").unwrap(), json!({"a": 1}));
+        assert_eq!(
+            parse_snippet("a: &x 1\n---\nb: 2").unwrap(),
+            json!({"a": 1})
+        );
         assert_eq!(parse_snippet("").unwrap(), Value::Null);
-        let refused = YamlError { line: Some(2), message: NO_ALIASES.to_owned() };
+        let refused = YamlError {
+            line: Some(2),
+            message: NO_ALIASES.to_owned(),
+        };
         assert_eq!(parse_snippet("a: &x 1\nb: *x"), Err(refused.clone()));
         assert_eq!(parse_snippet("a: &x {}\n<<: *x"), Err(refused));
     }
@@ -482,9 +673,22 @@ mod tests {
         assert_eq!(line("a: 1\nb:\n  <<: 5\n"), Some(3));
         assert_eq!(line("mtls:\n\u{a0}\u{a0}enabledBackend: ca\n"), Some(2));
         assert_eq!(line("a:\n  b:\n  \u{2003}- c: 1\n"), Some(3));
-        assert!(parse("a: \u{a0}b\n\"\u{a0}c\": d\n").is_ok(), "in values and in quotes it is meant");
-        assert!(parse("a: 1\n---\nb: 2\n").unwrap_err().to_string().contains("one document is expected, the text has 2"));
-        assert!(parse("a: 1\nb: *x\n").unwrap_err().to_string().starts_with("yaml: line 2: "));
+        assert!(
+            parse("a: \u{a0}b\n\"\u{a0}c\": d\n").is_ok(),
+            "in values and in quotes it is meant"
+        );
+        assert!(
+            parse("a: 1\n---\nb: 2\n")
+                .unwrap_err()
+                .to_string()
+                .contains("one document is expected, the text has 2")
+        );
+        assert!(
+            parse("a: 1\nb: *x\n")
+                .unwrap_err()
+                .to_string()
+                .starts_with("yaml: line 2: ")
+        );
     }
 
     #[test]
@@ -498,12 +702,30 @@ mod tests {
         let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x]\n");
         for i in 1..9 {
             let previous = format!("*a{}, ", i - 1).repeat(9);
-            bomb.push_str(&format!("a{i}: &a{i} [{}]\n", previous.trim_end_matches(", ")));
+            bomb.push_str(&format!(
+                "a{i}: &a{i} [{}]\n",
+                previous.trim_end_matches(", ")
+            ));
         }
-        assert!(parse(&bomb).unwrap_err().message.starts_with("anchors and aliases repeat more than 64 MiB"));
+        assert!(
+            parse(&bomb)
+                .unwrap_err()
+                .message
+                .starts_with("anchors and aliases repeat more than 64 MiB")
+        );
         let nulls = format!("a: &a [{}]\nb: [{}]", "~,".repeat(1000), "*a,".repeat(2001));
-        assert!(parse(&nulls).unwrap_err().message.starts_with("more than 2000000 values"));
-        assert_eq!(parse_documents(&" ".repeat(MAX_BYTES + 1)).unwrap_err().line, None);
+        assert!(
+            parse(&nulls)
+                .unwrap_err()
+                .message
+                .starts_with("more than 2000000 values")
+        );
+        assert_eq!(
+            parse_documents(&" ".repeat(MAX_BYTES + 1))
+                .unwrap_err()
+                .line,
+            None
+        );
     }
 
     proptest! {

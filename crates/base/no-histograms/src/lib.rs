@@ -1,8 +1,9 @@
 //! Turns off the histograms of openraft's runtime statistics, which Ikada never reads.
 //!
-//! openraft 0.10.0-alpha.37 records them even without its feature `runtime-stats`. Its histogram library then builds 28 MB of lookup tables in
-//! every node. The workspace patches that library with these types, which record nothing. openraft 0.10.2 needs no such patch: delete this
-//! crate and `[patch.crates-io]` with that upgrade.
+//! openraft 0.10.0-alpha.37 records them even without its feature `runtime-stats`. Its histogram
+//! library then builds 28 MB of lookup tables in every node. The workspace patches that library
+//! with these types, which record nothing. openraft 0.10.2 needs no such patch: delete this crate
+//! and `[patch.crates-io]` with that upgrade.
 
 use std::{fmt, marker::PhantomData};
 

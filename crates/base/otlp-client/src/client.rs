@@ -23,7 +23,8 @@ use tokio::{
 
 /// The most requests in flight to one collector.
 const MAX_IN_FLIGHT: usize = 32;
-/// Idle connections are closed after this. Firewalls and load balancers drop them silently, many after a minute.
+/// Idle connections are closed after this. Firewalls and load balancers drop them silently, many
+/// after a minute.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(20);
 /// The pause before a retry doubles from the first to the longest.
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
@@ -35,7 +36,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy)]
 pub struct Options {
     pub user_agent: &'static str,
-    /// Whether a request that was sent and got no response is sent again. It may have arrived, and then arrives twice.
+    /// Whether a request that was sent and got no response is sent again. It may have arrived, and
+    /// then arrives twice.
     pub retries_unanswered: bool,
     /// Opens a certificate or a key.
     pub open_file: fn(&Path) -> io::Result<File>,
@@ -46,7 +48,8 @@ pub struct Options {
 pub struct Deadline {
     /// No retry starts after this time.
     pub retry_until: Instant,
-    /// An attempt that still runs at this time fails. Without it, each attempt gets the destination's whole timeout.
+    /// An attempt that still runs at this time fails. Without it, each attempt gets the
+    /// destination's whole timeout.
     pub abort_at: Option<Instant>,
 }
 
@@ -70,7 +73,13 @@ pub struct Client {
 
 impl Client {
     pub fn new(signal: Signal, destination: Destination, options: Options) -> Client {
-        Client { signal, destination, options, state: Mutex::default(), in_flight: Semaphore::new(MAX_IN_FLIGHT) }
+        Client {
+            signal,
+            destination,
+            options,
+            state: Mutex::default(),
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
+        }
     }
 
     pub fn signal(&self) -> Signal {
@@ -81,8 +90,9 @@ impl Client {
         &self.destination
     }
 
-    /// Sends a message, and retries it while the collector is unreachable or asks for a retry. `on_failure` is called for each failed attempt,
-    /// including the last. A pause that the collector asks for holds back all messages of this client.
+    /// Sends a message, and retries it while the collector is unreachable or asks for a retry.
+    /// `on_failure` is called for each failed attempt, including the last. A pause that the
+    /// collector asks for holds back all messages of this client.
     ///
     /// # Errors
     /// The collector has not accepted the message by the deadline, or has rejected it for good.
@@ -92,17 +102,29 @@ impl Client {
         deadline: Deadline,
         mut on_failure: impl FnMut(&Failure),
     ) -> Result<Option<PartialSuccess>, ExportError> {
-        let body = self.encode(message).await.map_err(ExportError::Compression)?;
-        let (mut backoff, mut next, mut last_error) = (FIRST_BACKOFF, Instant::now(), ExportError::Paused);
+        let body = self
+            .encode(message)
+            .await
+            .map_err(ExportError::Compression)?;
+        let (mut backoff, mut next, mut last_error) =
+            (FIRST_BACKOFF, Instant::now(), ExportError::Paused);
         loop {
             next = next.max(self.state.lock().paused_until.unwrap_or(next));
             if next > deadline.retry_until.max(Instant::now()) {
                 return Err(last_error);
             }
             sleep_until(next).await;
-            let Ok(Ok(_slot)) = timeout_at(deadline.retry_until, self.in_flight.acquire()).await else { return Err(ExportError::Busy) };
-            let remaining = deadline.abort_at.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-            let failure = match self.attempt(body.clone(), remaining.min(self.destination.timeout)).await {
+            let Ok(Ok(_slot)) = timeout_at(deadline.retry_until, self.in_flight.acquire()).await
+            else {
+                return Err(ExportError::Busy);
+            };
+            let remaining = deadline.abort_at.map_or(Duration::MAX, |at| {
+                at.saturating_duration_since(Instant::now())
+            });
+            let failure = match self
+                .attempt(body.clone(), remaining.min(self.destination.timeout))
+                .await
+            {
                 Ok(partial) => return Ok(partial),
                 Err(failure) => failure,
             };
@@ -115,23 +137,48 @@ impl Client {
             }
             last_error = failure.error;
             // The jitter keeps the proxies of a mesh from retrying in step.
-            let jitter = f64::from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros() % 1000) / 2000.0;
+            let jitter = f64::from(
+                SystemTime::UNIX_EPOCH
+                    .elapsed()
+                    .unwrap_or_default()
+                    .subsec_micros()
+                    % 1000,
+            ) / 2000.0;
             next = Instant::now() + backoff.mul_f64(0.75 + jitter);
             backoff = (backoff * 2).min(LONGEST_BACKOFF);
         }
     }
 
     async fn encode(&self, message: Bytes) -> io::Result<Bytes> {
-        let Destination { is_grpc, is_gzip, .. } = self.destination;
-        let body = if is_gzip { tokio::task::spawn_blocking(move || ikada_http_client::gzip(&message)).await??.into() } else { message };
+        let Destination {
+            is_grpc, is_gzip, ..
+        } = self.destination;
+        let body = if is_gzip {
+            tokio::task::spawn_blocking(move || ikada_http_client::gzip(&message))
+                .await??
+                .into()
+        } else {
+            message
+        };
         Ok(if is_grpc { frame(&body, is_gzip) } else { body })
     }
 
     async fn attempt(&self, body: Bytes, limit: Duration) -> Outcome {
         let request = self.request(body).map_err(Failure::permanent)?;
-        let unanswered = || Err(Failure::new(ExportError::Timeout(limit), self.options.retries_unanswered));
-        let outcome = timeout(limit, self.exchange(request)).await.unwrap_or_else(|_| unanswered());
-        if let Err(Failure { error: ExportError::Transport(_) | ExportError::Timeout(_), .. }) = &outcome {
+        let unanswered = || {
+            Err(Failure::new(
+                ExportError::Timeout(limit),
+                self.options.retries_unanswered,
+            ))
+        };
+        let outcome = timeout(limit, self.exchange(request))
+            .await
+            .unwrap_or_else(|_| unanswered());
+        if let Err(Failure {
+            error: ExportError::Transport(_) | ExportError::Timeout(_),
+            ..
+        }) = &outcome
+        {
             // The pool may hold a dead HTTP/2 connection, so the next attempt gets a new client.
             let mut state = self.state.lock();
             state.failures += usize::from(state.http.take().is_some());
@@ -141,52 +188,105 @@ impl Client {
 
     async fn exchange(&self, request: reqwest::RequestBuilder) -> Outcome {
         let response = request.send().await.map_err(|error| {
-            let is_retryable = error.is_connect() || (self.options.retries_unanswered && !error.is_redirect());
+            let is_retryable =
+                error.is_connect() || (self.options.retries_unanswered && !error.is_redirect());
             Failure::new(ExportError::transport(error), is_retryable)
         })?;
         let (head, body) = http::Response::from(response).into_parts();
         let body = Limited::new(body, MAX_RESPONSE).collect().await;
-        // The head decides unless there are trailers. That includes a load balancer that answers for a gRPC collector.
+        // The head decides unless there are trailers. That includes a load balancer that answers
+        // for a gRPC collector.
         if !self.destination.is_grpc || !head.status.is_success() {
             return response::of_http(&head, &body.map(|body| body.to_bytes()).unwrap_or_default());
         }
         match body {
-            Ok(body) => response::of_grpc(&body.trailers().cloned().unwrap_or(head.headers), &body.to_bytes()),
-            Err(error) if error.is::<LengthLimitError>() => Err(Failure::permanent(ExportError::ResponseTooLong(MAX_RESPONSE))),
-            Err(error) => Err(Failure::new(ExportError::Transport(error), self.options.retries_unanswered)),
+            Ok(body) => response::of_grpc(
+                &body.trailers().cloned().unwrap_or(head.headers),
+                &body.to_bytes(),
+            ),
+            Err(error) if error.is::<LengthLimitError>() => Err(Failure::permanent(
+                ExportError::ResponseTooLong(MAX_RESPONSE),
+            )),
+            Err(error) => Err(Failure::new(
+                ExportError::Transport(error),
+                self.options.retries_unanswered,
+            )),
         }
     }
 
     fn request(&self, body: Bytes) -> Result<reqwest::RequestBuilder, ExportError> {
-        let Destination { is_grpc, is_gzip, .. } = self.destination;
-        let (mut url, mut headers) = (self.destination.url.clone(), self.destination.headers.clone());
+        let Destination {
+            is_grpc, is_gzip, ..
+        } = self.destination;
+        let (mut url, mut headers) = (
+            self.destination.url.clone(),
+            self.destination.headers.clone(),
+        );
         if is_grpc {
             url.set_path(self.signal.method());
             url.set_query(None);
             headers.insert(header::TE, HeaderValue::from_static("trailers"));
         }
         if is_gzip {
-            headers.insert(if is_grpc { "grpc-encoding" } else { "content-encoding" }, HeaderValue::from_static("gzip"));
+            headers.insert(
+                if is_grpc {
+                    "grpc-encoding"
+                } else {
+                    "content-encoding"
+                },
+                HeaderValue::from_static("gzip"),
+            );
         }
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(if is_grpc { "application/grpc" } else { "application/x-protobuf" }));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(if is_grpc {
+                "application/grpc"
+            } else {
+                "application/x-protobuf"
+            }),
+        );
         Ok(self.http()?.post(url).headers(headers).body(body))
     }
 
-    /// The HTTP client is rebuilt when a certificate or key file changes, so that renewed ones are used.
+    /// The HTTP client is rebuilt when a certificate or key file changes, so that renewed ones are
+    /// used.
     fn http(&self) -> Result<reqwest::Client, ExportError> {
         let (to, file_times) = (&self.destination, self.destination.file_times());
         let mut state = self.state.lock();
-        if let Some((http, _)) = state.http.as_ref().filter(|(_, built_from)| *built_from == file_times) {
+        if let Some((http, _)) = state
+            .http
+            .as_ref()
+            .filter(|(_, built_from)| *built_from == file_times)
+        {
             return Ok(http.clone());
         }
         // The other redirects would turn the POST into a GET.
-        let follows = |status| matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
-        let builder = ikada_http_client::builder(to.tls(self.options.open_file)?, self.options.user_agent, follows);
-        let builder = ikada_http_client::after_failures(builder, state.failures).connect_timeout(to.timeout / 5 * 3).pool_idle_timeout(MAX_IDLE_TIME);
-        let mut builder = if to.is_grpc { builder.http2_prior_knowledge() } else { builder.http1_only() };
+        let follows = |status| {
+            matches!(
+                status,
+                StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
+            )
+        };
+        let builder = ikada_http_client::builder(
+            to.tls(self.options.open_file)?,
+            self.options.user_agent,
+            follows,
+        );
+        let builder = ikada_http_client::after_failures(builder, state.failures)
+            .connect_timeout(to.timeout / 5 * 3)
+            .pool_idle_timeout(MAX_IDLE_TIME);
+        let mut builder = if to.is_grpc {
+            builder.http2_prior_knowledge()
+        } else {
+            builder.http1_only()
+        };
         if let Some(socket) = &to.socket {
             builder = builder.unix_socket(socket.as_path());
         }
-        Ok(state.http.insert((builder.build().map_err(ExportError::transport)?, file_times)).0.clone())
+        Ok(state
+            .http
+            .insert((builder.build().map_err(ExportError::transport)?, file_times))
+            .0
+            .clone())
     }
 }

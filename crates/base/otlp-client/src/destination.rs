@@ -22,7 +22,8 @@ use std::{
 /// The largest certificate or key file, in bytes.
 const MAX_FILE: u64 = 4 << 20;
 
-/// A collector and the protocol to use with it. It has no `Debug`, because the URL can hold a password.
+/// A collector and the protocol to use with it. It has no `Debug`, because the URL can hold a
+/// password.
 pub struct Destination {
     /// The path is ignored with gRPC. A user and a password are sent as basic authentication.
     pub url: Url,
@@ -62,12 +63,21 @@ impl Destination {
     }
 
     pub(crate) fn file_times(&self) -> FileTimes {
-        [&self.ca_file, &self.client_certificate, &self.client_key].map(|file| file.as_ref()?.metadata().and_then(|file| file.modified()).ok())
+        [&self.ca_file, &self.client_certificate, &self.client_key].map(|file| {
+            file.as_ref()?
+                .metadata()
+                .and_then(|file| file.modified())
+                .ok()
+        })
     }
 
-    pub(crate) fn tls(&self, open_file: fn(&Path) -> io::Result<File>) -> Result<ClientConfig, TlsError> {
+    pub(crate) fn tls(
+        &self,
+        open_file: fn(&Path) -> io::Result<File>,
+    ) -> Result<ClientConfig, TlsError> {
         if self.url.scheme() != "https" {
-            // The HTTP client needs a configuration. It never uses this one, because redirects stay within the scheme.
+            // The HTTP client needs a configuration. It never uses this one, because redirects stay
+            // within the scheme.
             return client_config(Trust::Anything).map_err(TlsError::Provider);
         }
         let ca_file = self.ca_file.as_ref().ok_or(TlsError::NoCaBundle)?;
@@ -75,8 +85,12 @@ impl Destination {
         config.alpn_protocols = vec![if self.is_grpc { "h2" } else { "http/1.1" }.into()];
         match (&self.client_certificate, &self.client_key) {
             (Some(certificate), Some(key)) => {
-                let (chain, key) = (load(open_file, certificate, certificates_der)?, load(open_file, key, private_key_der)?);
-                let identity = CertifiedKey::from_der(chain, key, config.crypto_provider()).map_err(TlsError::Identity)?;
+                let (chain, key) = (
+                    load(open_file, certificate, certificates_der)?,
+                    load(open_file, key, private_key_der)?,
+                );
+                let identity = CertifiedKey::from_der(chain, key, config.crypto_provider())
+                    .map_err(TlsError::Identity)?;
                 config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
             }
             (None, None) => {}
@@ -86,11 +100,25 @@ impl Destination {
     }
 }
 
-fn load<T>(open_file: fn(&Path) -> io::Result<File>, path: &Path, parse: impl FnOnce(&str) -> Result<T, ikada_pki::Error>) -> Result<T, TlsError> {
+fn load<T>(
+    open_file: fn(&Path) -> io::Result<File>,
+    path: &Path,
+    parse: impl FnOnce(&str) -> Result<T, ikada_pki::Error>,
+) -> Result<T, TlsError> {
     let read = || {
         let pem = io::read_to_string(open_file(path)?.take(MAX_FILE + 1))?;
-        if pem.len() as u64 > MAX_FILE { Err(io::Error::from(io::ErrorKind::FileTooLarge)) } else { Ok(pem) }
+        if pem.len() as u64 > MAX_FILE {
+            Err(io::Error::from(io::ErrorKind::FileTooLarge))
+        } else {
+            Ok(pem)
+        }
     };
-    let pem = read().map_err(|error| TlsError::Read { path: path.to_owned(), error })?;
-    parse(&pem).map_err(|error| TlsError::Invalid { path: path.to_owned(), error })
+    let pem = read().map_err(|error| TlsError::Read {
+        path: path.to_owned(),
+        error,
+    })?;
+    parse(&pem).map_err(|error| TlsError::Invalid {
+        path: path.to_owned(),
+        error,
+    })
 }

@@ -4,10 +4,13 @@ use http::StatusCode;
 use std::{error::Error, io, path::PathBuf, time::Duration};
 
 /// The names of gRPC's status codes, from 0.
-const GRPC_CODES: &str = "Ok Cancelled Unknown InvalidArgument DeadlineExceeded NotFound AlreadyExists PermissionDenied ResourceExhausted \
-                          FailedPrecondition Aborted OutOfRange Unimplemented Internal Unavailable DataLoss Unauthenticated";
+const GRPC_CODES: &str = "Ok Cancelled Unknown InvalidArgument DeadlineExceeded NotFound \
+                          AlreadyExists PermissionDenied ResourceExhausted FailedPrecondition \
+                          Aborted OutOfRange Unimplemented Internal Unavailable DataLoss \
+                          Unauthenticated";
 
-/// Why a request failed. `Display` shows neither the URL nor [the collector's text](ExportError::detail), because both can hold a credential.
+/// Why a request failed. `Display` shows neither the URL nor [the collector's
+/// text](ExportError::detail), because both can hold a credential.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     #[error("cannot set up TLS: {0}")]
@@ -49,7 +52,10 @@ impl ExportError {
 }
 
 fn with_causes(error: &(dyn Error + 'static)) -> String {
-    std::iter::successors(Some(error), |&error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    std::iter::successors(Some(error), |&error| error.source())
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
 }
 
 /// Why the TLS configuration cannot be built.
@@ -57,12 +63,18 @@ fn with_causes(error: &(dyn Error + 'static)) -> String {
 pub enum TlsError {
     #[error("this machine has no CA bundle: set OTEL_EXPORTER_OTLP_CERTIFICATE")]
     NoCaBundle,
-    #[error("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY must be set together")]
+    #[error(
+        "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY must be set \
+         together"
+    )]
     IncompleteIdentity,
     #[error("cannot read {}: {error}", .path.display())]
     Read { path: PathBuf, error: io::Error },
     #[error("{}: {error}", .path.display())]
-    Invalid { path: PathBuf, error: ikada_pki::Error },
+    Invalid {
+        path: PathBuf,
+        error: ikada_pki::Error,
+    },
     #[error("client certificate: {0}")]
     Identity(rustls::Error),
     #[error(transparent)]
@@ -81,7 +93,11 @@ pub struct Failure {
 
 impl Failure {
     pub(crate) fn new(error: ExportError, is_retryable: bool) -> Failure {
-        Failure { error, is_retryable, retry_after: None }
+        Failure {
+            error,
+            is_retryable,
+            retry_after: None,
+        }
     }
 
     pub(crate) fn permanent(error: ExportError) -> Failure {

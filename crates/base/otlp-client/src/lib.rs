@@ -1,6 +1,8 @@
-//! Sends encoded OTLP requests to a collector, over gRPC or HTTP, and retries them as the OTLP specification requires.
+//! Sends encoded OTLP requests to a collector, over gRPC or HTTP, and retries them as the OTLP
+//! specification requires.
 //!
-//! `ikada-cp` and `ikada-dp` share this client. It logs nothing and counts nothing: each program reports failures in its own way.
+//! `ikada-cp` and `ikada-dp` share this client. It logs nothing and counts nothing: each program
+//! reports failures in its own way.
 
 mod client;
 mod destination;

@@ -33,12 +33,20 @@ impl Signal {
 
 /// Wraps a message as the body of a gRPC call.
 pub fn frame(message: &[u8], is_compressed: bool) -> Bytes {
-    [&[u8::from(is_compressed)][..], &(message.len() as u32).to_be_bytes(), message].concat().into()
+    [
+        &[u8::from(is_compressed)][..],
+        &(message.len() as u32).to_be_bytes(),
+        message,
+    ]
+    .concat()
+    .into()
 }
 
 /// Returns the message of a gRPC body that has exactly one, and no compression.
 pub fn unframe(body: &Bytes) -> Option<Bytes> {
-    let ([0, length @ ..], message) = body.split_first_chunk::<5>()? else { return None };
+    let ([0, length @ ..], message) = body.split_first_chunk::<5>()? else {
+        return None;
+    };
     (u32::from_be_bytes(*length) as usize == message.len()).then(|| body.slice(5..))
 }
 

@@ -12,13 +12,25 @@ use std::{
 
 /// The shortest time between two warnings about one signal.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// An unanswered request is sent again, because a span that arrives twice has the same id both times.
-const OPTIONS: Options =
-    Options { user_agent: concat!("ikada-cp/", env!("CARGO_PKG_VERSION")), retries_unanswered: true, open_file: |path| File::open(path) };
+/// An unanswered request is sent again, because a span that arrives twice has the same id both
+/// times.
+const OPTIONS: Options = Options {
+    user_agent: concat!("ikada-cp/", env!("CARGO_PKG_VERSION")),
+    retries_unanswered: true,
+    open_file: |path| File::open(path),
+};
 
 /// The collector's address for the log, without credentials.
 pub(crate) fn describe(destination: &Destination) -> String {
-    format!("{} ({})", destination.url.origin().ascii_serialization(), if destination.is_grpc { "grpc" } else { "http/protobuf" })
+    format!(
+        "{} ({})",
+        destination.url.origin().ascii_serialization(),
+        if destination.is_grpc {
+            "grpc"
+        } else {
+            "http/protobuf"
+        }
+    )
 }
 
 /// The collector of one signal.
@@ -38,22 +50,48 @@ struct Health {
 
 impl Collector {
     pub fn new(signal: Signal, mut destination: Destination, failures: Counter) -> Collector {
-        destination.ca_file = destination.ca_file.or_else(|| SYSTEM_CA_PATHS.iter().map(PathBuf::from).find(|path| File::open(path).is_ok()));
-        let health = Health { signal: signal.name(), address: describe(&destination), failures, warned_at: None, is_failing: false };
+        destination.ca_file = destination.ca_file.or_else(|| {
+            SYSTEM_CA_PATHS
+                .iter()
+                .map(PathBuf::from)
+                .find(|path| File::open(path).is_ok())
+        });
+        let health = Health {
+            signal: signal.name(),
+            address: describe(&destination),
+            failures,
+            warned_at: None,
+            is_failing: false,
+        };
         tracing::info!(collector = %health.address, "exporting {} with OTLP", health.signal);
-        Collector { client: Client::new(signal, destination, OPTIONS), health }
+        Collector {
+            client: Client::new(signal, destination, OPTIONS),
+            health,
+        }
     }
 
-    /// Sends an encoded request. It returns the number of items that the collector has rejected, or `None` if the whole request is lost.
-    /// The log never quotes the collector's text, which could repeat a credential.
+    /// Sends an encoded request. It returns the number of items that the collector has rejected, or
+    /// `None` if the whole request is lost. The log never quotes the collector's text, which could
+    /// repeat a credential.
     pub async fn send(&mut self, message: Vec<u8>, deadline: Deadline) -> Option<u64> {
         let Collector { client, health } = self;
-        let sent = client.send(message.into(), deadline, |failure| health.request_failed(&failure.error)).await;
-        let rejected = sent.inspect_err(|error| health.warn(error)).ok()?.map_or(0, |partial| partial.rejected);
+        let sent = client
+            .send(message.into(), deadline, |failure| {
+                health.request_failed(&failure.error)
+            })
+            .await;
+        let rejected = sent
+            .inspect_err(|error| health.warn(error))
+            .ok()?
+            .map_or(0, |partial| partial.rejected);
         if rejected > 0 {
             health.request_failed(&format_args!("the collector rejected {rejected} items"));
         } else if std::mem::take(&mut health.is_failing) {
-            tracing::info!(collector = %health.address, "OTLP export of {} works again", health.signal);
+            tracing::info!(
+                collector = %health.address,
+                "OTLP export of {} works again",
+                health.signal
+            );
         }
         Some(rejected)
     }
@@ -66,9 +104,17 @@ impl Health {
     }
 
     fn warn(&mut self, error: &dyn Display) {
-        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        if self
+            .warned_at
+            .is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
             (self.warned_at, self.is_failing) = (Some(Instant::now()), true);
-            tracing::warn!(collector = %self.address, error = error.to_string(), "OTLP export of {} failed", self.signal);
+            tracing::warn!(
+                collector = %self.address,
+                error = error.to_string(),
+                "OTLP export of {} failed",
+                self.signal
+            );
         }
     }
 }

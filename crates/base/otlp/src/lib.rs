@@ -1,7 +1,8 @@
 //! Exports the control plane's spans and metrics to an OpenTelemetry collector, over gRPC or HTTP.
 //!
-//! Each signal has one task and at most one request in flight. No other task waits for them: spans reach the exporter through a bounded queue,
-//! and metrics are read from the text that Prometheus scrapes.
+//! Each signal has one task and at most one request in flight. No other task waits for them: spans
+//! reach the exporter through a bounded queue, and metrics are read from the text that Prometheus
+//! scrapes.
 
 mod collector;
 mod metrics;

@@ -49,14 +49,24 @@ fn convert(span: &Span) -> proto::Span {
     proto::Span {
         trace_id: span.context.trace_id.to_be_bytes().into(),
         span_id: span.context.span_id.to_be_bytes().into(),
-        parent_span_id: span.parent_id.map(|id| id.to_be_bytes().to_vec()).unwrap_or_default(),
+        parent_span_id: span
+            .parent_id
+            .map(|id| id.to_be_bytes().to_vec())
+            .unwrap_or_default(),
         flags: SAMPLED,
         name: span.name.to_string(),
         kind: kind.into(),
         start_time_unix_nano: unix_nanos(span.start),
         end_time_unix_nano: unix_nanos(span.end),
-        attributes: span.attributes.iter().map(|(key, of)| attribute(key, value(of))).collect(),
-        status: span.error.map(|message| proto::Status { message: message.to_owned(), code: StatusCode::Error.into() }),
+        attributes: span
+            .attributes
+            .iter()
+            .map(|(key, of)| attribute(key, value(of)))
+            .collect(),
+        status: span.error.map(|message| proto::Status {
+            message: message.to_owned(),
+            code: StatusCode::Error.into(),
+        }),
         ..proto::Span::default()
     }
 }
@@ -72,11 +82,28 @@ struct Exporter {
 impl Exporter {
     /// Sends the batch, with retries until `limit` has passed, and empties it.
     async fn send(&mut self, limit: Duration) {
-        let scope_spans = vec![ScopeSpans { scope: Some(scope()), spans: self.batch.iter().map(convert).collect(), ..ScopeSpans::default() }];
-        let resource_spans = vec![ResourceSpans { resource: Some(self.resource.encode()), scope_spans, ..ResourceSpans::default() }];
+        let scope_spans = vec![ScopeSpans {
+            scope: Some(scope()),
+            spans: self.batch.iter().map(convert).collect(),
+            ..ScopeSpans::default()
+        }];
+        let resource_spans = vec![ResourceSpans {
+            resource: Some(self.resource.encode()),
+            scope_spans,
+            ..ResourceSpans::default()
+        }];
         let message = ExportTraceServiceRequest { resource_spans }.encode_to_vec();
         let (count, end) = (self.batch.len() as u64, Instant::now() + limit);
-        let rejected = self.collector.send(message, Deadline { retry_until: end, abort_at: Some(end) }).await;
+        let rejected = self
+            .collector
+            .send(
+                message,
+                Deadline {
+                    retry_until: end,
+                    abort_at: Some(end),
+                },
+            )
+            .await;
         let lost = rejected.map_or(count, |rejected| rejected.min(count));
         self.counters.exported.inc_by(count - lost);
         self.counters.dropped.inc_by(lost);
@@ -84,7 +111,8 @@ impl Exporter {
     }
 }
 
-/// Exports spans until `stop`, and then tries briefly to export the rest. It has no timer while there are no spans.
+/// Exports spans until `stop`, and then tries briefly to export the rest. It has no timer while
+/// there are no spans.
 pub async fn export_spans(
     settings: TraceSettings,
     resource: Resource,
@@ -92,15 +120,28 @@ pub async fn export_spans(
     counters: SpanCounters,
     stop: CancellationToken,
 ) {
-    let TraceSettings { destination, batch: size, delay, deadline, .. } = settings;
-    let mut exporter =
-        Exporter { collector: Collector::new(Signal::Traces, destination, counters.failures.clone()), resource, counters, batch: Vec::new() };
+    let TraceSettings {
+        destination,
+        batch: size,
+        delay,
+        deadline,
+        ..
+    } = settings;
+    let mut exporter = Exporter {
+        collector: Collector::new(Signal::Traces, destination, counters.failures.clone()),
+        resource,
+        counters,
+        batch: Vec::new(),
+    };
     let run = async {
         while queue.recv_many(&mut exporter.batch, size).await > 0 {
             let due = Instant::now() + delay;
             while exporter.batch.len() < size {
                 let room = size - exporter.batch.len();
-                if !timeout_at(due, queue.recv_many(&mut exporter.batch, room)).await.is_ok_and(|received| received > 0) {
+                if !timeout_at(due, queue.recv_many(&mut exporter.batch, room))
+                    .await
+                    .is_ok_and(|received| received > 0)
+                {
                     break;
                 }
             }

@@ -7,8 +7,8 @@ use crate::{
     signer::Signer,
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, PublicKeyData, SanType,
-    SerialNumber, string::Ia5String,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, string::Ia5String,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,8 @@ pub const DEFAULT_CA_EXPIRY: Duration = Duration::from_secs(3650 * 24 * 3600);
 pub const DEFAULT_WORKLOAD_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 /// Common name of the CA of Envoy admin listeners.
 pub const ADMIN_CA_COMMON_NAME: &str = "Envoy Admin CA";
-/// Certificates are valid from this long before they are made, because the clock of a peer may be behind. Kuma allows 10 s.
+/// Certificates are valid from this long before they are made, because the clock of a peer may be
+/// behind. Kuma allows 10 s.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
 /// A certificate (or chain) and its private key.
@@ -37,7 +38,9 @@ pub struct PemPair {
 
 impl std::fmt::Debug for PemPair {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PemPair").field("cert_pem", &self.cert_pem).finish_non_exhaustive()
+        f.debug_struct("PemPair")
+            .field("cert_pem", &self.cert_pem)
+            .finish_non_exhaustive()
     }
 }
 
@@ -51,8 +54,14 @@ impl PemPair {
     /// # Errors
     /// A certificate or a key is missing or damaged.
     pub fn from_bundle(data: &str) -> Result<PemPair> {
-        let cert_pem = certificates_der(data)?.iter().map(|der| pem::encode("CERTIFICATE", der)).collect();
-        Ok(PemPair { cert_pem, key_pem: key::private_pem(&private_key_der(data)?)? })
+        let cert_pem = certificates_der(data)?
+            .iter()
+            .map(|der| pem::encode("CERTIFICATE", der))
+            .collect();
+        Ok(PemPair {
+            cert_pem,
+            key_pem: key::private_pem(&private_key_der(data)?)?,
+        })
     }
 }
 
@@ -73,7 +82,10 @@ pub struct WorkloadCertificate {
 
 impl std::fmt::Debug for WorkloadCertificate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WorkloadCertificate").field("serial", &self.serial).field("not_after", &self.not_after).finish_non_exhaustive()
+        f.debug_struct("WorkloadCertificate")
+            .field("serial", &self.serial)
+            .field("not_after", &self.not_after)
+            .finish_non_exhaustive()
     }
 }
 
@@ -91,7 +103,9 @@ pub(crate) fn crypto(e: rcgen::Error) -> Error {
 }
 
 pub(crate) fn seconds(at: SystemTime) -> Result<OffsetDateTime> {
-    let since = at.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| Error::Time)?;
+    let since = at
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_err(|_| Error::Time)?;
     let since = i64::try_from(since.as_secs()).map_err(|_| Error::Time)?;
     OffsetDateTime::from_unix_timestamp(since).map_err(|_| Error::Time)
 }
@@ -99,17 +113,25 @@ pub(crate) fn seconds(at: SystemTime) -> Result<OffsetDateTime> {
 /// Truncated to what a certificate holds: whole seconds.
 fn instant(at: OffsetDateTime) -> SystemTime {
     let since = u64::try_from(at.unix_timestamp()).unwrap_or(0);
-    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(since)).unwrap_or(SystemTime::UNIX_EPOCH)
+    SystemTime::UNIX_EPOCH
+        .checked_add(Duration::from_secs(since))
+        .unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-/// Random in [2^126, 2^127): DER integers are signed, so with the first octet in 0x40..=0x7f all 16 octets are written as they are.
+/// Random in [2^126, 2^127): DER integers are signed, so with the first octet in 0x40..=0x7f all 16
+/// octets are written as they are.
 pub(crate) fn random_serial() -> SerialNumber {
     let mut bytes: [u8; 16] = crate::random();
     bytes[0] = (bytes[0] & 0x3f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }
 
-pub(crate) fn validity(params: &mut CertificateParams, from: SystemTime, skew: Duration, to: SystemTime) -> Result<()> {
+pub(crate) fn validity(
+    params: &mut CertificateParams,
+    from: SystemTime,
+    skew: Duration,
+    to: SystemTime,
+) -> Result<()> {
     params.not_before = seconds(from.checked_sub(skew).ok_or(Error::Time)?)?;
     params.not_after = seconds(to)?;
     Ok(())
@@ -125,35 +147,74 @@ pub(crate) fn empty_params() -> CertificateParams {
     params
 }
 
-/// Our own server certificate: self-signed P-256, empty subject, CA:TRUE (clients get it as their CA bundle), SANs as given, valid from five
-/// minutes before `now` for ten years. (Kuma makes an RSA key; the shape is otherwise its own.)
+/// Our own server certificate: self-signed P-256, empty subject, CA:TRUE (clients get it as their
+/// CA bundle), SANs as given, valid from five minutes before `now` for ten years. (Kuma makes an
+/// RSA key; the shape is otherwise its own.)
 ///
 /// # Errors
 /// A host name that is not ASCII.
-pub fn self_signed_server(hostnames: &[String], ips: &[IpAddr], now: SystemTime) -> Result<PemPair> {
+pub fn self_signed_server(
+    hostnames: &[String],
+    ips: &[IpAddr],
+    now: SystemTime,
+) -> Result<PemPair> {
     let mut params = empty_params();
     let start = now.checked_sub(CLOCK_SKEW).ok_or(Error::Time)?;
-    validity(&mut params, start, Duration::ZERO, start.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?)?;
+    validity(
+        &mut params,
+        start,
+        Duration::ZERO,
+        start.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?,
+    )?;
     params.serial_number = Some(random_serial());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyEncipherment,
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyCertSign,
+    ];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     for name in hostnames {
-        params.subject_alt_names.push(SanType::DnsName(ascii(name)?));
+        params
+            .subject_alt_names
+            .push(SanType::DnsName(ascii(name)?));
     }
-    params.subject_alt_names.extend(ips.iter().copied().map(SanType::IpAddress));
+    params
+        .subject_alt_names
+        .extend(ips.iter().copied().map(SanType::IpAddress));
     let key = key::p256()?;
     let cert = params.self_signed(&key).map_err(crypto)?;
-    Ok(PemPair { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
+    Ok(PemPair {
+        cert_pem: cert.pem(),
+        key_pem: key.serialize_pem(),
+    })
 }
 
-fn root(common_name: &str, uri: Option<String>, serial: SerialNumber, rsa_bits: u32, expiry: Duration, now: SystemTime) -> Result<PemPair> {
+fn root(
+    common_name: &str,
+    uri: Option<String>,
+    serial: SerialNumber,
+    rsa_bits: u32,
+    expiry: Duration,
+    now: SystemTime,
+) -> Result<PemPair> {
     let mut params = empty_params();
-    validity(&mut params, now, CLOCK_SKEW, now.checked_add(expiry).ok_or(Error::Time)?)?;
+    validity(
+        &mut params,
+        now,
+        CLOCK_SKEW,
+        now.checked_add(expiry).ok_or(Error::Time)?,
+    )?;
     params.serial_number = Some(serial);
-    params.distinguished_name.push(DnType::OrganizationName, "Kuma");
-    params.distinguished_name.push(DnType::OrganizationalUnitName, "Mesh");
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "Kuma");
+    params
+        .distinguished_name
+        .push(DnType::OrganizationalUnitName, "Mesh");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     if let Some(uri) = uri {
@@ -168,7 +229,10 @@ fn root(common_name: &str, uri: Option<String>, serial: SerialNumber, rsa_bits: 
         bits => key::rsa(bits)?,
     };
     let cert = params.self_signed(&key).map_err(crypto)?;
-    Ok(PemPair { cert_pem: cert.pem(), key_pem })
+    Ok(PemPair {
+        cert_pem: cert.pem(),
+        key_pem,
+    })
 }
 
 /// Serial of Kuma's CAs of meshes: they are told apart by key, never by serial.
@@ -176,46 +240,86 @@ fn no_serial() -> SerialNumber {
     SerialNumber::from_slice(&[0])
 }
 
-/// The CA of a `builtin` backend: serial 0, `O=Kuma, OU=Mesh, CN=<mesh>`, URI SAN `spiffe://<mesh>`, valid from `now` − 5 min to `now` + `expiry`.
-/// `rsa_bits` 0 means a P-256 key, which signs thirty times as fast as Kuma's default of RSA 2048; sizes that the library lacks are rounded up
-/// (2048, 3072, 4096), and their keys take long to make.
+/// The CA of a `builtin` backend: serial 0, `O=Kuma, OU=Mesh, CN=<mesh>`, URI SAN
+/// `spiffe://<mesh>`, valid from `now` − 5 min to `now` + `expiry`. `rsa_bits` 0 means a P-256 key,
+/// which signs thirty times as fast as Kuma's default of RSA 2048; sizes that the library lacks are
+/// rounded up (2048, 3072, 4096), and their keys take long to make.
 ///
 /// # Errors
 /// More than 4096 bits; a life beyond the year 9999.
 pub fn builtin_ca(mesh: &str, rsa_bits: u32, expiry: Duration, now: SystemTime) -> Result<PemPair> {
-    root(mesh, Some(format!("spiffe://{mesh}")), no_serial(), rsa_bits, expiry, now)
+    root(
+        mesh,
+        Some(format!("spiffe://{mesh}")),
+        no_serial(),
+        rsa_bits,
+        expiry,
+        now,
+    )
 }
 
-/// The CA of the Envoy admin listeners: P-256, serial 0, `O=Kuma, OU=Mesh, CN=Envoy Admin CA`, ten years.
+/// The CA of the Envoy admin listeners: P-256, serial 0, `O=Kuma, OU=Mesh, CN=Envoy Admin CA`, ten
+/// years.
 ///
 /// # Errors
 /// The library cannot make a key.
 pub fn envoy_admin_ca(now: SystemTime) -> Result<PemPair> {
-    root(ADMIN_CA_COMMON_NAME, None, no_serial(), 0, DEFAULT_CA_EXPIRY, now)
+    root(
+        ADMIN_CA_COMMON_NAME,
+        None,
+        no_serial(),
+        0,
+        DEFAULT_CA_EXPIRY,
+        now,
+    )
 }
 
-/// The CA that the control plane makes for a MeshIdentity: as that of a mesh with the name of the trust domain, with a random serial and a P-256
-/// key, for ten years.
+/// The CA that the control plane makes for a MeshIdentity: as that of a mesh with the name of the
+/// trust domain, with a random serial and a P-256 key, for ten years.
 ///
 /// # Errors
 /// A trust domain that is not ASCII.
 pub fn identity_ca(trust_domain: &str, now: SystemTime) -> Result<PemPair> {
-    root(trust_domain, Some(format!("spiffe://{trust_domain}")), random_serial(), 0, DEFAULT_CA_EXPIRY, now)
+    root(
+        trust_domain,
+        Some(format!("spiffe://{trust_domain}")),
+        random_serial(),
+        0,
+        DEFAULT_CA_EXPIRY,
+        now,
+    )
 }
 
 /// The URI SANs of a [workload certificate](Ca::workload_certificate).
-pub fn workload_uris(mesh: &str, services: &BTreeSet<String>, tags: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
-    let of_tags = tags.iter().flat_map(|(tag, values)| values.iter().map(move |value| format!("kuma://{tag}/{value}")));
-    services.iter().map(|service| format!("spiffe://{mesh}/{service}")).chain(of_tags).collect()
+pub fn workload_uris(
+    mesh: &str,
+    services: &BTreeSet<String>,
+    tags: &BTreeMap<String, BTreeSet<String>>,
+) -> Vec<String> {
+    let of_tags = tags.iter().flat_map(|(tag, values)| {
+        values
+            .iter()
+            .map(move |value| format!("kuma://{tag}/{value}"))
+    });
+    services
+        .iter()
+        .map(|service| format!("spiffe://{mesh}/{service}"))
+        .chain(of_tags)
+        .collect()
 }
 
 impl Ca {
     /// The URI by which the certificate of an admin listener names its proxy.
     pub fn admin_identity(kind: &str, mesh: &str, name: &str) -> String {
-        format!("ikada://proxy/{kind}/{}/{}", mesh.escape_default(), name.escape_default())
+        format!(
+            "ikada://proxy/{kind}/{}/{}",
+            mesh.escape_default(),
+            name.escape_default()
+        )
     }
 
-    /// Parses certificate chain and key. Certificates are signed in the name of the chain's first certificate.
+    /// Parses certificate chain and key. Certificates are signed in the name of the chain's first
+    /// certificate.
     ///
     /// # Errors
     /// Either text is damaged, or the key is not the first certificate's.
@@ -229,8 +333,16 @@ impl Ca {
         }
         let signer = Signer::new(first, key)?;
         let is_root = |der: &[u8]| parse_certificate(der).is_ok_and(|c| c.is_self_issued);
-        let intermediates = chain.iter().filter(|der| !is_root(der)).map(|der| pem::encode("CERTIFICATE", der)).collect();
-        Ok(Ca { signer, info, intermediates })
+        let intermediates = chain
+            .iter()
+            .filter(|der| !is_root(der))
+            .map(|der| pem::encode("CERTIFICATE", der))
+            .collect();
+        Ok(Ca {
+            signer,
+            info,
+            intermediates,
+        })
     }
 
     /// From a [`PemPair`].
@@ -247,13 +359,21 @@ impl Ca {
     }
 
     /// Signs a certificate and returns it as PEM.
-    pub(crate) fn sign(&self, params: &CertificateParams, public_key: &impl PublicKeyData) -> Result<String> {
+    pub(crate) fn sign(
+        &self,
+        params: &CertificateParams,
+        public_key: &impl PublicKeyData,
+    ) -> Result<String> {
         self.signer.sign(params, public_key)
     }
 
     fn issue(&self, mut params: CertificateParams) -> Result<(String, String, String)> {
         let serial = random_serial();
-        let hex = serial.to_bytes().iter().map(|b| format!("{b:02x}")).collect();
+        let hex = serial
+            .to_bytes()
+            .iter()
+            .map(|b| format!("{b:02x}"))
+            .collect();
         params.serial_number = Some(serial);
         params.use_authority_key_identifier_extension = true;
         // An X509-SVID must have basic constraints with `cA: false`.
@@ -262,10 +382,12 @@ impl Ca {
         Ok((self.sign(&params, &key)?, key.serialize_pem(), hex))
     }
 
-    /// The identity of a data plane proxy: a P-256 leaf with empty subject and URI SANs `spiffe://<mesh>/<service>` for each service
-    /// (sorted), then `kuma://<tag>/<value>` for every tag and value (sorted). `services` are the values of `kuma.io/service`, or the label
-    /// `kuma.io/workload` for a proxy without one; `tags` is the proxy's tag set. Key usage keyEncipherment, keyAgreement,
-    /// digitalSignature; extended key usage serverAuth and clientAuth. A life beyond the year 9999 ends with the CA's.
+    /// The identity of a data plane proxy: a P-256 leaf with empty subject and URI SANs
+    /// `spiffe://<mesh>/<service>` for each service (sorted), then `kuma://<tag>/<value>` for every
+    /// tag and value (sorted). `services` are the values of `kuma.io/service`, or the label
+    /// `kuma.io/workload` for a proxy without one; `tags` is the proxy's tag set. Key usage
+    /// keyEncipherment, keyAgreement, digitalSignature; extended key usage serverAuth and
+    /// clientAuth. A life beyond the year 9999 ends with the CA's.
     ///
     /// # Errors
     /// A tag that is not ASCII; a clock before 1970.
@@ -280,12 +402,17 @@ impl Ca {
         self.certificate_of(&workload_uris(mesh, services, tags), expiry, now)
     }
 
-    /// The certificate of a workload with a MeshIdentity: the same with its SPIFFE id and no other name. The CA's own follow it, unless that is a
-    /// root: Envoy needs all up to the root.
+    /// The certificate of a workload with a MeshIdentity: the same with its SPIFFE id and no other
+    /// name. The CA's own follow it, unless that is a root: Envoy needs all up to the root.
     ///
     /// # Errors
     /// An id that is not ASCII; a clock before 1970.
-    pub fn identity_certificate(&self, spiffe_id: &str, expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
+    pub fn identity_certificate(
+        &self,
+        spiffe_id: &str,
+        expiry: Duration,
+        now: SystemTime,
+    ) -> Result<WorkloadCertificate> {
         self.chained_certificate(&[spiffe_id.to_owned()], expiry, now)
     }
 
@@ -293,7 +420,12 @@ impl Ca {
     ///
     /// # Errors
     /// A URI is not ASCII, or the clock is before 1970.
-    pub fn chained_certificate(&self, uris: &[String], expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
+    pub fn chained_certificate(
+        &self,
+        uris: &[String],
+        expiry: Duration,
+        now: SystemTime,
+    ) -> Result<WorkloadCertificate> {
         let mut certificate = self.certificate_of(uris, expiry, now)?;
         certificate.chain_pem.push_str(&self.intermediates);
         Ok(certificate)
@@ -303,41 +435,82 @@ impl Ca {
     ///
     /// # Errors
     /// A URI is not ASCII, or the clock is before 1970.
-    pub fn certificate_of(&self, uris: &[String], expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
+    pub fn certificate_of(
+        &self,
+        uris: &[String],
+        expiry: Duration,
+        now: SystemTime,
+    ) -> Result<WorkloadCertificate> {
         let mut params = empty_params();
-        // A life that no certificate can hold must not leave a whole mesh without identities: nothing outlives its CA usefully.
-        let end = now.checked_add(expiry).filter(|end| seconds(*end).is_ok()).unwrap_or(self.info.not_after);
+        // A life that no certificate can hold must not leave a whole mesh without identities:
+        // nothing outlives its CA usefully.
+        let end = now
+            .checked_add(expiry)
+            .filter(|end| seconds(*end).is_ok())
+            .unwrap_or(self.info.not_after);
         validity(&mut params, now, CLOCK_SKEW, end)?;
         let (not_before, not_after) = (instant(params.not_before), instant(params.not_after));
         for uri in uris {
             params.subject_alt_names.push(SanType::URI(ascii(uri)?));
         }
-        params.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyAgreement, KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.key_usages = vec![
+            KeyUsagePurpose::KeyEncipherment,
+            KeyUsagePurpose::KeyAgreement,
+            KeyUsagePurpose::DigitalSignature,
+        ];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         let (chain_pem, key_pem, serial) = self.issue(params)?;
-        Ok(WorkloadCertificate { chain_pem, key_pem, not_before, not_after, serial })
+        Ok(WorkloadCertificate {
+            chain_pem,
+            key_pem,
+            not_before,
+            not_after,
+            serial,
+        })
     }
 
-    /// Server certificate of a proxy's admin listener: P-256, SANs = `addresses` (IPs as IP, URIs as URI, others as DNS names), serverAuth, ten years.
-    /// Call it on the Envoy admin CA.
+    /// Server certificate of a proxy's admin listener: P-256, SANs = `addresses` (IPs as IP, URIs
+    /// as URI, others as DNS names), serverAuth, ten years. Call it on the Envoy admin CA.
     ///
     /// # Errors
     /// An address that is not ASCII.
-    pub fn admin_server_certificate(&self, addresses: &[String], now: SystemTime) -> Result<PemPair> {
+    pub fn admin_server_certificate(
+        &self,
+        addresses: &[String],
+        now: SystemTime,
+    ) -> Result<PemPair> {
         self.server(addresses, ExtendedKeyUsagePurpose::ServerAuth, now)
     }
 
-    /// Client certificate with which the control plane calls admin listeners: DNS SAN `kuma-cp`, clientAuth, ten years.
+    /// Client certificate with which the control plane calls admin listeners: DNS SAN `kuma-cp`,
+    /// clientAuth, ten years.
     ///
     /// # Errors
     /// The library cannot sign.
     pub fn admin_client_certificate(&self, now: SystemTime) -> Result<PemPair> {
-        self.server(&["kuma-cp".to_owned()], ExtendedKeyUsagePurpose::ClientAuth, now)
+        self.server(
+            &["kuma-cp".to_owned()],
+            ExtendedKeyUsagePurpose::ClientAuth,
+            now,
+        )
     }
 
-    fn server(&self, names: &[String], usage: ExtendedKeyUsagePurpose, now: SystemTime) -> Result<PemPair> {
+    fn server(
+        &self,
+        names: &[String],
+        usage: ExtendedKeyUsagePurpose,
+        now: SystemTime,
+    ) -> Result<PemPair> {
         let mut params = empty_params();
-        validity(&mut params, now, CLOCK_SKEW, now.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?)?;
+        validity(
+            &mut params,
+            now,
+            CLOCK_SKEW,
+            now.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?,
+        )?;
         for name in names {
             params.subject_alt_names.push(match name.parse::<IpAddr>() {
                 Ok(ip) => SanType::IpAddress(ip),
@@ -345,7 +518,10 @@ impl Ca {
                 Err(_) => SanType::DnsName(ascii(name)?),
             });
         }
-        params.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature];
+        params.key_usages = vec![
+            KeyUsagePurpose::KeyEncipherment,
+            KeyUsagePurpose::DigitalSignature,
+        ];
         params.extended_key_usages = vec![usage];
         let (cert_pem, key_pem, _) = self.issue(params)?;
         Ok(PemPair { cert_pem, key_pem })

@@ -48,27 +48,47 @@ pub struct CertInfo {
 }
 
 impl CertInfo {
-    /// Whether a client that connects to `host` (IP or DNS name, no port) would accept this server certificate's names. A leading
-    /// wildcard label stands for one label; an address may be written in any way.
+    /// Whether a client that connects to `host` (IP or DNS name, no port) would accept this server
+    /// certificate's names. A leading wildcard label stands for one label; an address may be
+    /// written in any way.
     pub fn covers_host(&self, host: &str) -> bool {
-        if let Ok(ip) = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
-            return self.ip_addresses.iter().any(|own| own.to_canonical() == ip.to_canonical());
+        if let Ok(ip) = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .parse::<IpAddr>()
+        {
+            return self
+                .ip_addresses
+                .iter()
+                .any(|own| own.to_canonical() == ip.to_canonical());
         }
         let host = host.trim_end_matches('.');
-        self.dns_names.iter().any(|name| match name.strip_prefix("*.") {
-            Some(parent) => host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(parent)),
-            None => name.eq_ignore_ascii_case(host),
-        })
+        self.dns_names
+            .iter()
+            .any(|name| match name.strip_prefix("*.") {
+                Some(parent) => host.split_once('.').is_some_and(|(label, rest)| {
+                    !label.is_empty() && rest.eq_ignore_ascii_case(parent)
+                }),
+                None => name.eq_ignore_ascii_case(host),
+            })
     }
     /// DNS names, then IP addresses, as text.
     pub fn sans(&self) -> Vec<String> {
-        self.dns_names.iter().cloned().chain(self.ip_addresses.iter().map(IpAddr::to_string)).collect()
+        self.dns_names
+            .iter()
+            .cloned()
+            .chain(self.ip_addresses.iter().map(IpAddr::to_string))
+            .collect()
     }
 }
 
 fn instant(seconds: i64) -> SystemTime {
     let distance = Duration::from_secs(seconds.unsigned_abs());
-    let at = if seconds < 0 { SystemTime::UNIX_EPOCH.checked_sub(distance) } else { SystemTime::UNIX_EPOCH.checked_add(distance) };
+    let at = if seconds < 0 {
+        SystemTime::UNIX_EPOCH.checked_sub(distance)
+    } else {
+        SystemTime::UNIX_EPOCH.checked_add(distance)
+    };
     at.unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
@@ -102,7 +122,11 @@ pub fn parse_certificate(der: &[u8]) -> Result<CertInfo> {
         issuer: cert.issuer().to_string(),
         not_before: instant(cert.validity().not_before.timestamp()),
         not_after: instant(cert.validity().not_after.timestamp()),
-        serial: cert.raw_serial().iter().map(|b| format!("{b:02x}")).collect(),
+        serial: cert
+            .raw_serial()
+            .iter()
+            .map(|b| format!("{b:02x}"))
+            .collect(),
         public_key: cert.public_key().raw.to_vec(),
     };
     if let Some(names) = cert.subject_alternative_name().map_err(|e| bad(&e))? {
@@ -136,7 +160,11 @@ pub(crate) fn bundle_der(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
 /// # Errors
 /// It has no certificate, or one that cannot be read.
 pub fn check_bundle(pem: &str) -> Result<()> {
-    bundle_der(pem)?.iter().try_for_each(|der| X509Certificate::from_der(der).map(drop).map_err(|e| Error::Certificate(e.to_string())))
+    bundle_der(pem)?.iter().try_for_each(|der| {
+        X509Certificate::from_der(der)
+            .map(drop)
+            .map_err(|e| Error::Certificate(e.to_string()))
+    })
 }
 
 fn at_most(max: usize, pem: &str) -> Result<Vec<CertificateDer<'static>>> {
@@ -144,10 +172,16 @@ fn at_most(max: usize, pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     for cert in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         chain.push(cert.map_err(|e| Error::Certificate(e.to_string()))?);
         if chain.len() > max {
-            return Err(Error::Certificate(format!("more than {max} certificates in one text")));
+            return Err(Error::Certificate(format!(
+                "more than {max} certificates in one text"
+            )));
         }
     }
-    if chain.is_empty() { Err(Error::NoPem("certificate")) } else { Ok(chain) }
+    if chain.is_empty() {
+        Err(Error::NoPem("certificate"))
+    } else {
+        Ok(chain)
+    }
 }
 
 /// PEM text of one certificate (DER).
@@ -168,7 +202,10 @@ pub fn private_key_der(pem: &str) -> Result<PrivateKeyDer<'static>> {
 /// # Errors
 /// As [`certificates_der`] and [`parse_certificate`].
 pub fn parse_chain(pem: &str) -> Result<Vec<CertInfo>> {
-    certificates_der(pem)?.iter().map(|der| parse_certificate(der)).collect()
+    certificates_der(pem)?
+        .iter()
+        .map(|der| parse_certificate(der))
+        .collect()
 }
 
 /// Whether the private key belongs to the first certificate.
@@ -181,10 +218,22 @@ pub fn key_matches(cert_pem: &str, key_pem: &str) -> Result<bool> {
     Ok(key::signing_key(key_pem)?.subject_public_key_info() == leaf.public_key)
 }
 
-/// Whether the first certificate has an EC key, and a key usage without `digitalSignature`. Envoy does not load such a one as its own.
+/// Whether the first certificate has an EC key, and a key usage without `digitalSignature`. Envoy
+/// does not load such a one as its own.
 pub fn forbids_handshakes(cert_pem: &str) -> bool {
     let chain = certificates_der(cert_pem).unwrap_or_default();
-    let Some((_, leaf)) = chain.first().and_then(|der| X509Certificate::from_der(der).ok()) else { return false };
-    let is_ec = leaf.public_key().algorithm.algorithm == x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
-    is_ec && leaf.key_usage().ok().flatten().is_some_and(|usage| !usage.value.digital_signature())
+    let Some((_, leaf)) = chain
+        .first()
+        .and_then(|der| X509Certificate::from_der(der).ok())
+    else {
+        return false;
+    };
+    let is_ec = leaf.public_key().algorithm.algorithm
+        == x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
+    is_ec
+        && leaf
+            .key_usage()
+            .ok()
+            .flatten()
+            .is_some_and(|usage| !usage.value.digital_signature())
 }

@@ -11,8 +11,9 @@ pub(crate) fn p256() -> Result<KeyPair> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|e| Error::Crypto(e.to_string()))
 }
 
-/// A fresh RSA key in PKCS#8. Sizes between those of the library are rounded up, smaller ones become 2048 bits. 8192 bits are not made: they
-/// take ten seconds and more of a core, and every handshake of a mesh with such a CA pays for them.
+/// A fresh RSA key in PKCS#8. Sizes between those of the library are rounded up, smaller ones
+/// become 2048 bits. 8192 bits are not made: they take ten seconds and more of a core, and every
+/// handshake of a mesh with such a CA pays for them.
 fn rsa_pkcs8(bits: u32) -> Result<Vec<u8>> {
     let size = match bits {
         0..=2048 => rsa::KeySize::Rsa2048,
@@ -20,16 +21,22 @@ fn rsa_pkcs8(bits: u32) -> Result<Vec<u8>> {
         3073..=4096 => rsa::KeySize::Rsa4096,
         _ => return Err(Error::RsaBits(bits)),
     };
-    let key = rsa::KeyPair::generate(size).map_err(|_| Error::Crypto("no RSA key could be generated".to_owned()))?;
-    let der = key.as_der().map_err(|_| Error::Crypto("RSA key cannot be encoded".to_owned()))?;
+    let key = rsa::KeyPair::generate(size)
+        .map_err(|_| Error::Crypto("no RSA key could be generated".to_owned()))?;
+    let der = key
+        .as_der()
+        .map_err(|_| Error::Crypto("RSA key cannot be encoded".to_owned()))?;
     Ok(der.as_ref().to_vec())
 }
 
 /// A fresh RSA key and its PKCS#1 PEM (`RSA PRIVATE KEY`, as Kuma stores it).
 pub(crate) fn rsa(bits: u32) -> Result<(KeyPair, String)> {
     let pkcs8 = rsa_pkcs8(bits)?;
-    let key = KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8.as_slice()), &PKCS_RSA_SHA256)
-        .map_err(|e| Error::Crypto(e.to_string()))?;
+    let key = KeyPair::from_pkcs8_der_and_sign_algo(
+        &PrivatePkcs8KeyDer::from(pkcs8.as_slice()),
+        &PKCS_RSA_SHA256,
+    )
+    .map_err(|e| Error::Crypto(e.to_string()))?;
     Ok((key, pem::encode("RSA PRIVATE KEY", pkcs8_inner(&pkcs8)?)))
 }
 
@@ -51,20 +58,23 @@ pub(crate) fn rsa_private_der(data: &[u8]) -> Result<Vec<u8>> {
         Ok(_) => return Err(Error::Key("not an RSA key".to_owned())),
         Err(_) => data.to_vec(),
     };
-    rsa::KeyPair::from_der(&der).map_err(|e| Error::Key(format!("not an RSA private key ({e})")))?;
+    rsa::KeyPair::from_der(&der)
+        .map_err(|e| Error::Key(format!("not an RSA private key ({e})")))?;
     Ok(der)
 }
 
 /// The PKCS#1 `RSAPublicKey` of an RSA private key in PKCS#1 DER.
 pub(crate) fn rsa_public_of(private: &[u8]) -> Result<Vec<u8>> {
     use aws_lc_rs::signature::KeyPair as _;
-    let key = rsa::KeyPair::from_der(private).map_err(|e| Error::Key(format!("not an RSA private key ({e})")))?;
+    let key = rsa::KeyPair::from_der(private)
+        .map_err(|e| Error::Key(format!("not an RSA private key ({e})")))?;
     Ok(key.public_key().as_ref().to_vec())
 }
 
 /// Any private key in PEM (PKCS#8, PKCS#1, SEC 1) ready to sign certificates.
 pub(crate) fn signing_key(pem: &str) -> Result<KeyPair> {
-    let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::NoPem("private key"))?;
+    let der =
+        PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::NoPem("private key"))?;
     KeyPair::try_from(&der).map_err(|e| Error::Key(e.to_string()))
 }
 

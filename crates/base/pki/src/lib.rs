@@ -1,10 +1,12 @@
 //! Certificate authorities, certificates, signing keys and JWT tokens.
 //!
-//! Everything here works on PEM texts and plain values. The wall clock is passed in as [`std::time::SystemTime`]; randomness (keys, serial
-//! numbers, token ids) comes from the operating system through aws-lc-rs. Nothing is read from disk, network or environment.
+//! Everything here works on PEM texts and plain values. The wall clock is passed in as
+//! [`std::time::SystemTime`]; randomness (keys, serial numbers, token ids) comes from the operating
+//! system through aws-lc-rs. Nothing is read from disk, network or environment.
 //!
-//! Making an RSA key ([`builtin_ca`], [`envoy_admin_ca`], [`token::generate_signing_key`]) takes 50 ms to several seconds of CPU: call these
-//! from `spawn_blocking`. Everything else is far below a millisecond.
+//! Making an RSA key ([`builtin_ca`], [`envoy_admin_ca`], [`token::generate_signing_key`]) takes
+//! 50 ms to several seconds of CPU: call these from `spawn_blocking`. Everything else is far below
+//! a millisecond.
 
 mod ca;
 mod cert;
@@ -24,15 +26,22 @@ pub mod token;
 mod trial;
 
 pub use ca::{
-    ADMIN_CA_COMMON_NAME, Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY, PemPair, WorkloadCertificate, builtin_ca, envoy_admin_ca, identity_ca,
-    self_signed_server, workload_uris,
+    ADMIN_CA_COMMON_NAME, Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY, PemPair,
+    WorkloadCertificate, builtin_ca, envoy_admin_ca, identity_ca, self_signed_server,
+    workload_uris,
 };
 pub use cert::{
-    CertInfo, certificate_pem, certificates_der, check_bundle, forbids_handshakes, key_matches, parse_certificate, parse_chain, private_key_der,
+    CertInfo, certificate_pem, certificates_der, check_bundle, forbids_handshakes, key_matches,
+    parse_certificate, parse_chain, private_key_der,
 };
-pub use cluster::{CLUSTER_CA_EXPIRY, CertificateRequest, certificate_fingerprint, certificate_request, cluster_ca, generate_key, sha256};
+pub use cluster::{
+    CLUSTER_CA_EXPIRY, CertificateRequest, certificate_fingerprint, certificate_request,
+    cluster_ca, generate_key, sha256,
+};
 pub use error::Error;
-pub use external::{ExternalLeaf, LeafFlaw, anchor, path_length, signing_request, signing_request_with_dns};
+pub use external::{
+    ExternalLeaf, LeafFlaw, anchor, path_length, signing_request, signing_request_with_dns,
+};
 pub use library::{fips_line, install_provider, random};
 pub use listener::{BundleFlaw, ServerKey, server_bundle};
 pub use mac::MacKey;

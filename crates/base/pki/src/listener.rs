@@ -46,17 +46,27 @@ pub enum BundleFlaw {
     KeyUsage,
 }
 
-/// Splits a PEM text with a private key and a certificate chain, of which the server's own certificate comes first.
+/// Splits a PEM text with a private key and a certificate chain, of which the server's own
+/// certificate comes first.
 ///
 /// # Errors
 /// Envoy would not load it.
 pub fn server_bundle(pem: &str) -> Result<(ServerKey, PemPair), BundleFlaw> {
-    let chain = parse_chain(pem).and_then(|_| certificates_der(pem)).map_err(|_| BundleFlaw::NoCertificate)?;
-    if PrivateKeyDer::pem_slice_iter(pem.as_bytes()).take(2).count() != 1 {
+    let chain = parse_chain(pem)
+        .and_then(|_| certificates_der(pem))
+        .map_err(|_| BundleFlaw::NoCertificate)?;
+    if PrivateKeyDer::pem_slice_iter(pem.as_bytes())
+        .take(2)
+        .count()
+        != 1
+    {
         return Err(BundleFlaw::KeyCount);
     }
     let pair = PemPair::from_bundle(pem).map_err(|_| BundleFlaw::KeyCount)?;
-    let (_, leaf) = chain.first().and_then(|der| X509Certificate::from_der(der).ok()).ok_or(BundleFlaw::NoCertificate)?;
+    let (_, leaf) = chain
+        .first()
+        .and_then(|der| X509Certificate::from_der(der).ok())
+        .ok_or(BundleFlaw::NoCertificate)?;
     let key = match &leaf.public_key().algorithm.algorithm {
         oid if *oid == OID_PKCS1_RSAENCRYPTION => ServerKey::Rsa,
         oid if *oid == OID_KEY_TYPE_EC_PUBLIC_KEY => ServerKey::Ecdsa,
@@ -65,5 +75,9 @@ pub fn server_bundle(pem: &str) -> Result<(ServerKey, PemPair), BundleFlaw> {
     if !key_matches(&pair.cert_pem, &pair.key_pem).map_err(|_| BundleFlaw::KeyType)? {
         return Err(BundleFlaw::Mismatch);
     }
-    if forbids_handshakes(&pair.cert_pem) { Err(BundleFlaw::KeyUsage) } else { Ok((key, pair)) }
+    if forbids_handshakes(&pair.cert_pem) {
+        Err(BundleFlaw::KeyUsage)
+    } else {
+        Ok((key, pair))
+    }
 }

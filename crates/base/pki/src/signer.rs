@@ -1,10 +1,13 @@
 //! Signs certificates with the exact subject of a CA as their issuer.
 //!
-//! rcgen keeps a name as a map from attribute to value, which loses repeated attributes (`DC=org, DC=example`), multi-valued RDNs and some string
-//! types. So rcgen encodes the certificate without an issuer and without a signature, and both are added here.
+//! rcgen keeps a name as a map from attribute to value, which loses repeated attributes
+//! (`DC=org, DC=example`), multi-valued RDNs and some string types. So rcgen encodes the
+//! certificate without an issuer and without a signature, and both are added here.
 
 use crate::{Error, Result, ca::crypto, ca::empty_params, pem};
-use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
+use rcgen::{
+    CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey,
+};
 use x509_parser::{
     asn1_rs::Any,
     prelude::{FromDer, ParsedExtension, X509Certificate},
@@ -12,7 +15,8 @@ use x509_parser::{
 
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
-/// Position of the issuer in a TBSCertificate: after version, serial number and signature algorithm.
+/// Position of the issuer in a TBSCertificate: after version, serial number and signature
+/// algorithm.
 const ISSUER_FIELD: usize = 3;
 
 #[derive(Debug)]
@@ -43,28 +47,48 @@ impl SigningKey for Unsigned<'_> {
 
 impl Signer {
     pub(crate) fn new(ca_der: &[u8], key: KeyPair) -> Result<Signer> {
-        let (_, ca) = X509Certificate::from_der(ca_der).map_err(|e| Error::Certificate(e.to_string()))?;
-        let key_id = ca.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(KeyIdMethod::PreSpecified(id.0.to_vec())),
-            _ => None,
-        });
-        Ok(Signer { key, name: ca.subject().as_raw().to_vec(), key_id: key_id.unwrap_or(KeyIdMethod::Sha256) })
+        let (_, ca) =
+            X509Certificate::from_der(ca_der).map_err(|e| Error::Certificate(e.to_string()))?;
+        let key_id =
+            ca.iter_extensions()
+                .find_map(|extension| match extension.parsed_extension() {
+                    ParsedExtension::SubjectKeyIdentifier(id) => {
+                        Some(KeyIdMethod::PreSpecified(id.0.to_vec()))
+                    }
+                    _ => None,
+                });
+        Ok(Signer {
+            key,
+            name: ca.subject().as_raw().to_vec(),
+            key_id: key_id.unwrap_or(KeyIdMethod::Sha256),
+        })
     }
 
     /// Returns the certificate as PEM.
-    pub(crate) fn sign(&self, params: &CertificateParams, public_key: &impl PublicKeyData) -> Result<String> {
+    pub(crate) fn sign(
+        &self,
+        params: &CertificateParams,
+        public_key: &impl PublicKeyData,
+    ) -> Result<String> {
         let mut nameless = empty_params();
         nameless.key_identifier_method = self.key_id.clone();
-        let draft = params.signed_by(public_key, &Issuer::new(nameless, Unsigned(&self.key))).map_err(crypto)?;
+        let draft = params
+            .signed_by(public_key, &Issuer::new(nameless, Unsigned(&self.key)))
+            .map_err(crypto)?;
         let parts = elements(draft.der())?;
-        let [to_be_signed, algorithm, _] = parts.as_slice() else { return Err(malformed()) };
+        let [to_be_signed, algorithm, _] = parts.as_slice() else {
+            return Err(malformed());
+        };
         let mut fields = elements(to_be_signed)?;
         *fields.get_mut(ISSUER_FIELD).ok_or_else(malformed)? = &self.name;
         let to_be_signed = encode(SEQUENCE, &fields);
         let signature = self.key.sign(&to_be_signed).map_err(crypto)?;
         // A bit string begins with the number of its unused bits.
         let signature = encode(BIT_STRING, &[&[0], &signature]);
-        Ok(pem::encode("CERTIFICATE", &encode(SEQUENCE, &[&to_be_signed, algorithm, &signature])))
+        Ok(pem::encode(
+            "CERTIFICATE",
+            &encode(SEQUENCE, &[&to_be_signed, algorithm, &signature]),
+        ))
     }
 }
 
@@ -87,7 +111,12 @@ fn elements(sequence: &[u8]) -> Result<Vec<&[u8]>> {
 /// A DER value with these parts as its content.
 fn encode(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
-    let length: Vec<u8> = content.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0).collect();
+    let length: Vec<u8> = content
+        .len()
+        .to_be_bytes()
+        .into_iter()
+        .skip_while(|byte| *byte == 0)
+        .collect();
     let header = match u8::try_from(content.len()) {
         Ok(short) if short < 0x80 => vec![tag, short],
         _ => [&[tag, 0x80 | length.len() as u8][..], &length].concat(),
@@ -111,12 +140,18 @@ mod tests {
     type Attribute<'a> = (&'a [u8], u8, &'a [u8]);
 
     fn name(rdns: &[&[Attribute<'_>]]) -> Vec<u8> {
-        let attribute = |(oid, tag, value): &Attribute<'_>| encode(SEQUENCE, &[&encode(0x06, &[oid]), &encode(*tag, &[value])]);
-        let rdns: Vec<u8> = rdns.iter().flat_map(|rdn| encode(SET, &[&rdn.iter().flat_map(attribute).collect::<Vec<_>>()])).collect();
+        let attribute = |(oid, tag, value): &Attribute<'_>| {
+            encode(SEQUENCE, &[&encode(0x06, &[oid]), &encode(*tag, &[value])])
+        };
+        let rdns: Vec<u8> = rdns
+            .iter()
+            .flat_map(|rdn| encode(SET, &[&rdn.iter().flat_map(attribute).collect::<Vec<_>>()]))
+            .collect();
         encode(SEQUENCE, &[&rdns])
     }
 
-    /// A CA with this subject. Its own signature is not valid, which no verifier checks in a trust anchor.
+    /// A CA with this subject. Its own signature is not valid, which no verifier checks in a trust
+    /// anchor.
     fn ca_named(subject: &[u8]) -> PemPair {
         let (mut params, key) = (empty_params(), key::p256().unwrap());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -126,7 +161,10 @@ mod tests {
         let mut fields = elements(parts[0]).unwrap();
         (fields[ISSUER_FIELD], fields[ISSUER_FIELD + 2]) = (subject, subject);
         let der = encode(SEQUENCE, &[&encode(SEQUENCE, &fields), parts[1], parts[2]]);
-        PemPair { cert_pem: pem::encode("CERTIFICATE", &der), key_pem: key.serialize_pem() }
+        PemPair {
+            cert_pem: pem::encode("CERTIFICATE", &der),
+            key_pem: key.serialize_pem(),
+        }
     }
 
     #[test]
@@ -134,14 +172,21 @@ mod tests {
         let long = [b'x'; 300];
         for subject in [
             name(&[&[(DC, 0x16, b"org")], &[(DC, 0x16, b"example")]]),
-            name(&[&[(OU, 0x13, b"a")], &[(O, 0x0c, b"b")], &[(OU, 0x0c, &long)]]),
+            name(&[
+                &[(OU, 0x13, b"a")],
+                &[(O, 0x0c, b"b")],
+                &[(OU, 0x0c, &long)],
+            ]),
             name(&[&[(O, 0x0c, b"Example"), (OU, 0x0c, b"Platform")]]),
             name(&[&[(O, 0x14, b"M\xfcller")], &[(OU, 0x1e, b"\0I\0T")]]),
         ] {
             let pair = ca_named(&subject);
             assert_eq!(validate_provided(&pair.cert_pem, &pair.key_pem), []);
             let (ca, now) = (Ca::from_pair(&pair).unwrap(), SystemTime::now());
-            let workload = ca.identity_certificate("spiffe://m/web", Duration::from_secs(60), now).unwrap().chain_pem;
+            let workload = ca
+                .identity_certificate("spiffe://m/web", Duration::from_secs(60), now)
+                .unwrap()
+                .chain_pem;
             for issued in [workload, ca.admin_client_certificate(now).unwrap().cert_pem] {
                 let chain = certificates_der(&(issued + &pair.cert_pem)).unwrap();
                 let [leaf, root] = [0, 1].map(|i| X509Certificate::from_der(&chain[i]).unwrap().1);

@@ -1,8 +1,10 @@
 //! TLS of the control plane: which servers its clients believe, and which clients its servers.
 //!
-//! The control plane's own certificate is self-signed with CA:TRUE, and users give exactly this certificate as the CA bundle
-//! (`--ca-cert-file`). Go and BoringSSL accept that; webpki refuses every CA certificate as an end entity. [`client_config`] therefore
-//! accepts a server certificate that is itself in the bundle when its names and its validity fit, and leaves all others to webpki.
+//! The control plane's own certificate is self-signed with CA:TRUE, and users give exactly this
+//! certificate as the CA bundle (`--ca-cert-file`). Go and BoringSSL accept that; webpki refuses
+//! every CA certificate as an end entity. [`client_config`] therefore accepts a server certificate
+//! that is itself in the bundle when its names and its validity fit, and leaves all others to
+//! webpki.
 
 mod clients;
 
@@ -25,7 +27,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Where operating systems keep their trusted CAs, in the order in which kuma-dp looks (Debian, Fedora, openSUSE, RHEL 7, Alpine).
+/// Where operating systems keep their trusted CAs, in the order in which kuma-dp looks (Debian,
+/// Fedora, openSUSE, RHEL 7, Alpine).
 pub const SYSTEM_CA_PATHS: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -63,15 +66,21 @@ pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig> {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(own.iter().cloned());
             if roots.is_empty() {
-                return Err(Error::Certificate("none of the bundle's certificates can be used".to_owned()));
+                return Err(Error::Certificate(
+                    "none of the bundle's certificates can be used".to_owned(),
+                ));
             }
-            let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-                .build()
-                .map_err(|e| Error::Certificate(e.to_string()))?;
+            let webpki =
+                WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+                    .build()
+                    .map_err(|e| Error::Certificate(e.to_string()))?;
             Some((own, webpki))
         }
     };
-    let verifier = Arc::new(Verifier { provider: provider.clone(), bundle });
+    let verifier = Arc::new(Verifier {
+        provider: provider.clone(),
+        bundle,
+    });
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| Error::Crypto(e.to_string()))?
@@ -82,7 +91,9 @@ pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig> {
 
 fn check_validity(der: &CertificateDer<'_>, now: UnixTime) -> Result<(), rustls::Error> {
     let info = parse_certificate(der).map_err(|_| CertificateError::BadEncoding)?;
-    let now = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(now.as_secs())).ok_or(CertificateError::Expired)?;
+    let now = SystemTime::UNIX_EPOCH
+        .checked_add(Duration::from_secs(now.as_secs()))
+        .ok_or(CertificateError::Expired)?;
     if now < info.not_before {
         return Err(CertificateError::NotValidYet.into());
     }
@@ -101,12 +112,23 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some((own, webpki)) = &self.bundle else { return Ok(ServerCertVerified::assertion()) };
+        let Some((own, webpki)) = &self.bundle else {
+            return Ok(ServerCertVerified::assertion());
+        };
         if !own.contains(end_entity) {
-            let verdict = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+            let verdict = webpki.verify_server_cert(
+                end_entity,
+                intermediates,
+                server_name,
+                ocsp_response,
+                now,
+            );
             return verdict.map_err(|e| match e {
-                // What webpki says of somebody else's self-signed CA certificate; people understand "unknown issuer".
-                rustls::Error::InvalidCertificate(CertificateError::Other(_)) if parse_certificate(end_entity).is_ok_and(|c| c.is_ca) => {
+                // What webpki says of somebody else's self-signed CA certificate; people understand
+                // "unknown issuer".
+                rustls::Error::InvalidCertificate(CertificateError::Other(_))
+                    if parse_certificate(end_entity).is_ok_and(|c| c.is_ca) =>
+                {
                     CertificateError::UnknownIssuer.into()
                 }
                 e => e,
@@ -123,7 +145,12 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -132,10 +159,17 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

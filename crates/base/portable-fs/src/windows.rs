@@ -24,7 +24,8 @@ pub trait DirBuilderExt {
 
 impl DirBuilderExt for DirBuilder {}
 
-/// Reads and writes at an offset. Unlike on Unix, they move the file's cursor, so only one thread may use a file at a time.
+/// Reads and writes at an offset. Unlike on Unix, they move the file's cursor, so only one thread
+/// may use a file at a time.
 pub trait FileExt {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;

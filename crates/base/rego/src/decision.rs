@@ -31,22 +31,32 @@ mod result {
 
     impl Decision {
         pub(crate) fn denial(status: u16) -> Decision {
-            Decision { status, ..Decision::default() }
+            Decision {
+                status,
+                ..Decision::default()
+            }
         }
 
         /// Reads the value of a rule `allow`.
         pub(crate) fn of(result: &Value) -> Result<Decision, String> {
             if let Value::Bool(allowed) = *result {
-                return Ok(Decision { allowed, ..Decision::denial(403) });
+                return Ok(Decision {
+                    allowed,
+                    ..Decision::denial(403)
+                });
             }
             let status = match &result["http_status"] {
                 Value::Null => 403,
-                given => {
-                    given.as_u64().and_then(|n| u16::try_from(n).ok()).filter(|n| is_known_status((*n).into())).ok_or("http_status is unknown")?
-                }
+                given => given
+                    .as_u64()
+                    .and_then(|n| u16::try_from(n).ok())
+                    .filter(|n| is_known_status((*n).into()))
+                    .ok_or("http_status is unknown")?,
             };
             Ok(Decision {
-                allowed: result["allowed"].as_bool().ok_or("allow must be true, false, or an object with the boolean allowed")?,
+                allowed: result["allowed"]
+                    .as_bool()
+                    .ok_or("allow must be true, false, or an object with the boolean allowed")?,
                 package: None,
                 status,
                 body: texts(result, "body")?.concat(),
@@ -77,14 +87,29 @@ mod result {
     }
 
     fn texts(object: &Value, field: &str) -> Result<Vec<String>, String> {
-        one_or_many(&object[field]).iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(|| format!("{field:.100} must be text"))).collect()
+        one_or_many(&object[field])
+            .iter()
+            .map(|item| {
+                item.as_str()
+                    .map(str::to_owned)
+                    .ok_or_else(|| format!("{field:.100} must be text"))
+            })
+            .collect()
     }
 
     fn pairs(result: &Value, field: &str) -> Result<Vec<(String, String)>, String> {
         let mut all = Vec::new();
         for object in one_or_many(&result[field]) {
-            for name in object.as_object().ok_or_else(|| format!("{field} must be an object"))?.keys() {
-                all.extend(texts(object, name)?.into_iter().map(|value| (name.clone(), value)));
+            for name in object
+                .as_object()
+                .ok_or_else(|| format!("{field} must be an object"))?
+                .keys()
+            {
+                all.extend(
+                    texts(object, name)?
+                        .into_iter()
+                        .map(|value| (name.clone(), value)),
+                );
             }
         }
         Ok(all)
@@ -92,10 +117,19 @@ mod result {
 
     /// A value may come from the request, and Envoy does not check it.
     fn headers(result: &Value, field: &str) -> Result<Vec<(String, String)>, String> {
-        let is_name = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b));
-        let checked = |(name, value): (String, String)| match is_name(&name) && !value.contains(|c: char| c.is_ascii_control() && c != '\t') {
+        let is_name = |name: &str| {
+            !name.is_empty()
+                && name
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
+        };
+        let checked = |(name, value): (String, String)| match is_name(&name)
+            && !value.contains(|c: char| c.is_ascii_control() && c != '\t')
+        {
             true => Ok((name.to_ascii_lowercase(), value)),
-            false => Err(format!("{field} has a name or a value that HTTP does not allow")),
+            false => Err(format!(
+                "{field} has a name or a value that HTTP does not allow"
+            )),
         };
         pairs(result, field)?.into_iter().map(checked).collect()
     }

@@ -1,6 +1,8 @@
-//! Compiles the Rego modules of OPA policies, and evaluates them for HTTP requests as OPA's Envoy plugin does.
+//! Compiles the Rego modules of OPA policies, and evaluates them for HTTP requests as OPA's Envoy
+//! plugin does.
 //!
-//! A [`Program`] turns the [`Input`] of a [`Request`] into a [`Decision`]. It needs a thread with [`STACK_BYTES`], which [`isolated`] provides.
+//! A [`Program`] turns the [`Input`] of a [`Request`] into a [`Decision`]. It needs a thread with
+//! [`STACK_BYTES`], which [`isolated`] provides.
 
 mod decision;
 #[cfg(feature = "evaluator")]
@@ -43,7 +45,10 @@ impl CompileError {
 fn name_of(module: &Module) -> String {
     match &module.secret {
         Some(secret) => format!("the Secret {:?}", secret.name),
-        None => format!("the module with the package {:.100}", package_of(&module.text).unwrap_or("?")),
+        None => format!(
+            "the module with the package {:.100}",
+            package_of(&module.text).unwrap_or("?")
+        ),
     }
 }
 
@@ -56,21 +61,35 @@ pub enum OtherPackages {
     Assumed,
 }
 
-/// Compiles the modules that a proxy enforces, or those in shadow mode with the libraries. It is `None` if there is nothing to ask.
+/// Compiles the modules that a proxy enforces, or those in shadow mode with the libraries. It is
+/// `None` if there is nothing to ask.
 ///
 /// # Errors
 /// A sentence that names the module and the line.
 pub fn compile(document: &Document, shadow: bool) -> Result<Option<Program>, String> {
     let (error, is_asked) = match shadow {
-        true => (&document.shadow_error, document.modules.iter().any(|module| module.shadow && module.decides)),
+        true => (
+            &document.shadow_error,
+            document
+                .modules
+                .iter()
+                .any(|module| module.shadow && module.decides),
+        ),
         false => (&document.error, !document.only_observes),
     };
     if let Some(error) = error.as_ref().filter(|_| shadow || is_asked) {
         return Err(error.clone());
     }
     let takes_part = |module: &&Module| module.shadow == shadow || (shadow && !module.decides);
-    let modules: Vec<Module> = document.modules.iter().filter(takes_part).cloned().collect();
-    is_asked.then(|| Program::new(&modules, OtherPackages::Missing).map_err(|e| e.describe(&modules))).transpose()
+    let modules: Vec<Module> = document
+        .modules
+        .iter()
+        .filter(takes_part)
+        .cloned()
+        .collect();
+    is_asked
+        .then(|| Program::new(&modules, OtherPackages::Missing).map_err(|e| e.describe(&modules)))
+        .transpose()
 }
 
 /// Compiled modules. This build has none.
@@ -82,7 +101,12 @@ pub struct Program(std::convert::Infallible);
 #[allow(missing_docs)]
 impl Program {
     pub fn new(_: &[Module], _: OtherPackages) -> Result<Program, CompileError> {
-        Err(CompileError { module: None, message: "this program was built without the cargo feature opa, so it cannot compile Rego".to_owned() })
+        Err(CompileError {
+            module: None,
+            message: "this program was built without the cargo feature opa, so it cannot compile \
+                      Rego"
+                .to_owned(),
+        })
     }
 
     pub fn lacking_allow(&self) -> Vec<&str> {

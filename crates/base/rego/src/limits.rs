@@ -1,7 +1,8 @@
 //! The time and the memory that one evaluation may take.
 //!
-//! regorus looks at the clock between its steps, and at nothing else. So built-ins that can return much more than they get are charged before
-//! they run, and [`Metered`] holds a thread that has too much memory until its time is up.
+//! regorus looks at the clock between its steps, and at nothing else. So built-ins that can return
+//! much more than they get are charged before they run, and [`Metered`] holds a thread that has too
+//! much memory until its time is up.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -38,7 +39,8 @@ thread_local! {
     static IS_EXCEEDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs an evaluation that ends by itself at the deadline. It returns `None` if that took too much memory.
+/// Runs an evaluation that ends by itself at the deadline. It returns `None` if that took too much
+/// memory.
 #[cfg(feature = "evaluator")]
 pub(crate) fn metered<T>(deadline: Instant, evaluate: impl FnOnce() -> T) -> Option<T> {
     struct End;
@@ -49,7 +51,10 @@ pub(crate) fn metered<T>(deadline: Instant, evaluate: impl FnOnce() -> T) -> Opt
     }
     let _end = End;
     IS_EXCEEDED.set(false);
-    BUDGET.set(Some(Budget { deadline, left: MAX_MEMORY as isize }));
+    BUDGET.set(Some(Budget {
+        deadline,
+        left: MAX_MEMORY as isize,
+    }));
     Some(evaluate()).filter(|_| !IS_EXCEEDED.get())
 }
 
@@ -60,16 +65,21 @@ pub(crate) fn exceed() {
 }
 
 fn charge(bytes: isize) {
-    let Some(Budget { deadline, left }) = BUDGET.get() else { return };
+    let Some(Budget { deadline, left }) = BUDGET.get() else {
+        return;
+    };
     let left = left.saturating_sub(bytes);
     BUDGET.set((left >= 0).then_some(Budget { deadline, left }));
     if left < 0 {
         IS_EXCEEDED.set(true);
-        thread::sleep(deadline.saturating_duration_since(Instant::now()) + Duration::from_millis(5));
+        thread::sleep(
+            deadline.saturating_duration_since(Instant::now()) + Duration::from_millis(5),
+        );
     }
 }
 
-/// The system's allocator, which also enforces [`MAX_MEMORY`]. Without it, only the time limit bounds what comprehensions collect.
+/// The system's allocator, which also enforces [`MAX_MEMORY`]. Without it, only the time limit
+/// bounds what comprehensions collect.
 pub struct Metered;
 
 // SAFETY: every call is passed to `System` unchanged, and `charge` neither allocates nor unwinds.
@@ -96,7 +106,8 @@ unsafe impl GlobalAlloc for Metered {
     }
 }
 
-/// Compiles or evaluates on a thread of its own, and waits a limited time for it. Work that does not end keeps one of a few threads.
+/// Compiles or evaluates on a thread of its own, and waits a limited time for it. Work that does
+/// not end keeps one of a few threads.
 ///
 /// # Errors
 /// The work took too long or panicked, or all threads are in use.
@@ -117,6 +128,12 @@ pub fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
         let _turn = turn;
         drop(sender.send(work()));
     };
-    thread::Builder::new().name("rego".to_owned()).stack_size(STACK_BYTES).spawn(run).map_err(|e| format!("cannot start a thread: {e}"))?;
-    result.recv_timeout(PATIENCE).map_err(|_| format!("the Rego evaluator has failed, or has not finished in {PATIENCE:?}"))
+    thread::Builder::new()
+        .name("rego".to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(run)
+        .map_err(|e| format!("cannot start a thread: {e}"))?;
+    result
+        .recv_timeout(PATIENCE)
+        .map_err(|_| format!("the Rego evaluator has failed, or has not finished in {PATIENCE:?}"))
 }

@@ -8,54 +8,123 @@ use serde_json::{Value, json};
 static ALLOCATOR: Metered = Metered;
 
 fn modules(texts: &[&str]) -> Vec<Module> {
-    texts.iter().map(|text| Module { text: (*text).to_owned(), decides: !text.starts_with("package lib"), ..Module::default() }).collect()
+    texts
+        .iter()
+        .map(|text| Module {
+            text: (*text).to_owned(),
+            decides: !text.starts_with("package lib"),
+            ..Module::default()
+        })
+        .collect()
 }
 
 fn decide(texts: &[&str], request: Request) -> Result<Decision, String> {
     let modules = modules(texts);
-    isolated(move || Program::new(&modules, OtherPackages::Missing).map_err(|e| e.message)?.decide(&request.into())).unwrap()
+    isolated(move || {
+        Program::new(&modules, OtherPackages::Missing)
+            .map_err(|e| e.message)?
+            .decide(&request.into())
+    })
+    .unwrap()
 }
 
 fn get(path: &str, headers: &[(&str, &str)]) -> Request {
-    let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    Request { method: "GET".to_owned(), path: path.to_owned(), headers, ..Request::default() }
+    let headers = headers
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect();
+    Request {
+        method: "GET".to_owned(),
+        path: path.to_owned(),
+        headers,
+        ..Request::default()
+    }
 }
 
 fn holds(condition: &str) -> Result<bool, String> {
-    decide(&[&format!("package p\nallow if {{\n{condition}\n}}")], get("/", &[])).map(|decision| decision.allowed)
+    decide(
+        &[&format!("package p\nallow if {{\n{condition}\n}}")],
+        get("/", &[]),
+    )
+    .map(|decision| decision.allowed)
 }
 
 #[test]
 fn errors_have_their_line_and_do_not_quote_it() {
     let cases = [
-        ("package p\n\nallow if {\n  input.x == == \"hush\"\n}", "line 4: "),
-        ("package p\nallow { true }\n\nother { \"hush\" ) }", "line 4: "),
-        ("package p\nallow if {\n  false\n  http.send({\"url\": \"hush\"})\n}", "line 4: http.send is neither defined"),
-        ("package p\nallow if { count(1, 2, 3) }", "line 2: count takes 1 arguments"),
-        ("package p\nallow if { a }\na if { b }\nb if { data.p.a }", "line 4: the rule depends on itself"),
-        ("package p\n# 1e9999\nv1e9999 := \"1e9999\"\nx := 1e2000000000", "line 4: an exponent"),
-        ("package p\nf(x) := f(x)\n", "line 2: the rule depends on itself"),
-        ("package p\ndefault allow := false\ndefault allow := true", "line 3: p.allow has a second default"),
-        ("package p\nallow if {\n  unbound == \"hush\"\n}", "line 3: "),
-        ("package p\nallow if { time.clock([1, \"Europe/Oslo\"]) }", "line 2: time.clock knows no other time zone"),
-        ("package p\nimport data.lib\nallow if { lib.f(1) }", "line 3: lib.f is neither defined"),
+        (
+            "package p\n\nallow if {\n  input.x == == \"hush\"\n}",
+            "line 4: ",
+        ),
+        (
+            "package p\nallow { true }\n\nother { \"hush\" ) }",
+            "line 4: ",
+        ),
+        (
+            "package p\nallow if {\n  false\n  http.send({\"url\": \"hush\"})\n}",
+            "line 4: http.send is neither defined",
+        ),
+        (
+            "package p\nallow if { count(1, 2, 3) }",
+            "line 2: count takes 1 arguments",
+        ),
+        (
+            "package p\nallow if { a }\na if { b }\nb if { data.p.a }",
+            "line 4: the rule depends on itself",
+        ),
+        (
+            "package p\n# 1e9999\nv1e9999 := \"1e9999\"\nx := 1e2000000000",
+            "line 4: an exponent",
+        ),
+        (
+            "package p\nf(x) := f(x)\n",
+            "line 2: the rule depends on itself",
+        ),
+        (
+            "package p\ndefault allow := false\ndefault allow := true",
+            "line 3: p.allow has a second default",
+        ),
+        (
+            "package p\nallow if {\n  unbound == \"hush\"\n}",
+            "line 3: ",
+        ),
+        (
+            "package p\nallow if { time.clock([1, \"Europe/Oslo\"]) }",
+            "line 2: time.clock knows no other time zone",
+        ),
+        (
+            "package p\nimport data.lib\nallow if { lib.f(1) }",
+            "line 3: lib.f is neither defined",
+        ),
     ];
     for (text, expected) in cases {
         let error = decide(&[text], get("/", &[])).unwrap_err();
-        assert!(error.starts_with(expected) && !error.contains("hush"), "{text}: {error}");
+        assert!(
+            error.starts_with(expected) && !error.contains("hush"),
+            "{text}: {error}"
+        );
     }
 }
 
 #[test]
 fn modules_of_both_versions_decide_together() {
     let library = "package lib\nis_read(method) { method == \"GET\" }\nroles := {\"a\": 1}";
-    let reads = "package reads\nimport data.lib\nallow if { lib.is_read(input.attributes.request.http.method); lib.roles[_] }";
-    let shadowed = "package other\ndefault allow = true\nname = name { name := input.parsed_path[0] }\ndeny[why] { name == \"a b\"; why := 1 }";
-    let decided = |path| decide(&[library, reads, shadowed], get(path, &[])).map(|decision| (decision.allowed, decision.package));
+    let reads = "package reads\nimport data.lib\nallow if { \
+                 lib.is_read(input.attributes.request.http.method); lib.roles[_] }";
+    let shadowed = "package other\ndefault allow = true\nname = name { name := \
+                    input.parsed_path[0] }\ndeny[why] { name == \"a b\"; why := 1 }";
+    let decided = |path| {
+        decide(&[library, reads, shadowed], get(path, &[]))
+            .map(|decision| (decision.allowed, decision.package))
+    };
     assert_eq!(decided("/x"), Ok((true, None)));
     assert_eq!(decided("/a%20b?c"), Ok((false, Some("other".to_owned()))));
     assert!(!decide(&[], get("/", &[])).unwrap().allowed);
-    assert!(!decide(&["package p\ndeny if { false }"], get("/", &[])).unwrap().allowed);
+    assert!(
+        !decide(&["package p\ndeny if { false }"], get("/", &[]))
+            .unwrap()
+            .allowed
+    );
 }
 
 #[test]
@@ -63,69 +132,192 @@ fn an_object_sets_the_status_and_the_headers() {
     let whole = r#"package p
 allow := {"allowed": false, "http_status": 401, "headers": {"WWW-Authenticate": "Bearer"}, "body": input.parsed_query.q[0]}"#;
     let denial = decide(&[whole], get("/?q=a+b", &[])).unwrap();
-    assert_eq!((denial.allowed, denial.status, denial.body.as_str()), (false, 401, "a b"));
-    assert_eq!(denial.headers, [("www-authenticate".to_owned(), "Bearer".to_owned())]);
+    assert_eq!(
+        (denial.allowed, denial.status, denial.body.as_str()),
+        (false, 401, "a b")
+    );
+    assert_eq!(
+        denial.headers,
+        [("www-authenticate".to_owned(), "Bearer".to_owned())]
+    );
     let parts = "package p\nallow.allowed := true\nallow.headers.user := input.parsed_query.q[0]";
-    assert_eq!(decide(&[parts], get("/?q=ann", &[])).unwrap().headers, [("user".to_owned(), "ann".to_owned())]);
-    assert!(decide(&[parts], get("/?q=a%0d%0ab:c", &[])).unwrap_err().contains("HTTP does not allow"));
+    assert_eq!(
+        decide(&[parts], get("/?q=ann", &[])).unwrap().headers,
+        [("user".to_owned(), "ann".to_owned())]
+    );
+    assert!(
+        decide(&[parts], get("/?q=a%0d%0ab:c", &[]))
+            .unwrap_err()
+            .contains("HTTP does not allow")
+    );
     assert!(decide(&["package p\nallow := \"yes\""], get("/", &[])).is_err());
-    assert!(!decide(&["package p\nallow := 1", "package q\nallow := false"], get("/", &[])).unwrap().allowed);
+    assert!(
+        !decide(
+            &["package p\nallow := 1", "package q\nallow := false"],
+            get("/", &[])
+        )
+        .unwrap()
+        .allowed
+    );
 }
 
 #[test]
 fn bodies_are_parsed_and_never_logged() {
     let module = "package p\nallow if { input.parsed_body.n == 1; not input.truncated_body }";
     let post = |body: &str, is_cut: &str| {
-        let headers = [("content-type", "application/json"), ("x-envoy-auth-partial-body", is_cut), ("x-api-key", "hush")];
-        Request { body: body.into(), ..get("/a?token=hush", &headers) }
+        let headers = [
+            ("content-type", "application/json"),
+            ("x-envoy-auth-partial-body", is_cut),
+            ("x-api-key", "hush"),
+        ];
+        Request {
+            body: body.into(),
+            ..get("/a?token=hush", &headers)
+        }
     };
-    let status = |request| decide(&[module], request).map(|decision| if decision.allowed { 200 } else { decision.status }).unwrap();
-    assert_eq!([post(r#"{"n": 1}"#, "false"), post(r#"{"n": 1}"#, "true"), post("{", "false")].map(status), [200, 403, 400]);
-    assert_eq!(decide(&["package p\nallow := true"], get("/public/..%2Fadmin", &[])).unwrap().status, 400);
-    let logged = Input::from(post(r#"{"n": "hush"}"#, "false")).masked().to_string();
-    assert!(logged.contains("/a?") && logged.contains("application/json") && !logged.contains("hush"), "{logged}");
+    let status = |request| {
+        decide(&[module], request)
+            .map(|decision| {
+                if decision.allowed {
+                    200
+                } else {
+                    decision.status
+                }
+            })
+            .unwrap()
+    };
+    assert_eq!(
+        [
+            post(r#"{"n": 1}"#, "false"),
+            post(r#"{"n": 1}"#, "true"),
+            post("{", "false")
+        ]
+        .map(status),
+        [200, 403, 400]
+    );
+    assert_eq!(
+        decide(
+            &["package p\nallow := true"],
+            get("/public/..%2Fadmin", &[])
+        )
+        .unwrap()
+        .status,
+        400
+    );
+    let logged = Input::from(post(r#"{"n": "hush"}"#, "false"))
+        .masked()
+        .to_string();
+    assert!(
+        logged.contains("/a?") && logged.contains("application/json") && !logged.contains("hush"),
+        "{logged}"
+    );
 }
 
 fn verifies(token: &str, constraints: &Value) -> bool {
-    holds(&format!("io.jwt.decode_verify({token:?}, {constraints})[0]")).unwrap()
+    holds(&format!(
+        "io.jwt.decode_verify({token:?}, {constraints})[0]"
+    ))
+    .unwrap()
 }
 
 #[test]
 fn a_token_must_meet_every_constraint() {
-    let sign = |claims: Value| jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(b"key")).unwrap();
+    let sign = |claims: Value| {
+        jsonwebtoken::encode(
+            &Header::default(),
+            &claims,
+            &EncodingKey::from_secret(b"key"),
+        )
+        .unwrap()
+    };
     let key = json!({"secret": "key"});
     assert!(verifies(&sign(json!({"exp": 4e9, "nbf": 1})), &key));
-    for claims in [json!({"exp": 1e9}), json!({"nbf": 4e9}), json!({"exp": "never"}), json!({"aud": "other"})] {
+    for claims in [
+        json!({"exp": 1e9}),
+        json!({"nbf": 4e9}),
+        json!({"exp": "never"}),
+        json!({"aud": "other"}),
+    ] {
         assert!(!verifies(&sign(claims.clone()), &key), "{claims}");
     }
     let token = sign(json!({"iss": "idp", "aud": ["a", "b"], "exp": 1000}));
-    let all = json!({"secret": "key", "iss": "idp", "aud": "b", "alg": "HS256", "time": 999_000_000_000_u64});
+    let all = json!({
+        "secret": "key",
+        "iss": "idp",
+        "aud": "b",
+        "alg": "HS256",
+        "time": 999_000_000_000_u64,
+    });
     assert!(verifies(&token, &all));
-    for (name, wrong) in [("secret", "other"), ("iss", "other"), ("aud", "c"), ("alg", "HS512"), ("typo", "x")] {
+    for (name, wrong) in [
+        ("secret", "other"),
+        ("iss", "other"),
+        ("aud", "c"),
+        ("alg", "HS512"),
+        ("typo", "x"),
+    ] {
         let mut constraints = all.clone();
         constraints[name] = wrong.into();
         assert!(!verifies(&token, &constraints), "{name}");
     }
-    assert!(!verifies(&format!("{}.e30.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#)), &key));
-    assert_eq!(holds(&format!("io.jwt.verify_hs256({token:?}, \"key\"); io.jwt.decode({token:?})[1].iss == \"idp\"")), Ok(true));
+    assert!(!verifies(
+        &format!("{}.e30.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#)),
+        &key
+    ));
+    assert_eq!(
+        holds(&format!(
+            "io.jwt.verify_hs256({token:?}, \"key\"); io.jwt.decode({token:?})[1].iss == \"idp\""
+        )),
+        Ok(true)
+    );
 }
 
 #[test]
 fn public_keys_come_from_pem_and_jwks_and_are_no_secrets() {
     let kinds = [
-        (&rcgen::PKCS_RSA_SHA256, EncodingKey::from_rsa_pem as fn(&[u8]) -> _, &[Algorithm::RS256, Algorithm::PS384][..]),
-        (&rcgen::PKCS_ECDSA_P256_SHA256, EncodingKey::from_ec_pem, &[Algorithm::ES256]),
+        (
+            &rcgen::PKCS_RSA_SHA256,
+            EncodingKey::from_rsa_pem as fn(&[u8]) -> _,
+            &[Algorithm::RS256, Algorithm::PS384][..],
+        ),
+        (
+            &rcgen::PKCS_ECDSA_P256_SHA256,
+            EncodingKey::from_ec_pem,
+            &[Algorithm::ES256],
+        ),
     ];
     for (kind, read, algorithms) in kinds {
         let pair = rcgen::KeyPair::generate_for(kind).unwrap();
-        let (key, certificate) = (read(pair.serialize_pem().as_bytes()).unwrap(), rcgen::CertificateParams::default().self_signed(&pair).unwrap());
+        let (key, certificate) = (
+            read(pair.serialize_pem().as_bytes()).unwrap(),
+            rcgen::CertificateParams::default()
+                .self_signed(&pair)
+                .unwrap(),
+        );
         for &algorithm in algorithms {
             let token = jsonwebtoken::encode(&Header::new(algorithm), &json!({}), &key).unwrap();
-            let jwks = json!({"keys": [{"kty": "other"}, jsonwebtoken::jwk::Jwk::from_encoding_key(&key, algorithm).unwrap()]});
+            let jwks = json!({
+                "keys": [
+                    {"kty": "other"},
+                    jsonwebtoken::jwk::Jwk::from_encoding_key(&key, algorithm).unwrap(),
+                ],
+            });
             for cert in [pair.public_key_pem(), certificate.pem(), jwks.to_string()] {
-                let forged = jsonwebtoken::encode(&Header::default(), &json!({}), &EncodingKey::from_secret(cert.as_bytes())).unwrap();
-                let (cert, altered) = (json!({"cert": cert}), token.replacen(".e30.", ".eyJhIjoxfQ.", 1));
-                assert_eq!([&token, &forged, &altered].map(|token| verifies(token, &cert)), [true, false, false], "{algorithm:?} {cert}");
+                let forged = jsonwebtoken::encode(
+                    &Header::default(),
+                    &json!({}),
+                    &EncodingKey::from_secret(cert.as_bytes()),
+                )
+                .unwrap();
+                let (cert, altered) = (
+                    json!({"cert": cert}),
+                    token.replacen(".e30.", ".eyJhIjoxfQ.", 1),
+                );
+                assert_eq!(
+                    [&token, &forged, &altered].map(|token| verifies(token, &cert)),
+                    [true, false, false],
+                    "{algorithm:?} {cert}"
+                );
             }
         }
     }
@@ -143,23 +335,51 @@ fn times_and_hashes_are_those_of_opa() {
     for condition in conditions {
         assert_eq!(holds(condition), Ok(true), "{condition}");
     }
-    assert!(holds("zone := \"Asia/Tokyo\"\nnot time.clock([0, zone])").unwrap_err().contains("UTC"));
+    assert!(
+        holds("zone := \"Asia/Tokyo\"\nnot time.clock([0, zone])")
+            .unwrap_err()
+            .contains("UTC")
+    );
 }
 
 #[test]
 fn an_evaluation_has_limits_that_no_negation_or_function_hides() {
-    for large in ["numbers.range(1, 10000000000)", "bits.lsh(1, 100000000)", "sprintf(\"%999999999d\", [1])", "units.parse(\"1e2000000000\")"] {
-        assert!(holds(&format!("not {large}")).unwrap_err().contains("MiB"), "{large}");
+    for large in [
+        "numbers.range(1, 10000000000)",
+        "bits.lsh(1, 100000000)",
+        "sprintf(\"%999999999d\", [1])",
+        "units.parse(\"1e2000000000\")",
+    ] {
+        assert!(
+            holds(&format!("not {large}")).unwrap_err().contains("MiB"),
+            "{large}"
+        );
     }
     let shared = "a := numbers.range(1, 1000)\nb := [a | some _ in a]\nc := [b | some _ in a]";
-    assert!(holds(&format!("{shared}\nwalk(c, [_, 0])")).unwrap_err().contains("MiB"));
-    assert_eq!(holds("walk({\"a\": [7]}, [path, 7])\npath == [\"a\", 0]\nto_number(\"1e2\") == 100"), Ok(true));
-    let night = "package p\nzone := \"Asia/Tokyo\"\nnight(t) if { time.clock([t, zone])[0] < 6 }\nallow if { not night(0) }";
+    assert!(
+        holds(&format!("{shared}\nwalk(c, [_, 0])"))
+            .unwrap_err()
+            .contains("MiB")
+    );
+    assert_eq!(
+        holds("walk({\"a\": [7]}, [path, 7])\npath == [\"a\", 0]\nto_number(\"1e2\") == 100"),
+        Ok(true)
+    );
+    let night = "package p\nzone := \"Asia/Tokyo\"\nnight(t) if { time.clock([t, zone])[0] < 6 \
+                 }\nallow if { not night(0) }";
     assert!(decide(&[night], get("/", &[])).unwrap_err().contains("UTC"));
-    let collects =
-        "package p\nf(n) := [s | t := sprintf(\"%900000d\", [1]); some i in numbers.range(1, n); s := concat(\"\", [t, t])]\nallow if { not f(999) }";
-    assert!(decide(&[collects], get("/", &[])).unwrap_err().contains("MiB"));
-    assert!(holds("r := numbers.range(1, 2000)\nr[_] + r[_] + r[_] < 0").unwrap_err().contains("takes longer"));
+    let collects = "package p\nf(n) := [s | t := sprintf(\"%900000d\", [1]); some i in \
+                    numbers.range(1, n); s := concat(\"\", [t, t])]\nallow if { not f(999) }";
+    assert!(
+        decide(&[collects], get("/", &[]))
+            .unwrap_err()
+            .contains("MiB")
+    );
+    assert!(
+        holds("r := numbers.range(1, 2000)\nr[_] + r[_] + r[_] < 0")
+            .unwrap_err()
+            .contains("takes longer")
+    );
 }
 
 proptest! {

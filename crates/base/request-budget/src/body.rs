@@ -11,8 +11,8 @@ use http_body_util::{BodyExt, Limited};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How much of a rejected body is read and discarded, as a multiple of the limit. A client that is still writing would otherwise see a closed
-/// connection and not the answer.
+/// How much of a rejected body is read and discarded, as a multiple of the limit. A client that is
+/// still writing would otherwise see a closed connection and not the answer.
 const DRAIN: usize = 8;
 
 /// A body. It keeps its room in the budget until it is dropped.
@@ -51,16 +51,26 @@ impl BodyError {
     }
 }
 
-/// Reads a body of at most `limit` bytes that arrives `within` this time. Parse it inside [`Load::work`].
+/// Reads a body of at most `limit` bytes that arrives `within` this time. Parse it inside
+/// [`Load::work`].
 ///
 /// # Errors
 /// See [`BodyError`].
-pub async fn read_body<B>(load: &Load, headers: &HeaderMap, body: B, limit: usize, within: Duration) -> Result<Received, BodyError>
+pub async fn read_body<B>(
+    load: &Load,
+    headers: &HeaderMap,
+    body: B,
+    limit: usize,
+    within: Duration,
+) -> Result<Received, BodyError>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,
 {
-    let announced = headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
+    let announced = headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|v| v.to_str().ok())
+        .and_then(|v| v.parse::<u64>().ok());
     let mut is_too_large = announced.is_some_and(|n| n > limit as u64);
     if is_too_large && headers.contains_key(header::EXPECT) {
         return Err(BodyError::TooLarge(limit));
@@ -82,7 +92,9 @@ where
             {
                 is_too_large = out.len() + data.len() > limit;
                 if !is_too_large && room.is_none() && out.len() + data.len() > load::SMALL {
-                    let bytes = announced.and_then(|n| usize::try_from(n).ok()).unwrap_or(limit);
+                    let bytes = announced
+                        .and_then(|n| usize::try_from(n).ok())
+                        .unwrap_or(limit);
                     room = Some(load.room(bytes, load::WAIT).await);
                 }
                 if is_too_large || matches!(room, Some(Err(_))) {
@@ -113,5 +125,8 @@ where
         Err(_) if matches!(room, Some(Err(_))) => return Err(Busy.into()),
         Err(_) => return Err(BodyError::TimedOut(within)),
     }
-    Ok(Received { bytes: out.freeze(), _room: room.transpose()? })
+    Ok(Received {
+        bytes: out.freeze(),
+        _room: room.transpose()?,
+    })
 }

@@ -4,26 +4,42 @@
 pub(crate) const COPIES: usize = 4;
 /// Memory of one JSON value in all its forms, in bytes.
 const JSON_VALUE: usize = 160;
-/// Memory of one string, map entry or nested message of protobuf, in bytes. An empty one has two bytes on the wire.
+/// Memory of one string, map entry or nested message of protobuf, in bytes. An empty one has two
+/// bytes on the wire.
 const FIELD: usize = 256;
-/// JSON inside a protobuf field is counted when it has this many bytes. Less is negligible, and no service parses more.
+/// JSON inside a protobuf field is counted when it has this many bytes. Less is negligible, and no
+/// service parses more.
 const EMBEDDED_JSON: std::ops::RangeInclusive<usize> = (4 << 10)..=(2 << 20);
 
-/// Memory that parsing this JSON text takes, in bytes. Every value but the first follows one of the counted characters.
-/// The backslash counts the lines of YAML that is embedded in a string.
+/// Memory that parsing this JSON text takes, in bytes. Every value but the first follows one of the
+/// counted characters. The backslash counts the lines of YAML that is embedded in a string.
 pub fn of_json(text: &[u8]) -> usize {
-    let values = text.iter().filter(|b| matches!(b, b',' | b':' | b'[' | b'{' | b'\\')).count();
-    text.len().saturating_mul(COPIES).saturating_add(values.saturating_mul(JSON_VALUE))
+    let values = text
+        .iter()
+        .filter(|b| matches!(b, b',' | b':' | b'[' | b'{' | b'\\'))
+        .count();
+    text.len()
+        .saturating_mul(COPIES)
+        .saturating_add(values.saturating_mul(JSON_VALUE))
 }
 
-/// Memory that decoding this protobuf message takes, in bytes, or `None` if its fields alone take more than `limit`.
+/// Memory that decoding this protobuf message takes, in bytes, or `None` if its fields alone take
+/// more than `limit`.
 ///
-/// The schema is unknown, so every length-delimited field down to `max_depth` is read as a nested message for as long as it looks like one.
-/// That can overestimate a string, but it never underestimates a message.
+/// The schema is unknown, so every length-delimited field down to `max_depth` is read as a nested
+/// message for as long as it looks like one. That can overestimate a string, but it never
+/// underestimates a message.
 pub fn of_protobuf(message: &[u8], max_depth: usize, limit: usize) -> Option<usize> {
-    let mut scan = Scan { fields: 0, max_fields: limit / FIELD, largest_json: 0 };
+    let mut scan = Scan {
+        fields: 0,
+        max_fields: limit / FIELD,
+        largest_json: 0,
+    };
     scan.message(message, max_depth, false);
-    let bytes = message.len().saturating_mul(COPIES).saturating_add(scan.fields.saturating_mul(FIELD));
+    let bytes = message
+        .len()
+        .saturating_mul(COPIES)
+        .saturating_add(scan.fields.saturating_mul(FIELD));
     (scan.fields <= scan.max_fields).then_some(bytes.saturating_add(scan.largest_json))
 }
 
@@ -47,7 +63,8 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 impl Scan {
-    /// Counts fields up to the first byte that is not protobuf, because a decoder has allocated those by the time it fails.
+    /// Counts fields up to the first byte that is not protobuf, because a decoder has allocated
+    /// those by the time it fails.
     fn message(&mut self, mut rest: &[u8], depth: usize, is_in_json: bool) -> Option<()> {
         while depth > 0 && self.fields <= self.max_fields {
             let key = varint(&mut rest).filter(|key| key >> 3 != 0)?;
@@ -58,7 +75,9 @@ impl Scan {
                     let len = usize::try_from(varint(&mut rest)?).ok()?;
                     let payload = rest.split_off(..len)?;
                     self.fields += 1;
-                    let is_json = !is_in_json && EMBEDDED_JSON.contains(&len) && matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
+                    let is_json = !is_in_json
+                        && EMBEDDED_JSON.contains(&len)
+                        && matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
                     if is_json {
                         self.largest_json = self.largest_json.max(of_json(payload));
                     }
@@ -97,13 +116,25 @@ pub(crate) mod tests {
     #[test]
     fn empty_items_count_wherever_they_are() {
         let items = b"\x1a\x00".repeat(1000);
-        let after_scalars_and_a_group = [b"\x08\x96\x01\x11abcdefgh\x1dabcd\x7b\x08\x01\x7c", &items[..]].concat();
+        let after_scalars_and_a_group = [
+            b"\x08\x96\x01\x11abcdefgh\x1dabcd\x7b\x08\x01\x7c",
+            &items[..],
+        ]
+        .concat();
         let before_garbage = [&items[..], b"\xff"].concat();
-        for message in [&items, &field(2, &field(1, &items)), &after_scalars_and_a_group, &field(1, &before_garbage)] {
+        for message in [
+            &items,
+            &field(2, &field(1, &items)),
+            &after_scalars_and_a_group,
+            &field(1, &before_garbage),
+        ] {
             assert!(cost(message) >= 1000 * FIELD, "{}", cost(message));
             assert_eq!(of_protobuf(message, 100, 999 * FIELD), None);
         }
-        assert!(of_protobuf(&field(2, &field(1, &items)), 2, 999 * FIELD).is_some(), "nothing below the depth is decoded");
+        assert!(
+            of_protobuf(&field(2, &field(1, &items)), 2, 999 * FIELD).is_some(),
+            "nothing below the depth is decoded"
+        );
     }
 
     #[test]
@@ -122,7 +153,10 @@ pub(crate) mod tests {
     #[test]
     fn truncated_and_deep_messages_are_scanned_without_a_panic() {
         let deep = (0..2000).fold(Vec::new(), |inner, _| field(1, &inner));
-        assert!(of_protobuf(&deep, 100, 100 * FIELD).is_some() && of_protobuf(&deep, 100, 99 * FIELD).is_none());
+        assert!(
+            of_protobuf(&deep, 100, 100 * FIELD).is_some()
+                && of_protobuf(&deep, 100, 99 * FIELD).is_none()
+        );
         let whole = [field(1, b"abc"), vec![0x0a], vec![0xff; 12]].concat();
         for end in 0..=whole.len() {
             assert!(cost(&whole[..end]) <= end * COPIES + FIELD);

@@ -11,7 +11,8 @@ use crate::Load;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use tonic::Status;
 
-/// Deeper than any decoder goes: prost stops at 100 levels, and a `Struct` of 127 levels has three times as many on the wire.
+/// Deeper than any decoder goes: prost stops at 100 levels, and a `Struct` of 127 levels has three
+/// times as many on the wire.
 const MAX_DEPTH: usize = 400;
 
 /// The rules of one service for the messages that it receives.
@@ -35,8 +36,13 @@ pub struct Rejection {
 impl Rejection {
     /// The answer to a request that fails [`has_grpc_content_type`].
     pub fn of_content_type() -> Rejection {
-        let status = Status::invalid_argument("the content type of a gRPC request must be \"application/grpc\"");
-        Rejection { http_status: StatusCode::UNSUPPORTED_MEDIA_TYPE, status }
+        let status = Status::invalid_argument(
+            "the content type of a gRPC request must be \"application/grpc\"",
+        );
+        Rejection {
+            http_status: StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            status,
+        }
     }
 
     /// A response without a body.
@@ -49,37 +55,55 @@ impl Rejection {
 
 /// Whether the content type is `application/grpc`, with or without a subtype such as `+proto`.
 pub fn has_grpc_content_type(headers: &HeaderMap) -> bool {
-    let rest = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    let rest = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
 impl Intake {
     /// Accepts uncompressed messages of up to `max_message` bytes.
     pub fn new(load: Load, max_message: usize) -> Intake {
-        Intake { load, max_message, max_depth: MAX_DEPTH, accepts_gzip: false }
+        Intake {
+            load,
+            max_message,
+            max_depth: MAX_DEPTH,
+            accepts_gzip: false,
+        }
     }
 
     /// Also accepts gzip. The limit then holds for the decompressed message too.
     #[must_use]
     pub fn with_gzip(self) -> Intake {
-        Intake { accepts_gzip: true, ..self }
+        Intake {
+            accepts_gzip: true,
+            ..self
+        }
     }
 
-    /// For a protocol whose lists and maps are at most `max_depth` levels deep. Opaque payloads below that are not scanned.
+    /// For a protocol whose lists and maps are at most `max_depth` levels deep. Opaque payloads
+    /// below that are not scanned.
     #[must_use]
     pub fn with_max_depth(self, max_depth: usize) -> Intake {
         Intake { max_depth, ..self }
     }
 
-    /// Checks the headers of a request. Nothing is read from its body until the first message is asked for.
+    /// Checks the headers of a request. Nothing is read from its body until the first message is
+    /// asked for.
     ///
     /// # Errors
-    /// HTTP 415 for another content type, and `UNIMPLEMENTED` for a compression that the service does not accept.
+    /// HTTP 415 for another content type, and `UNIMPLEMENTED` for a compression that the service
+    /// does not accept.
     pub fn accept<B>(&self, request: Request<B>) -> Result<Request<Messages<B>>, Rejection> {
         if !has_grpc_content_type(request.headers()) {
             return Err(Rejection::of_content_type());
         }
-        let intake = self.for_call(request.headers()).map_err(|status| Rejection { http_status: StatusCode::OK, status })?;
+        let intake = self
+            .for_call(request.headers())
+            .map_err(|status| Rejection {
+                http_status: StatusCode::OK,
+                status,
+            })?;
         Ok(request.map(|body| intake.messages(body)))
     }
 
@@ -91,7 +115,12 @@ impl Intake {
         if let Some(status) = failure(response.headers()) {
             return Err(status);
         }
-        let unexpected = || format!("the server answered with HTTP status {} and not with gRPC", response.status().as_u16());
+        let unexpected = || {
+            format!(
+                "the server answered with HTTP status {} and not with gRPC",
+                response.status().as_u16()
+            )
+        };
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => return Err(Status::unimplemented(unexpected())),
@@ -111,10 +140,21 @@ impl Intake {
         let accepts_gzip = match headers.get("grpc-encoding").map(|value| value.as_bytes()) {
             None | Some(b"identity") => false,
             Some(b"gzip") if self.accepts_gzip => true,
-            Some(_) if self.accepts_gzip => return Err(Status::unimplemented("the only supported compression is gzip")),
-            Some(_) => return Err(Status::unimplemented("compressed requests are not supported")),
+            Some(_) if self.accepts_gzip => {
+                return Err(Status::unimplemented(
+                    "the only supported compression is gzip",
+                ));
+            }
+            Some(_) => {
+                return Err(Status::unimplemented(
+                    "compressed requests are not supported",
+                ));
+            }
         };
-        Ok(Intake { accepts_gzip, ..self.clone() })
+        Ok(Intake {
+            accepts_gzip,
+            ..self.clone()
+        })
     }
 }
 
@@ -123,7 +163,8 @@ fn failure(headers: &HeaderMap) -> Option<Status> {
     Status::from_header_map(headers).filter(|status| status.code() != tonic::Code::Ok)
 }
 
-/// Whether [`Messages`] failed because the connection or the stream broke, and not because of what the peer sent.
+/// Whether [`Messages`] failed because the connection or the stream broke, and not because of what
+/// the peer sent.
 pub fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }

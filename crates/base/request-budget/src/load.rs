@@ -1,5 +1,5 @@
-//! The memory budget that all requests of a process share. Large requests wait for their share of it. Nearly all requests are small and
-//! never touch it.
+//! The memory budget that all requests of a process share. Large requests wait for their share of
+//! it. Nearly all requests are small and never touch it.
 
 use crate::cost;
 use std::{
@@ -53,7 +53,12 @@ struct Pools {
 impl Default for Pools {
     fn default() -> Self {
         let pool = |permits| Arc::new(Semaphore::new(permits));
-        Pools { read: pool(READ / UNIT), work: pool(WORK / UNIT), unauthenticated: pool(UNAUTHENTICATED_CALLERS), waiting: AtomicUsize::new(0) }
+        Pools {
+            read: pool(READ / UNIT),
+            work: pool(WORK / UNIT),
+            unauthenticated: pool(UNAUTHENTICATED_CALLERS),
+            waiting: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -67,11 +72,18 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// Whether others wait while this request is stalled or too slow. With a `deadline` it must keep the rate that completes it in that
-    /// time, and without one [`PACE`].
-    pub fn blocks_others(&self, idle: Duration, arrived: usize, deadline: Option<Duration>) -> bool {
+    /// Whether others wait while this request is stalled or too slow. With a `deadline` it must
+    /// keep the rate that completes it in that time, and without one [`PACE`].
+    pub fn blocks_others(
+        &self,
+        idle: Duration,
+        arrived: usize,
+        deadline: Option<Duration>,
+    ) -> bool {
         let counted = self.since.elapsed().saturating_sub(GRACE).as_secs_f64();
-        let due = deadline.map_or(counted * PACE, |within| counted / within.as_secs_f64().max(0.001) * self.bytes as f64);
+        let due = deadline.map_or(counted * PACE, |within| {
+            counted / within.as_secs_f64().max(0.001) * self.bytes as f64
+        });
         self.load.0.waiting.load(Ordering::Relaxed) > 0 && (idle > GRACE || (arrived as f64) < due)
     }
 }
@@ -83,8 +95,14 @@ pub(crate) struct Charge(OwnedSemaphorePermit);
 impl Charge {
     /// Raises the reservation to `bytes` if the budget has them now.
     pub fn try_raise_to(&mut self, bytes: usize) -> bool {
-        let missing = units(bytes, WORK).saturating_sub(u32::try_from(self.0.num_permits()).unwrap_or(u32::MAX));
-        self.0.semaphore().clone().try_acquire_many_owned(missing).map(|more| self.0.merge(more)).is_ok()
+        let missing = units(bytes, WORK)
+            .saturating_sub(u32::try_from(self.0.num_permits()).unwrap_or(u32::MAX));
+        self.0
+            .semaphore()
+            .clone()
+            .try_acquire_many_owned(missing)
+            .map(|more| self.0.merge(more))
+            .is_ok()
     }
 }
 
@@ -114,8 +132,16 @@ fn units(bytes: usize, pool: usize) -> u32 {
     u32::try_from(bytes.min(pool).div_ceil(UNIT)).unwrap_or(u32::MAX)
 }
 
-async fn take(from: &Arc<Semaphore>, units: u32, wait: Duration) -> Result<OwnedSemaphorePermit, Busy> {
-    timeout(wait, from.clone().acquire_many_owned(units)).await.ok().and_then(Result::ok).ok_or(Busy)
+async fn take(
+    from: &Arc<Semaphore>,
+    units: u32,
+    wait: Duration,
+) -> Result<OwnedSemaphorePermit, Busy> {
+    timeout(wait, from.clone().acquire_many_owned(units))
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .ok_or(Busy)
 }
 
 impl Load {
@@ -123,24 +149,40 @@ impl Load {
     pub(crate) async fn room(&self, bytes: usize, wait: Duration) -> Result<Room, Busy> {
         let _waiting = Waiting::new(&self.0.waiting);
         let permit = take(&self.0.read, units(bytes, READ), wait).await?;
-        Ok(Room { _permit: permit, bytes, since: Instant::now(), load: self.clone() })
+        Ok(Room {
+            _permit: permit,
+            bytes,
+            since: Instant::now(),
+            load: self.clone(),
+        })
     }
 
     /// Reserves this many bytes for a decoded request.
     pub(crate) async fn charge(&self, bytes: usize, wait: Duration) -> Result<Charge, Busy> {
-        take(&self.0.work, units(bytes, WORK), wait).await.map(Charge)
+        take(&self.0.work, units(bytes, WORK), wait)
+            .await
+            .map(Charge)
     }
 
     pub(crate) async fn unauthenticated_turn(&self) -> Option<OwnedSemaphorePermit> {
         self.0.unauthenticated.clone().acquire_owned().await.ok()
     }
 
-    /// Runs work that begins with parsing this JSON text. Expensive work is charged, and runs off the threads that serve requests.
+    /// Runs work that begins with parsing this JSON text. Expensive work is charged, and runs off
+    /// the threads that serve requests.
     ///
     /// # Errors
     /// The budget had no room for it within five seconds.
-    pub async fn work<T: Send + 'static>(&self, json: &[u8], work: impl Future<Output = T> + Send + 'static) -> Result<T, Busy> {
-        let bytes = if json.len() <= SMALL { 0 } else { cost::of_json(json) };
+    pub async fn work<T: Send + 'static>(
+        &self,
+        json: &[u8],
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Busy> {
+        let bytes = if json.len() <= SMALL {
+            0
+        } else {
+            cost::of_json(json)
+        };
         if bytes <= UNCOUNTED {
             return Ok(work.await);
         }
@@ -212,10 +254,22 @@ mod tests {
             async move { load.room(1, WAIT).await.is_ok() }
         });
         tokio::task::yield_now().await;
-        assert!(held.blocks_others(now, 0, Some(within)) && held.blocks_others(now, half - 1, Some(within)));
-        assert!(!held.blocks_others(now, half, Some(within)), "half of it after half of the time");
-        assert!(!held.blocks_others(now, 5 << 17, None) && held.blocks_others(now, (5 << 17) - 1, None), "nobody knows how much is to come");
-        assert!(held.blocks_others(GRACE * 2, half, Some(within)) && held.blocks_others(GRACE * 2, half, None));
+        assert!(
+            held.blocks_others(now, 0, Some(within))
+                && held.blocks_others(now, half - 1, Some(within))
+        );
+        assert!(
+            !held.blocks_others(now, half, Some(within)),
+            "half of it after half of the time"
+        );
+        assert!(
+            !held.blocks_others(now, 5 << 17, None) && held.blocks_others(now, (5 << 17) - 1, None),
+            "nobody knows how much is to come"
+        );
+        assert!(
+            held.blocks_others(GRACE * 2, half, Some(within))
+                && held.blocks_others(GRACE * 2, half, None)
+        );
         drop(held);
         assert!(other.await.unwrap());
     }

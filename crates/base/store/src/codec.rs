@@ -1,8 +1,9 @@
-//! The frame of every bincode record: `magic u8 | kind u8 | version u16 (little endian)`, then the body.
+//! The frame of every bincode record: `magic u8 | kind u8 | version u16 (little endian)`, then the
+//! body.
 //!
-//! bincode is used for a fixed set of flat, non-recursive records only. A new layout is a new version with a struct of its own; a
-//! frozen struct never changes. Which records exist is the business of the caller ([`Tag`]), this module only guards the frame, the
-//! size and the end.
+//! bincode is used for a fixed set of flat, non-recursive records only. A new layout is a new
+//! version with a struct of its own; a frozen struct never changes. Which records exist is the
+//! business of the caller ([`Tag`]), this module only guards the frame, the size and the end.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -13,8 +14,9 @@ const MAGIC: u8 = 0xA7;
 const FRAME: usize = 4;
 /// Largest body in bytes, both ways.
 pub const MAX_BODY_BYTES: usize = 4 << 20;
-/// What bincode may count while it decodes a body. It counts what a number takes in memory, at most 16 bytes for each that is read: a body of
-/// [`MAX_BODY_BYTES`] never gets there. It is the end of what a wrong length can make it allocate.
+/// What bincode may count while it decodes a body. It counts what a number takes in memory, at most
+/// 16 bytes for each that is read: a body of [`MAX_BODY_BYTES`] never gets there. It is the end of
+/// what a wrong length can make it allocate.
 const MAX_COUNTED: usize = 16 * MAX_BODY_BYTES;
 
 /// What a record is.
@@ -63,20 +65,29 @@ pub fn encode<T: Serialize>(tag: Tag, record: &T) -> Result<Vec<u8>, CodecError>
     let mut bytes = Vec::with_capacity(256);
     bytes.extend([MAGIC, tag.kind]);
     bytes.extend(tag.version.to_le_bytes());
-    bincode::serde::encode_into_std_write(record, &mut bytes, config()).map_err(|e| CodecError::Malformed(e.to_string()))?;
+    bincode::serde::encode_into_std_write(record, &mut bytes, config())
+        .map_err(|e| CodecError::Malformed(e.to_string()))?;
     let body = bytes.len() - FRAME;
-    if body > MAX_BODY_BYTES { Err(CodecError::TooLarge(body)) } else { Ok(bytes) }
+    if body > MAX_BODY_BYTES {
+        Err(CodecError::TooLarge(body))
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// What the bytes claim to be.
 pub fn tag(bytes: &[u8]) -> Result<Tag, CodecError> {
     match bytes {
-        [MAGIC, kind, v0, v1, ..] => Ok(Tag { kind: *kind, version: u16::from_le_bytes([*v0, *v1]) }),
+        [MAGIC, kind, v0, v1, ..] => Ok(Tag {
+            kind: *kind,
+            version: u16::from_le_bytes([*v0, *v1]),
+        }),
         _ => Err(CodecError::NotARecord),
     }
 }
 
-/// Decodes a record: exactly this tag, and nothing after its end. It may borrow text from the bytes.
+/// Decodes a record: exactly this tag, and nothing after its end. It may borrow text from the
+/// bytes.
 pub fn decode<'a, T: Deserialize<'a>>(expected: Tag, bytes: &'a [u8]) -> Result<T, CodecError> {
     let found = tag(bytes)?;
     if found != expected {
@@ -86,9 +97,13 @@ pub fn decode<'a, T: Deserialize<'a>>(expected: Tag, bytes: &'a [u8]) -> Result<
     if body.len() > MAX_BODY_BYTES {
         return Err(CodecError::TooLarge(body.len()));
     }
-    let (record, used) = bincode::serde::borrow_decode_from_slice(body, config()).map_err(|e| CodecError::Malformed(e.to_string()))?;
+    let (record, used) = bincode::serde::borrow_decode_from_slice(body, config())
+        .map_err(|e| CodecError::Malformed(e.to_string()))?;
     if used != body.len() {
-        return Err(CodecError::Malformed(format!("{} bytes after its end", body.len() - used)));
+        return Err(CodecError::Malformed(format!(
+            "{} bytes after its end",
+            body.len() - used
+        )));
     }
     Ok(record)
 }
@@ -107,10 +122,19 @@ mod tests {
         bytes: Vec<u8>,
     }
 
-    const TAG: Tag = Tag { kind: 1, version: 1 };
+    const TAG: Tag = Tag {
+        kind: 1,
+        version: 1,
+    };
 
     fn sample() -> Sample {
-        Sample { id: [7; 16], text: "ab".into(), pairs: vec![("k".into(), "v".into())], owner: Some(("o".into(), 300)), bytes: vec![1, 2] }
+        Sample {
+            id: [7; 16],
+            text: "ab".into(),
+            pairs: vec![("k".into(), "v".into())],
+            owner: Some(("o".into(), 300)),
+            bytes: vec![1, 2],
+        }
     }
 
     #[test]
@@ -118,7 +142,9 @@ mod tests {
         let bytes = encode(TAG, &sample()).unwrap();
         let mut expected = vec![0xA7, 1, 1, 0];
         expected.extend([7; 16]);
-        expected.extend([2, b'a', b'b', 1, 1, b'k', 1, b'v', 1, 1, b'o', 251, 44, 1, 2, 1, 2]);
+        expected.extend([
+            2, b'a', b'b', 1, 1, b'k', 1, b'v', 1, 1, b'o', 251, 44, 1, 2, 1, 2,
+        ]);
         assert_eq!(bytes, expected);
         assert_eq!(decode::<Sample>(TAG, &bytes).unwrap(), sample());
     }
@@ -126,10 +152,31 @@ mod tests {
     #[test]
     fn trailing_bytes_other_tags_and_sizes_are_refused() {
         let mut bytes = encode(TAG, &sample()).unwrap();
-        assert!(matches!(decode::<Sample>(Tag { kind: 2, version: 1 }, &bytes), Err(CodecError::Unexpected { .. })));
-        assert!(matches!(decode::<Sample>(Tag { kind: 1, version: 2 }, &bytes), Err(CodecError::Unexpected { .. })));
+        assert!(matches!(
+            decode::<Sample>(
+                Tag {
+                    kind: 2,
+                    version: 1
+                },
+                &bytes
+            ),
+            Err(CodecError::Unexpected { .. })
+        ));
+        assert!(matches!(
+            decode::<Sample>(
+                Tag {
+                    kind: 1,
+                    version: 2
+                },
+                &bytes
+            ),
+            Err(CodecError::Unexpected { .. })
+        ));
         bytes.push(0);
-        assert!(matches!(decode::<Sample>(TAG, &bytes), Err(CodecError::Malformed(_))));
+        assert!(matches!(
+            decode::<Sample>(TAG, &bytes),
+            Err(CodecError::Malformed(_))
+        ));
         assert_eq!(decode::<Sample>(TAG, b"x"), Err(CodecError::NotARecord));
         assert!(encode(TAG, &vec![0u8; MAX_BODY_BYTES + 1]).is_err());
     }
@@ -162,7 +209,11 @@ mod tests {
             (-9..9i128).prop_map(Small::Signed),
             proptest::option::of((text(), any::<u8>())).prop_map(Small::Pair),
             proptest::collection::btree_map(text(), text(), 0..3).prop_map(Small::Map),
-            proptest::collection::vec(proptest::collection::vec(proptest::collection::vec(text(), 0..3), 0..3), 0..3).prop_map(Small::Nested),
+            proptest::collection::vec(
+                proptest::collection::vec(proptest::collection::vec(text(), 0..3), 0..3),
+                0..3
+            )
+            .prop_map(Small::Nested),
         ]
     }
 

@@ -50,18 +50,31 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens a directory, or makes one with the identity that `new` gives when it does not exist or is empty. Everything else is
-    /// refused and left as it is: a directory of a later format, one of which a key is not in the keyring ([`StoreError::Locked`]), and one
-    /// that is encrypted when there is no keyring. A directory of an older format is upgraded ([`DataDir::upgraded_from`]).
-    pub fn open(disk: Arc<dyn Disk>, path: &Path, keyring: Option<Arc<Keyring>>, new: impl FnOnce() -> Identity) -> Result<DataDir> {
+    /// Opens a directory, or makes one with the identity that `new` gives when it does not exist or
+    /// is empty. Everything else is refused and left as it is: a directory of a later format, one
+    /// of which a key is not in the keyring ([`StoreError::Locked`]), and one that is encrypted
+    /// when there is no keyring. A directory of an older format is upgraded
+    /// ([`DataDir::upgraded_from`]).
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        keyring: Option<Arc<Keyring>>,
+        new: impl FnOnce() -> Identity,
+    ) -> Result<DataDir> {
         let missing: Vec<&Path> = path
             .ancestors()
             .filter(|p| !p.as_os_str().is_empty())
-            .take_while(|p| disk.list(p).is_err_and(|e| e.kind() == io::ErrorKind::NotFound))
+            .take_while(|p| {
+                disk.list(p)
+                    .is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
+            })
             .collect();
         disk.create_dir_all(path).map_err(|e| match e.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-                StoreError::NotADataDir { path: path.to_path_buf(), what: "it is not a directory".to_owned() }
+                StoreError::NotADataDir {
+                    path: path.to_path_buf(),
+                    what: "it is not a directory".to_owned(),
+                }
             }
             _ => StoreError::io("create", path, e),
         })?;
@@ -73,9 +86,18 @@ impl DataDir {
         let found = if has_identity {
             read_identity(&*disk, path)?
         } else {
-            Found { identity: new(), format: FORMAT_VERSION, contents: Contents::default() }
+            Found {
+                identity: new(),
+                format: FORMAT_VERSION,
+                contents: Contents::default(),
+            }
         };
-        check_keys(&*disk, path, keyring.as_deref(), found.contents.sealed.as_deref())?;
+        check_keys(
+            &*disk,
+            path,
+            keyring.as_deref(),
+            found.contents.sealed.as_deref(),
+        )?;
         let write_pid = || -> io::Result<()> {
             let file = disk.open(&lock_path, OpenMode::Write)?;
             file.truncate(0)?;
@@ -90,15 +112,26 @@ impl DataDir {
         }
         for name in ["log", "snapshots", "state"] {
             let sub = path.join(name);
-            disk.create_dir_all(&sub).map_err(|e| StoreError::io("create", &sub, e))?;
+            disk.create_dir_all(&sub)
+                .map_err(|e| StoreError::io("create", &sub, e))?;
         }
-        disk.sync_dir(path).map_err(|e| StoreError::io("sync", path, e))?;
+        disk.sync_dir(path)
+            .map_err(|e| StoreError::io("sync", path, e))?;
         // The names of new directories must survive a power loss too.
         for parent in missing.iter().filter_map(|p| p.parent()) {
-            let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-            disk.sync_dir(parent).map_err(|e| StoreError::io("sync", parent, e))?;
+            let parent = if parent.as_os_str().is_empty() {
+                Path::new(".")
+            } else {
+                parent
+            };
+            disk.sync_dir(parent)
+                .map_err(|e| StoreError::io("sync", parent, e))?;
         }
-        let Found { identity, format, contents } = found;
+        let Found {
+            identity,
+            format,
+            contents,
+        } = found;
         let mut dir = DataDir {
             file: IdentityFile::new(disk.clone(), path, identity, contents.clone()),
             disk,
@@ -111,17 +144,37 @@ impl DataDir {
         };
         for from in format..FORMAT_VERSION {
             upgrade::step(&dir, from)?;
-            write_identity(&*dir.disk, path, &Found { identity, format: from + 1, contents: contents.clone() })?;
-            tracing::info!("upgraded {} from format {from} to {}", path.display(), from + 1);
+            write_identity(
+                &*dir.disk,
+                path,
+                &Found {
+                    identity,
+                    format: from + 1,
+                    contents: contents.clone(),
+                },
+            )?;
+            tracing::info!(
+                "upgraded {} from format {from} to {}",
+                path.display(),
+                from + 1
+            );
             dir.upgraded_from.get_or_insert(from);
         }
         Ok(dir)
     }
 
-    /// Who owns the data of a directory that no process has open, and the lock that keeps it so. Everything is left as it is.
-    pub fn look(disk: &dyn Disk, path: &Path, keyring: Option<&Keyring>) -> Result<(Identity, Box<dyn DiskLock>)> {
+    /// Who owns the data of a directory that no process has open, and the lock that keeps it so.
+    /// Everything is left as it is.
+    pub fn look(
+        disk: &dyn Disk,
+        path: &Path,
+        keyring: Option<&Keyring>,
+    ) -> Result<(Identity, Box<dyn DiskLock>)> {
         if !check_names(disk, path)? {
-            return Err(StoreError::NotADataDir { path: path.to_path_buf(), what: format!("it has no {IDENTITY} file") });
+            return Err(StoreError::NotADataDir {
+                path: path.to_path_buf(),
+                what: format!("it has no {IDENTITY} file"),
+            });
         }
         let lock = make::take_lock(disk, path)?;
         let found = read_identity(disk, path)?;
@@ -129,23 +182,30 @@ impl DataDir {
         Ok((found.identity, lock))
     }
 
-    /// Seals everything in log and snapshots with the first key of the keyring, if it is not, and notes that in `IDENTITY`. Gives how many
-    /// files were not. Does nothing without a keyring.
+    /// Seals everything in log and snapshots with the first key of the keyring, if it is not, and
+    /// notes that in `IDENTITY`. Gives how many files were not. Does nothing without a keyring.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when there is no space for a copy of the largest file: what is left is done by the next call.
+    /// [`StoreError::Full`] when there is no space for a copy of the largest file: what is left is
+    /// done by the next call.
     pub fn reseal(&self, log: &FileLog, snapshots: &SnapshotStore) -> Result<usize> {
-        let Some(keyring) = &self.keyring else { return Ok(0) };
+        let Some(keyring) = &self.keyring else {
+            return Ok(0);
+        };
         let count = log.reseal()? + snapshots.reseal()?;
         let id = keyring.sealing_id();
-        // Beside a snapshot that cannot be read an older one stays as it is, and is sealed by the next call.
+        // Beside a snapshot that cannot be read an older one stays as it is, and is sealed by the
+        // next call.
         let all = snapshots.unreadable().is_empty();
         if all && self.file.contents().sealed.as_deref() != Some(id) {
             // Before it is said that all is sealed, no older file may be able to come back.
             for sub in [self.log(), self.snapshots()] {
-                self.disk.sync_dir(&sub).map_err(|e| StoreError::io("sync", &sub, e))?;
+                self.disk
+                    .sync_dir(&sub)
+                    .map_err(|e| StoreError::io("sync", &sub, e))?;
             }
-            self.file.change(|contents| contents.sealed = Some(id.to_owned()))?;
+            self.file
+                .change(|contents| contents.sealed = Some(id.to_owned()))?;
         }
         Ok(count)
     }
@@ -167,11 +227,13 @@ impl DataDir {
     pub fn identity_file(&self) -> &Arc<IdentityFile> {
         &self.file
     }
-    /// Number of a segment that the log has had: it, or a later one, must be there. `None`: the directory may never have had a log.
+    /// Number of a segment that the log has had: it, or a later one, must be there. `None`: the
+    /// directory may never have had a log.
     pub fn segment(&self) -> Option<u64> {
         self.file.contents().segment
     }
-    /// How many records the log is known to have had. It is 0 in a directory of a version that did not note it.
+    /// How many records the log is known to have had. It is 0 in a directory of a version that did
+    /// not note it.
     pub fn durable_records(&self) -> u64 {
         self.file.contents().records
     }
@@ -203,14 +265,22 @@ impl DataDir {
 
 /// Whether there is an identity. A directory with other files and no identity is somebody else's.
 fn check_names(disk: &dyn Disk, path: &Path) -> Result<bool> {
-    let names = disk.list(path).map_err(|e| StoreError::io("read", path, e))?;
+    let names = disk
+        .list(path)
+        .map_err(|e| StoreError::io("read", path, e))?;
     if names.iter().any(|n| n == IDENTITY) {
         return Ok(true);
     }
     if let Some(what) = NewDir::interrupted(disk, path)? {
-        return Err(StoreError::NotADataDir { path: path.to_path_buf(), what: make::interrupted(&what) });
+        return Err(StoreError::NotADataDir {
+            path: path.to_path_buf(),
+            what: make::interrupted(&what),
+        });
     }
-    match names.iter().find(|n| ![IDENTITY_TMP, LOCK, PEER, "lost+found"].contains(&n.as_str())) {
+    match names
+        .iter()
+        .find(|n| ![IDENTITY_TMP, LOCK, PEER, "lost+found"].contains(&n.as_str()))
+    {
         Some(name) => Err(StoreError::NotADataDir {
             path: path.to_path_buf(),
             what: format!("it holds {name:?} and no {IDENTITY} file; choose an empty directory"),
@@ -220,9 +290,18 @@ fn check_names(disk: &dyn Disk, path: &Path) -> Result<bool> {
 }
 
 /// Refuses a directory that cannot be read with these keys, before anything is changed.
-fn check_keys(disk: &dyn Disk, path: &Path, keyring: Option<&Keyring>, sealed: Option<&str>) -> Result<()> {
+fn check_keys(
+    disk: &dyn Disk,
+    path: &Path,
+    keyring: Option<&Keyring>,
+    sealed: Option<&str>,
+) -> Result<()> {
     if let (Some(id), None) = (sealed, keyring) {
-        return Err(StoreError::Locked { path: path.to_path_buf(), id: id.to_owned(), why: no_keys() });
+        return Err(StoreError::Locked {
+            path: path.to_path_buf(),
+            id: id.to_owned(),
+            why: no_keys(),
+        });
     }
     for (sub, suffix) in [("log", ".log"), ("snapshots", ".snap")] {
         let sub = path.join(sub);
@@ -249,7 +328,10 @@ mod tests {
     use std::fs;
 
     fn id() -> Identity {
-        Identity { cluster: ClusterId([9; 16]), node: 1 }
+        Identity {
+            cluster: ClusterId([9; 16]),
+            node: 1,
+        }
     }
     fn open(path: &Path) -> Result<DataDir> {
         DataDir::open(Arc::new(RealDisk), path, None, id)
@@ -264,11 +346,22 @@ mod tests {
         let path = tmp.path().join("a/b");
         let dir = open(&path).unwrap();
         assert!(dir.created());
-        assert_eq!(fs::read_to_string(path.join("LOCK")).unwrap().trim(), std::process::id().to_string());
+        assert_eq!(
+            fs::read_to_string(path.join("LOCK")).unwrap().trim(),
+            std::process::id().to_string()
+        );
         let message = refused(&path);
-        assert!(message.contains("in use by another process") && message.contains(&std::process::id().to_string()), "{message}");
+        assert!(
+            message.contains("in use by another process")
+                && message.contains(&std::process::id().to_string()),
+            "{message}"
+        );
         drop(dir);
-        let again = DataDir::open(Arc::new(RealDisk), &path, None, || Identity { cluster: ClusterId([1; 16]), node: 9 }).unwrap();
+        let again = DataDir::open(Arc::new(RealDisk), &path, None, || Identity {
+            cluster: ClusterId([1; 16]),
+            node: 9,
+        })
+        .unwrap();
         assert!(!again.created());
         assert_eq!(again.identity(), id());
     }
@@ -288,30 +381,67 @@ mod tests {
         drop(open(tmp.path()).unwrap());
         let file = tmp.path().join("IDENTITY");
         let good = fs::read_to_string(&file).unwrap();
-        for bad in [good.replace("node 1", "node 2"), String::new(), good.replace("crc32c", ""), "\u{0}".repeat(9000)] {
+        for bad in [
+            good.replace("node 1", "node 2"),
+            String::new(),
+            good.replace("crc32c", ""),
+            "\u{0}".repeat(9000),
+        ] {
             fs::write(&file, &bad).unwrap();
-            assert!(refused(tmp.path()).contains("the store is damaged"), "{bad:.80}");
+            assert!(
+                refused(tmp.path()).contains("the store is damaged"),
+                "{bad:.80}"
+            );
             assert_eq!(fs::read_to_string(&file).unwrap(), bad);
         }
-        let body = good.split("crc32c").next().unwrap().replace(&format!("format {FORMAT_VERSION}"), "format 7").replace("program ", "program 9.");
+        let body = good
+            .split("crc32c")
+            .next()
+            .unwrap()
+            .replace(&format!("format {FORMAT_VERSION}"), "format 7")
+            .replace("program ", "program 9.");
         let newer = format!("{body}crc32c {:08x}\n", crc32c::crc32c(body.as_bytes()));
         fs::write(&file, &newer).unwrap();
         let (this, message) = (env!("CARGO_PKG_VERSION"), refused(tmp.path()));
-        let expected = format!("has format 7, written by ikada 9.{this}, this is ikada {this}, which reads up to {FORMAT_VERSION}: install");
+        let expected = format!(
+            "has format 7, written by ikada 9.{this}, this is ikada {this}, which reads up to \
+             {FORMAT_VERSION}: install"
+        );
         assert!(message.contains(&expected), "{message}");
         assert_eq!(fs::read_to_string(&file).unwrap(), newer);
     }
 
-    /// A directory that is all encrypted says so: it is not opened without keys, and a file that is not encrypted has no place in it.
+    /// A directory that is all encrypted says so: it is not opened without keys, and a file that is
+    /// not encrypted has no place in it.
     #[test]
     fn an_encrypted_directory_is_refused_without_its_keys_and_left_alone() {
         let disk = ScriptedDisk::new(1);
         let path = Path::new("/d");
-        let open = |ids: &[&str]| DataDir::open(Arc::new(disk.clone()), path, (!ids.is_empty()).then(|| keyring(ids)), id);
+        let open = |ids: &[&str]| {
+            DataDir::open(
+                Arc::new(disk.clone()),
+                path,
+                (!ids.is_empty()).then(|| keyring(ids)),
+                id,
+            )
+        };
         let start = |ids: &[&str]| {
             let dir = open(ids)?;
-            let log = FileLog::open(dir.disk().clone(), &dir.log(), id(), FileLogOptions { segment_bytes: 2048 }, dir.keyring().cloned())?;
-            let snapshots = SnapshotStore::open(dir.disk().clone(), &dir.snapshots(), id(), dir.keyring().cloned())?;
+            let log = FileLog::open(
+                dir.disk().clone(),
+                &dir.log(),
+                id(),
+                FileLogOptions {
+                    segment_bytes: 2048,
+                },
+                dir.keyring().cloned(),
+            )?;
+            let snapshots = SnapshotStore::open(
+                dir.disk().clone(),
+                &dir.snapshots(),
+                id(),
+                dir.keyring().cloned(),
+            )?;
             dir.reseal(&log, &snapshots)
         };
         assert_eq!(start(&[]).unwrap(), 0);
@@ -321,21 +451,43 @@ mod tests {
         assert_eq!(start(&["a"]).unwrap(), 0);
         let sealed = disk.contents();
         assert!(String::from_utf8_lossy(&sealed[&path.join(IDENTITY)]).contains("encryption a\n"));
-        for (ids, expected) in
-            [(&[][..], "/d is encrypted with the key \"a\", and no keys are configured"), (&["b"], "not among the configured keys (b)")]
-        {
+        for (ids, expected) in [
+            (
+                &[][..],
+                "/d is encrypted with the key \"a\", and no keys are configured",
+            ),
+            (&["b"], "not among the configured keys (b)"),
+        ] {
             let message = open(ids).err().map(|e| e.to_string()).unwrap_or_default();
-            assert!(message.contains(expected) && message.ends_with("Nothing was changed"), "{message}");
+            assert!(
+                message.contains(expected) && message.ends_with("Nothing was changed"),
+                "{message}"
+            );
             assert!(disk.contents() == sealed);
         }
         // The segment from before it was encrypted.
         let segment = path.join("log/0000000000000000.log");
-        disk.open(&segment, OpenMode::Create).unwrap().write_at(&plain[&segment], 0).unwrap();
-        let message = open(&["a"]).err().map(|e| e.to_string()).unwrap_or_default();
-        assert!(message.contains("damaged") && message.contains("it is not encrypted"), "{message}");
-        disk.open(&segment, OpenMode::Create).unwrap().write_at(&sealed[&segment], 0).unwrap();
+        disk.open(&segment, OpenMode::Create)
+            .unwrap()
+            .write_at(&plain[&segment], 0)
+            .unwrap();
+        let message = open(&["a"])
+            .err()
+            .map(|e| e.to_string())
+            .unwrap_or_default();
+        assert!(
+            message.contains("damaged") && message.contains("it is not encrypted"),
+            "{message}"
+        );
+        disk.open(&segment, OpenMode::Create)
+            .unwrap()
+            .write_at(&sealed[&segment], 0)
+            .unwrap();
         assert!(start(&["b", "a"]).unwrap() > 0);
-        assert!(String::from_utf8_lossy(&disk.contents()[&path.join(IDENTITY)]).contains("encryption b\n"));
+        assert!(
+            String::from_utf8_lossy(&disk.contents()[&path.join(IDENTITY)])
+                .contains("encryption b\n")
+        );
         assert!(open(&["a"]).is_err());
         assert_eq!(start(&["b"]).unwrap(), 0);
     }

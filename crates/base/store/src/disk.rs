@@ -32,7 +32,8 @@ pub trait DiskLock: Send + Sync {}
 /// A file system.
 ///
 /// A file or directory operation is durable only after the matching sync: file contents after
-/// [`DiskFile::sync_data`], names (create, rename, remove) after [`Disk::sync_dir`] of the directory.
+/// [`DiskFile::sync_data`], names (create, rename, remove) after [`Disk::sync_dir`] of the
+/// directory.
 pub trait Disk: Send + Sync + 'static {
     /// Creates a directory and its parents.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
@@ -46,11 +47,13 @@ pub trait Disk: Send + Sync + 'static {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Takes an exclusive advisory lock on a file (created if missing), `None` if another holder has it.
+    /// Takes an exclusive advisory lock on a file (created if missing), `None` if another holder
+    /// has it.
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>>;
     /// Bytes that can still be written to the file system of `path`.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
-    /// How long the caller of a sync has to wait before it, because nothing blocks in a simulation. Zero on every other disk.
+    /// How long the caller of a sync has to wait before it, because nothing blocks in a simulation.
+    /// Zero on every other disk.
     fn sync_delay(&self) -> Duration {
         Duration::ZERO
     }
@@ -81,7 +84,10 @@ pub fn read_all(disk: &dyn Disk, path: &Path, limit: usize) -> io::Result<Vec<u8
     let file = disk.open(path, OpenMode::Read)?;
     let len = usize::try_from(file.len()?).unwrap_or(usize::MAX);
     if len > limit {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("file of {len} bytes is larger than {limit}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("file of {len} bytes is larger than {limit}"),
+        ));
     }
     let mut bytes = vec![0; len];
     let read = file.read_at(&mut bytes, 0)?;

@@ -40,7 +40,10 @@ pub enum StoreError {
         what: String,
     },
     /// An earlier sync failed; what the disk holds is unknown until the store is opened again.
-    #[error("the store refuses further work after a failed sync: {reason}; check the disk, then restart")]
+    #[error(
+        "the store refuses further work after a failed sync: {reason}; check the disk, then \
+         restart"
+    )]
     Poisoned {
         /// The failure.
         reason: String,
@@ -113,21 +116,34 @@ pub enum StoreError {
 }
 
 fn written_by(by: &Option<String>) -> String {
-    by.as_ref().map(|version| format!(", written by ikada {version}")).unwrap_or_default()
+    by.as_ref()
+        .map(|version| format!(", written by ikada {version}"))
+        .unwrap_or_default()
 }
 
 impl StoreError {
     /// Wraps an error of the file system; "no space" becomes [`StoreError::Full`].
     pub fn io(op: &'static str, path: &Path, err: io::Error) -> Self {
         match err.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { path: path.to_path_buf() },
-            kind => Self::Io { op, path: path.to_path_buf(), kind, message: err.to_string() },
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full {
+                path: path.to_path_buf(),
+            },
+            kind => Self::Io {
+                op,
+                path: path.to_path_buf(),
+                kind,
+                message: err.to_string(),
+            },
         }
     }
 
     /// Damage at `offset` of `path`.
     pub fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> Self {
-        Self::Damaged { path: path.to_path_buf(), offset, what: what.into() }
+        Self::Damaged {
+            path: path.to_path_buf(),
+            offset,
+            what: what.into(),
+        }
     }
 }
 

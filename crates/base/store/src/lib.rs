@@ -30,7 +30,9 @@ mod upgrade;
 
 pub use dir::{DataDir, NewDir};
 pub use error::{Result, StoreError};
-pub use log::{FileLog, FileLogOptions, LogRecord, LogState, LogStore, MAX_RECORD_BYTES, entry_bytes};
+pub use log::{
+    FileLog, FileLogOptions, LogRecord, LogState, LogStore, MAX_RECORD_BYTES, entry_bytes,
+};
 pub use seal::{Keyring, Keys, KeysError};
 pub use snapshot::{SnapshotMeta, SnapshotReader, SnapshotStore, SnapshotWriter};
 pub use state::{SledState, StateBatch, StateImage, StateMark, StateStore};

@@ -1,4 +1,5 @@
-//! Snapshot files: the whole applied state at one position. With the log from there on they are the authoritative state.
+//! Snapshot files: the whole applied state at one position. With the log from there on they are the
+//! authoritative state.
 //!
 //! ```text
 //! header   magic "IKADASNP", format u16, sealed u8, cluster, node, index, term, crc32c    (64 bytes)
@@ -9,11 +10,12 @@
 //! end      number of records u64, crc32c over the crc32c of all frames before it u32
 //! ```
 //!
-//! In a sealed snapshot the bytes of a frame are sealed: its number is the nonce, length and kind are the associated data. Checksums are of
-//! what is stored.
+//! In a sealed snapshot the bytes of a frame are sealed: its number is the nonce, length and kind
+//! are the associated data. Checksums are of what is stored.
 //!
-//! A snapshot is written under a temporary name, synced, renamed, and the directory synced: a file with a final name is complete, so an
-//! unreadable one is damage ([`SnapshotStore::forget`]). The newest two are kept.
+//! A snapshot is written under a temporary name, synced, renamed, and the directory synced: a file
+//! with a final name is complete, so an unreadable one is damage ([`SnapshotStore::forget`]). The
+//! newest two are kept.
 
 mod reseal;
 mod unreadable;
@@ -53,7 +55,12 @@ pub struct SnapshotMeta {
 }
 
 /// An open snapshot file: its path, its header, and how it is sealed.
-type Opened = (PathBuf, Arc<dyn DiskFile>, [u8; HEADER_BYTES], Option<[u8; BLOCK_BYTES]>);
+type Opened = (
+    PathBuf,
+    Arc<dyn DiskFile>,
+    [u8; HEADER_BYTES],
+    Option<[u8; BLOCK_BYTES]>,
+);
 
 /// The snapshots of one node in a directory of their own.
 pub struct SnapshotStore {
@@ -72,7 +79,10 @@ fn name(mark: Mark) -> String {
 
 fn parse_name(name: &str) -> Option<Mark> {
     let (index, term) = name.strip_suffix(".snap")?.split_once('-')?;
-    Some(Mark { index: u64::from_str_radix(index, 16).ok()?, term: u64::from_str_radix(term, 16).ok()? })
+    Some(Mark {
+        index: u64::from_str_radix(index, 16).ok()?,
+        term: u64::from_str_radix(term, 16).ok()?,
+    })
 }
 
 fn header(id: Identity, mark: Mark, sealed: bool) -> [u8; HEADER_BYTES] {
@@ -90,29 +100,60 @@ fn header(id: Identity, mark: Mark, sealed: bool) -> [u8; HEADER_BYTES] {
 }
 
 impl SnapshotStore {
-    /// Opens the directory, which exists. Unfinished snapshots of an earlier process are removed. With a keyring new snapshots are sealed.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, identity: Identity, keyring: Option<Arc<Keyring>>) -> Result<SnapshotStore> {
+    /// Opens the directory, which exists. Unfinished snapshots of an earlier process are removed.
+    /// With a keyring new snapshots are sealed.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        identity: Identity,
+        keyring: Option<Arc<Keyring>>,
+    ) -> Result<SnapshotStore> {
         let store = SnapshotStore::look(disk, dir, identity, keyring)?;
         for tmp in store.names()?.iter().filter(|n| n.ends_with(".tmp")) {
             let path = dir.join(tmp);
-            store.disk.remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;
+            store
+                .disk
+                .remove_file(&path)
+                .map_err(|e| StoreError::io("remove", &path, e))?;
         }
-        // An earlier process may have ended between giving a snapshot its name and making the name durable; the log is purged because of it.
-        store.disk.sync_dir(dir).map_err(|e| StoreError::io("sync", dir, e))?;
+        // An earlier process may have ended between giving a snapshot its name and making the name
+        // durable; the log is purged because of it.
+        store
+            .disk
+            .sync_dir(dir)
+            .map_err(|e| StoreError::io("sync", dir, e))?;
         Ok(store)
     }
 
     /// Opens the directory and changes nothing.
-    pub fn look(disk: Arc<dyn Disk>, dir: &Path, identity: Identity, keyring: Option<Arc<Keyring>>) -> Result<SnapshotStore> {
-        let store = SnapshotStore { disk, dir: dir.to_path_buf(), identity, keyring, marks: Mutex::default(), unreadable: Mutex::default() };
-        let mut marks: Vec<Mark> = store.names()?.iter().filter_map(|n| parse_name(n)).collect();
+    pub fn look(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        identity: Identity,
+        keyring: Option<Arc<Keyring>>,
+    ) -> Result<SnapshotStore> {
+        let store = SnapshotStore {
+            disk,
+            dir: dir.to_path_buf(),
+            identity,
+            keyring,
+            marks: Mutex::default(),
+            unreadable: Mutex::default(),
+        };
+        let mut marks: Vec<Mark> = store
+            .names()?
+            .iter()
+            .filter_map(|n| parse_name(n))
+            .collect();
         marks.sort_unstable();
         *store.marks.lock() = marks;
         Ok(store)
     }
 
     fn names(&self) -> Result<Vec<String>> {
-        self.disk.list(&self.dir).map_err(|e| StoreError::io("read", &self.dir, e))
+        self.disk
+            .list(&self.dir)
+            .map_err(|e| StoreError::io("read", &self.dir, e))
     }
 
     /// Position of the newest snapshot.
@@ -128,8 +169,12 @@ impl SnapshotStore {
     /// Removes the snapshot at a position.
     pub fn remove(&self, mark: Mark) -> Result<()> {
         let path = self.path(mark);
-        self.disk.remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;
-        self.disk.sync_dir(&self.dir).map_err(|e| StoreError::io("sync", &self.dir, e))?;
+        self.disk
+            .remove_file(&path)
+            .map_err(|e| StoreError::io("remove", &path, e))?;
+        self.disk
+            .sync_dir(&self.dir)
+            .map_err(|e| StoreError::io("sync", &self.dir, e))?;
         self.marks.lock().retain(|m| *m != mark);
         Ok(())
     }
@@ -137,7 +182,10 @@ impl SnapshotStore {
     /// Starts a snapshot.
     pub fn create(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter<'_>> {
         let path = self.dir.join(format!("{}.tmp", name(meta.mark)));
-        let file = self.disk.open(&path, OpenMode::Create).map_err(|e| StoreError::io("create", &path, e))?;
+        let file = self
+            .disk
+            .open(&path, OpenMode::Create)
+            .map_err(|e| StoreError::io("create", &path, e))?;
         let mut head = header(self.identity, meta.mark, self.keyring.is_some()).to_vec();
         let seed = crc32c::crc32c(&head);
         let mut seal = None;
@@ -181,7 +229,10 @@ impl SnapshotStore {
             frames: 0,
             chain: 0,
             records: 0,
-            meta: SnapshotMeta { mark, meta: Vec::new() },
+            meta: SnapshotMeta {
+                mark,
+                meta: Vec::new(),
+            },
             chunk: Vec::new(),
             next: 0,
         };
@@ -195,24 +246,51 @@ impl SnapshotStore {
     /// Opens the file at a position, and checks its header.
     fn head(&self, mark: Mark) -> Result<Opened> {
         let path = self.dir.join(name(mark));
-        let file = self.disk.open(&path, OpenMode::Read).map_err(|e| StoreError::io("open", &path, e))?;
+        let file = self
+            .disk
+            .open(&path, OpenMode::Read)
+            .map_err(|e| StoreError::io("open", &path, e))?;
         let mut head = [0; HEADER_BYTES];
-        let read = file.read_at(&mut head, 0).map_err(|e| StoreError::io("read", &path, e))?;
+        let read = file
+            .read_at(&mut head, 0)
+            .map_err(|e| StoreError::io("read", &path, e))?;
         if read < HEADER_BYTES || head[..8] != *MAGIC {
-            return Err(StoreError::damaged(&path, 0, "the header is not one of a snapshot"));
+            return Err(StoreError::damaged(
+                &path,
+                0,
+                "the header is not one of a snapshot",
+            ));
         }
         if head[60..] != crc32c::crc32c(&head[..60]).to_le_bytes() {
-            return Err(StoreError::damaged(&path, 0, "the checksum of the header does not match"));
+            return Err(StoreError::damaged(
+                &path,
+                0,
+                "the checksum of the header does not match",
+            ));
         }
         let found = u16::from_le_bytes([head[8], head[9]]);
         if found > FORMAT_VERSION {
-            return Err(StoreError::NewerFormat { path, found, supported: FORMAT_VERSION, by: None });
+            return Err(StoreError::NewerFormat {
+                path,
+                found,
+                supported: FORMAT_VERSION,
+                by: None,
+            });
         }
-        let mut owner = Identity { cluster: ClusterId([0; 16]), node: 0 };
+        let mut owner = Identity {
+            cluster: ClusterId([0; 16]),
+            node: 0,
+        };
         owner.cluster.0.copy_from_slice(&head[16..32]);
-        owner.node = u64::from_le_bytes([head[32], head[33], head[34], head[35], head[36], head[37], head[38], head[39]]);
+        owner.node = u64::from_le_bytes([
+            head[32], head[33], head[34], head[35], head[36], head[37], head[38], head[39],
+        ]);
         if owner != self.identity {
-            return Err(StoreError::Foreign { path, found: owner.to_string(), expected: self.identity.to_string() });
+            return Err(StoreError::Foreign {
+                path,
+                found: owner.to_string(),
+                expected: self.identity.to_string(),
+            });
         }
         if head[40..56] != header(owner, mark, false)[40..56] {
             return Err(StoreError::damaged(&path, 40, "the file was renamed"));
@@ -221,13 +299,21 @@ impl SnapshotStore {
             0 => None,
             1 => {
                 let mut block = [0; BLOCK_BYTES];
-                let read = file.read_at(&mut block, HEADER_BYTES as u64).map_err(|e| StoreError::io("read", &path, e))?;
+                let read = file
+                    .read_at(&mut block, HEADER_BYTES as u64)
+                    .map_err(|e| StoreError::io("read", &path, e))?;
                 if read < BLOCK_BYTES {
                     return Err(StoreError::damaged(&path, 0, "it is cut"));
                 }
                 Some(block)
             }
-            _ => return Err(StoreError::damaged(&path, 10, "the header has an unknown flag")),
+            _ => {
+                return Err(StoreError::damaged(
+                    &path,
+                    10,
+                    "the header has an unknown flag",
+                ));
+            }
         };
         Ok((path, file, head, block))
     }
@@ -268,7 +354,9 @@ fn frame_crc(seed: u32, head: (u32, u8), bytes: &[u8]) -> u32 {
 
 impl SnapshotWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.file.write_at(bytes, self.at).map_err(|e| StoreError::io("write to", &self.path, e))?;
+        self.file
+            .write_at(bytes, self.at)
+            .map_err(|e| StoreError::io("write to", &self.path, e))?;
         self.at += bytes.len() as u64;
         Ok(())
     }
@@ -281,10 +369,19 @@ impl SnapshotWriter<'_> {
         frame.extend([0; 4]);
         frame.extend(bytes);
         if let Some(seal) = &self.seal {
-            seal.seal(numbered(self.frames.into()), &frame_aad(head), &mut frame, FRAME_BYTES)?;
+            seal.seal(
+                numbered(self.frames.into()),
+                &frame_aad(head),
+                &mut frame,
+                FRAME_BYTES,
+            )?;
         }
         self.frames += 1;
-        let crc = frame_crc(self.seed, head, frame.get(FRAME_BYTES..).unwrap_or_default());
+        let crc = frame_crc(
+            self.seed,
+            head,
+            frame.get(FRAME_BYTES..).unwrap_or_default(),
+        );
         if let Some(field) = frame.get_mut(8..FRAME_BYTES) {
             field.copy_from_slice(&crc.to_le_bytes());
         }
@@ -295,7 +392,11 @@ impl SnapshotWriter<'_> {
     /// Adds a record.
     pub fn push(&mut self, record: &[u8]) -> Result<()> {
         if record.len() > MAX_RECORD {
-            return Err(StoreError::TooLarge { what: "snapshot record", size: record.len(), limit: MAX_RECORD });
+            return Err(StoreError::TooLarge {
+                what: "snapshot record",
+                size: record.len(),
+                limit: MAX_RECORD,
+            });
         }
         self.chunk.extend((record.len() as u32).to_le_bytes());
         self.chunk.extend(record);
@@ -305,12 +406,18 @@ impl SnapshotWriter<'_> {
         }
         self.flush()?;
         // Not all at the end: a sync of the log has to wait for what the disk has to do.
-        self.file.sync_data().map_err(|e| StoreError::io("sync", &self.path, e))
+        self.file
+            .sync_data()
+            .map_err(|e| StoreError::io("sync", &self.path, e))
     }
 
     fn flush(&mut self) -> Result<()> {
         let chunk = std::mem::take(&mut self.chunk);
-        if chunk.is_empty() { Ok(()) } else { self.frame(CHUNK, &chunk) }
+        if chunk.is_empty() {
+            Ok(())
+        } else {
+            self.frame(CHUNK, &chunk)
+        }
     }
 
     /// Makes the snapshot durable and the newest one, and removes all but the newest two.
@@ -319,11 +426,19 @@ impl SnapshotWriter<'_> {
         let mut end = self.records.to_le_bytes().to_vec();
         end.extend(self.chain.to_le_bytes());
         self.frame(END, &end)?;
-        self.file.sync_data().map_err(|e| StoreError::io("sync", &self.path, e))?;
+        self.file
+            .sync_data()
+            .map_err(|e| StoreError::io("sync", &self.path, e))?;
         let path = self.store.path(self.mark);
-        self.store.disk.rename(&self.path, &path).map_err(|e| StoreError::io("rename", &self.path, e))?;
+        self.store
+            .disk
+            .rename(&self.path, &path)
+            .map_err(|e| StoreError::io("rename", &self.path, e))?;
         self.finished = true;
-        self.store.disk.sync_dir(&self.store.dir).map_err(|e| StoreError::io("sync", &self.store.dir, e))?;
+        self.store
+            .disk
+            .sync_dir(&self.store.dir)
+            .map_err(|e| StoreError::io("sync", &self.store.dir, e))?;
         self.store.unreadable.lock().remove(&self.mark);
         self.store.remove_unreadable();
         let mut marks = self.store.marks.lock();
@@ -378,13 +493,19 @@ impl SnapshotReader {
 
     fn frame(&mut self) -> Result<(u8, Vec<u8>)> {
         let mut head = [0; FRAME_BYTES];
-        let read = self.file.read_at(&mut head, self.at).map_err(|e| StoreError::io("read", &self.path, e))?;
+        let read = self
+            .file
+            .read_at(&mut head, self.at)
+            .map_err(|e| StoreError::io("read", &self.path, e))?;
         let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         if read < FRAME_BYTES || len > MAX_RECORD + CHUNK_BYTES + 4 + TAG_BYTES {
             return Err(self.damaged("a frame is cut or has an impossible length"));
         }
         let mut bytes = vec![0; len];
-        let read = self.file.read_at(&mut bytes, self.at + FRAME_BYTES as u64).map_err(|e| StoreError::io("read", &self.path, e))?;
+        let read = self
+            .file
+            .read_at(&mut bytes, self.at + FRAME_BYTES as u64)
+            .map_err(|e| StoreError::io("read", &self.path, e))?;
         let crc = crc32c::crc32c_append(crc32c::crc32c_append(self.seed, &head[..8]), &bytes);
         if read < len || head[8..] != crc.to_le_bytes() {
             return Err(self.damaged("the checksum of a frame does not match"));
@@ -393,9 +514,17 @@ impl SnapshotReader {
             self.chain = crc32c::crc32c_append(self.chain, &crc.to_le_bytes());
         }
         if let Some(seal) = &self.seal {
-            match seal.open(numbered(self.frames.into()), &head[..8], &mut bytes).map(|text| text.len()) {
+            match seal
+                .open(numbered(self.frames.into()), &head[..8], &mut bytes)
+                .map(|text| text.len())
+            {
                 Some(len) => bytes.truncate(len),
-                None => return Err(self.damaged("the encryption of a frame does not match: it was changed, or is from another place")),
+                None => {
+                    return Err(self.damaged(
+                        "the encryption of a frame does not match: it was changed, or is from \
+                         another place",
+                    ));
+                }
             }
         }
         self.frames += 1;
@@ -403,7 +532,8 @@ impl SnapshotReader {
         Ok((head[4], bytes))
     }
 
-    /// The next record; `None` after the last one, when count and checksum are as they were written.
+    /// The next record; `None` after the last one, when count and checksum are as they were
+    /// written.
     pub fn next_record(&mut self) -> Result<Option<Vec<u8>>> {
         if self.next >= self.chunk.len() {
             match self.frame()? {
@@ -411,15 +541,23 @@ impl SnapshotReader {
                 (END, end) => {
                     let mut expected = self.records.to_le_bytes().to_vec();
                     expected.extend(self.chain.to_le_bytes());
-                    return if end == expected { Ok(None) } else { Err(self.damaged("records are missing")) };
+                    return if end == expected {
+                        Ok(None)
+                    } else {
+                        Err(self.damaged("records are missing"))
+                    };
                 }
                 _ => return Err(self.damaged("an unknown frame")),
             }
         }
         let rest = self.chunk.get(self.next..).unwrap_or_default();
-        let Some((len, rest)) = rest.split_first_chunk::<4>() else { return Err(self.damaged("a record is cut")) };
+        let Some((len, rest)) = rest.split_first_chunk::<4>() else {
+            return Err(self.damaged("a record is cut"));
+        };
         let len = u32::from_le_bytes(*len) as usize;
-        let Some(record) = rest.get(..len) else { return Err(self.damaged("a record is cut")) };
+        let Some(record) = rest.get(..len) else {
+            return Err(self.damaged("a record is cut"));
+        };
         let record = record.to_vec();
         self.next += 4 + len;
         self.records += 1;

@@ -6,10 +6,16 @@ use crate::{
 use std::collections::BTreeSet;
 
 fn id() -> Identity {
-    Identity { cluster: ClusterId([3; 16]), node: 1 }
+    Identity {
+        cluster: ClusterId([3; 16]),
+        node: 1,
+    }
 }
 fn meta(index: u64) -> SnapshotMeta {
-    SnapshotMeta { mark: Mark { index, term: 1 }, meta: vec![1, 2, index as u8] }
+    SnapshotMeta {
+        mark: Mark { index, term: 1 },
+        meta: vec![1, 2, index as u8],
+    }
 }
 fn fill(store: &SnapshotStore, index: u64, records: usize) -> Result<()> {
     let mut w = store.create(&meta(index))?;
@@ -58,17 +64,35 @@ fn what_cannot_be_read_counts_as_absent_and_goes_when_there_is_a_new_one() {
         disk.corrupt(&file(newest), at, 1).unwrap();
         let store = open();
         store.forget_unreadable().unwrap();
-        assert_eq!((store.newest(), store.unreadable()), (None, vec![meta(newest).mark]));
-        assert!(disk.contents().contains_key(&file(newest)), "nothing goes before there is something else");
+        assert_eq!(
+            (store.newest(), store.unreadable()),
+            (None, vec![meta(newest).mark])
+        );
+        assert!(
+            disk.contents().contains_key(&file(newest)),
+            "nothing goes before there is something else"
+        );
         fill(&store, newest + 1, 3).unwrap();
-        assert_eq!((store.marks(), store.unreadable().len()), (vec![meta(newest + 1).mark], 0));
+        assert_eq!(
+            (store.marks(), store.unreadable().len()),
+            (vec![meta(newest + 1).mark], 0)
+        );
         assert!(!disk.contents().contains_key(&file(newest)));
         store.remove(meta(newest + 1).mark).unwrap();
     }
     // Of another node is not damaged.
     fill(&open(), 20, 3).unwrap();
-    let other = SnapshotStore::open(Arc::new(disk.clone()), dir, Identity { node: 2, ..id() }, None).unwrap();
-    assert!(matches!(other.forget_unreadable(), Err(StoreError::Foreign { .. })));
+    let other = SnapshotStore::open(
+        Arc::new(disk.clone()),
+        dir,
+        Identity { node: 2, ..id() },
+        None,
+    )
+    .unwrap();
+    assert!(matches!(
+        other.forget_unreadable(),
+        Err(StoreError::Foreign { .. })
+    ));
 }
 
 fn ring(ids: &[&str]) -> Option<Arc<Keyring>> {
@@ -88,13 +112,30 @@ fn every_flipped_byte_is_noticed() {
             bad[at] ^= 0x10;
             std::fs::write(&path, &bad).unwrap();
             let err = count(&store, meta(5).mark).unwrap_err();
-            assert!(matches!(err, StoreError::Damaged { .. }), "byte {at}: {err}");
+            assert!(
+                matches!(err, StoreError::Damaged { .. }),
+                "byte {at}: {err}"
+            );
         }
         std::fs::write(&path, &good[..good.len() - 30]).unwrap();
-        assert!(count(&store, meta(5).mark).unwrap_err().to_string().contains("the store is damaged"));
-        let other = SnapshotStore::open(Arc::new(RealDisk), tmp.path(), Identity { node: 2, ..id() }, ring(ids)).unwrap();
+        assert!(
+            count(&store, meta(5).mark)
+                .unwrap_err()
+                .to_string()
+                .contains("the store is damaged")
+        );
+        let other = SnapshotStore::open(
+            Arc::new(RealDisk),
+            tmp.path(),
+            Identity { node: 2, ..id() },
+            ring(ids),
+        )
+        .unwrap();
         std::fs::write(&path, &good).unwrap();
-        assert!(matches!(count(&other, meta(5).mark), Err(StoreError::Foreign { .. })));
+        assert!(matches!(
+            count(&other, meta(5).mark),
+            Err(StoreError::Foreign { .. })
+        ));
     }
 }
 
@@ -111,15 +152,23 @@ fn changed_and_swapped_frames_of_a_sealed_snapshot_are_noticed() {
         std::fs::read(tmp.path().join(name(meta(index).mark))).unwrap()
     };
     let (good, other) = (fill(5), fill(6));
-    assert!(!good.windows(64).any(|w| w == [1; 64]), "a record can be read in the file");
+    assert!(
+        !good.windows(64).any(|w| w == [1; 64]),
+        "a record can be read in the file"
+    );
     let seed = crc32c::crc32c(&good[..HEADER_BYTES]);
     let first = HEADER_BYTES + BLOCK_BYTES;
-    let len = |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize;
+    let len = |bytes: &[u8], at: usize| {
+        u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
+    };
     let chunk = first + FRAME_BYTES + len(&good, first);
     let next = chunk + FRAME_BYTES + len(&good, chunk);
     let fix = |bytes: &mut [u8], at: usize| {
         let end = at + FRAME_BYTES + len(bytes, at);
-        let crc = crc32c::crc32c_append(crc32c::crc32c_append(seed, &bytes[at..at + 8]), &bytes[at + FRAME_BYTES..end]);
+        let crc = crc32c::crc32c_append(
+            crc32c::crc32c_append(seed, &bytes[at..at + 8]),
+            &bytes[at + FRAME_BYTES..end],
+        );
         bytes[at + 8..at + FRAME_BYTES].copy_from_slice(&crc.to_le_bytes());
     };
     let noticed = |bytes: &[u8], what: &str| {
@@ -129,7 +178,10 @@ fn changed_and_swapped_frames_of_a_sealed_snapshot_are_noticed() {
             Ok(())
         });
         let err = read.unwrap_err().to_string();
-        assert!(err.contains("the encryption of a frame does not match"), "{what}: {err}");
+        assert!(
+            err.contains("the encryption of a frame does not match"),
+            "{what}: {err}"
+        );
     };
     let mut bad = good.clone();
     bad[chunk + 100] ^= 1;
@@ -140,7 +192,10 @@ fn changed_and_swapped_frames_of_a_sealed_snapshot_are_noticed() {
     fix(&mut bad, chunk);
     noticed(&bad, "another kind");
     let mut bad = good.clone();
-    let (one, two) = (good[chunk..next].to_vec(), good[next..2 * next - chunk].to_vec());
+    let (one, two) = (
+        good[chunk..next].to_vec(),
+        good[next..2 * next - chunk].to_vec(),
+    );
     bad[chunk..next].copy_from_slice(&two);
     bad[next..2 * next - chunk].copy_from_slice(&one);
     noticed(&bad, "two chunks in another order");
@@ -153,26 +208,56 @@ fn changed_and_swapped_frames_of_a_sealed_snapshot_are_noticed() {
 #[test]
 fn keys_of_snapshots_rotate_and_a_missing_one_is_named() {
     let tmp = tempfile::tempdir().unwrap();
-    let open = |ids: &[&str]| SnapshotStore::open(Arc::new(RealDisk), tmp.path(), id(), ring(ids)).unwrap();
-    let set = |ids: &[Option<&str>]| ids.iter().map(|id| id.map(str::to_owned)).collect::<BTreeSet<_>>();
-    let files =
-        || std::fs::read_dir(tmp.path()).unwrap().map(|e| e.unwrap().path()).map(|p| (p.clone(), std::fs::read(p).unwrap())).collect::<BTreeSet<_>>();
+    let open = |ids: &[&str]| {
+        SnapshotStore::open(Arc::new(RealDisk), tmp.path(), id(), ring(ids)).unwrap()
+    };
+    let set = |ids: &[Option<&str>]| {
+        ids.iter()
+            .map(|id| id.map(str::to_owned))
+            .collect::<BTreeSet<_>>()
+    };
+    let files = || {
+        std::fs::read_dir(tmp.path())
+            .unwrap()
+            .map(|e| e.unwrap().path())
+            .map(|p| (p.clone(), std::fs::read(p).unwrap()))
+            .collect::<BTreeSet<_>>()
+    };
     let store = open(&[]);
     fill(&store, 5, 10).unwrap();
     fill(&store, 9, 10).unwrap();
-    assert_eq!((store.key_ids().unwrap(), store.reseal().unwrap()), (set(&[None]), 0));
+    assert_eq!(
+        (store.key_ids().unwrap(), store.reseal().unwrap()),
+        (set(&[None]), 0)
+    );
     let store = open(&["a"]);
-    assert_eq!(count(&store, meta(9).mark).unwrap(), 10, "what is not sealed can be read");
+    assert_eq!(
+        count(&store, meta(9).mark).unwrap(),
+        10,
+        "what is not sealed can be read"
+    );
     assert_eq!(store.reseal().unwrap(), 2);
-    assert_eq!((store.key_ids().unwrap(), store.newest()), (set(&[Some("a")]), Some(meta(9).mark)));
+    assert_eq!(
+        (store.key_ids().unwrap(), store.newest()),
+        (set(&[Some("a")]), Some(meta(9).mark))
+    );
     assert_eq!(files().len(), 1, "the older one is gone, nothing reads it");
     assert_eq!(count(&store, meta(9).mark).unwrap(), 10);
     let before = files();
-    for (ids, expected) in [(&[][..], "no keys are configured"), (&["b"], "not among the configured keys (b)")] {
+    for (ids, expected) in [
+        (&[][..], "no keys are configured"),
+        (&["b"], "not among the configured keys (b)"),
+    ] {
         let store = open(ids);
-        for err in [store.read(meta(9).mark).err(), store.reseal().err().or(store.read(meta(9).mark).err())] {
+        for err in [
+            store.read(meta(9).mark).err(),
+            store.reseal().err().or(store.read(meta(9).mark).err()),
+        ] {
             let message = err.unwrap().to_string();
-            assert!(message.contains("is encrypted with the key \"a\"") && message.contains(expected), "{message}");
+            assert!(
+                message.contains("is encrypted with the key \"a\"") && message.contains(expected),
+                "{message}"
+            );
         }
         assert_eq!(files(), before);
     }
@@ -180,7 +265,10 @@ fn keys_of_snapshots_rotate_and_a_missing_one_is_named() {
     fill(&store, 12, 10).unwrap();
     assert_eq!(store.key_ids().unwrap(), set(&[Some("a"), Some("b")]));
     assert_eq!(store.reseal().unwrap(), 1);
-    assert_eq!((store.key_ids().unwrap(), store.reseal().unwrap()), (set(&[Some("b")]), 0));
+    assert_eq!(
+        (store.key_ids().unwrap(), store.reseal().unwrap()),
+        (set(&[Some("b")]), 0)
+    );
     assert_eq!(count(&open(&["b"]), meta(12).mark).unwrap(), 10);
 }
 
@@ -203,7 +291,11 @@ fn a_rotation_of_snapshots_that_loses_power_at_any_operation_keeps_the_newest() 
         assert_eq!(count(&store, meta(9).mark).unwrap(), 10, "stop {stop}");
         store.reseal().unwrap();
         disk.power_cycle();
-        assert_eq!(count(&open(&["b"]).unwrap(), meta(9).mark).unwrap(), 10, "stop {stop}");
+        assert_eq!(
+            count(&open(&["b"]).unwrap(), meta(9).mark).unwrap(),
+            10,
+            "stop {stop}"
+        );
         if done.is_ok() {
             return;
         }

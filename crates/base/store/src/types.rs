@@ -3,10 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Version of the on-disk layout (directory, log, snapshots). A newer one is refused at open, an older one is upgraded.
+/// Version of the on-disk layout (directory, log, snapshots). A newer one is refused at open, an
+/// older one is upgraded.
 ///
-/// 1: the first. 2: files may be sealed ([`crate::seal`]); membership records of version 2. 3: commands have an author, and
-/// snapshots have the version history and the kinds for access control.
+/// 1: the first. 2: files may be sealed ([`crate::seal`]); membership records of version 2. 3:
+/// commands have an author, and snapshots have the version history and the kinds for access
+/// control.
 pub const FORMAT_VERSION: u16 = 3;
 
 /// Random 128-bit identifier of a cluster, written as a UUID.
@@ -100,6 +102,10 @@ mod tests {
         assert_eq!(id.to_string(), "01020304-0506-0708-090a-0b0c0d0e0fff");
         assert_eq!(id.to_string().parse::<ClusterId>(), Ok(id));
         assert!("0102".parse::<ClusterId>().is_err());
-        assert!("zz020304-0506-0708-090a-0b0c0d0e0fff".parse::<ClusterId>().is_err());
+        assert!(
+            "zz020304-0506-0708-090a-0b0c0d0e0fff"
+                .parse::<ClusterId>()
+                .is_err()
+        );
     }
 }

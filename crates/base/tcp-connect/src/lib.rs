@@ -1,13 +1,15 @@
-//! Opens a TCP connection to a name that may have several addresses, such as one name for all nodes of a cluster.
+//! Opens a TCP connection to a name that may have several addresses, such as one name for all nodes
+//! of a cluster.
 //!
-//! `TcpStream::connect` tries the addresses one after another. If the first belongs to a machine that is switched off, the caller's timeout
-//! passes before the second is tried, on every attempt.
+//! `TcpStream::connect` tries the addresses one after another. If the first belongs to a machine
+//! that is switched off, the caller's timeout passes before the second is tried, on every attempt.
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{io, time::Duration};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
-/// The next address of a name is tried after this long, while the earlier attempts continue (RFC 8305).
+/// The next address of a name is tried after this long, while the earlier attempts continue (RFC
+/// 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to the first address that accepts. The caller sets the timeout.
@@ -21,7 +23,10 @@ pub async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
 
 async fn first_success<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let mut waiting = attempts.into_iter();
-    let (mut running, mut error) = (FuturesUnordered::new(), io::Error::other("the name has no address"));
+    let (mut running, mut error) = (
+        FuturesUnordered::new(),
+        io::Error::other("the name has no address"),
+    );
     loop {
         running.extend(waiting.next());
         match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {
@@ -40,10 +45,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_address_does_not_block_the_next() {
         let attempt = |outcome: Option<bool>| async move {
-            let Some(accepts) = outcome else { return std::future::pending().await };
-            if accepts { Ok(()) } else { Err(io::Error::from(io::ErrorKind::ConnectionRefused)) }
+            let Some(accepts) = outcome else {
+                return std::future::pending().await;
+            };
+            if accepts {
+                Ok(())
+            } else {
+                Err(io::Error::from(io::ErrorKind::ConnectionRefused))
+            }
         };
-        first_success([None, Some(false), None, Some(true)].map(attempt).into()).await.unwrap();
-        assert_eq!(first_success([Some(false); 2].map(attempt).into()).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        first_success([None, Some(false), None, Some(true)].map(attempt).into())
+            .await
+            .unwrap();
+        assert_eq!(
+            first_success([Some(false); 2].map(attempt).into())
+                .await
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::ConnectionRefused
+        );
     }
 }

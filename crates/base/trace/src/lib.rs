@@ -1,7 +1,8 @@
 //! Follows a write through Raft and KDS to the proxies, as one distributed trace.
 //!
-//! The steps of a write run in different tasks and processes, and one step can serve several writes. Spans are therefore plain values with an
-//! explicit parent. The log entry carries its parents to the other nodes (`entry`), and a KDS batch carries them to the other cluster.
+//! The steps of a write run in different tasks and processes, and one step can serve several
+//! writes. Spans are therefore plain values with an explicit parent. The log entry carries its
+//! parents to the other nodes (`entry`), and a KDS batch carries them to the other cluster.
 //! `ikada-otlp` exports the finished spans.
 
 mod context;

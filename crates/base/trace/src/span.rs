@@ -34,7 +34,8 @@ pub enum Value {
 
 /// A step that is open until it is handed to [`Tracer::finish`](crate::Tracer::finish).
 ///
-/// Spans leave the process. Their attributes may name resources, proxies and zones, but never quote a spec, a header or an error from elsewhere.
+/// Spans leave the process. Their attributes may name resources, proxies and zones, but never quote
+/// a spec, a header or an error from elsewhere.
 #[derive(Clone, Debug)]
 pub struct Span {
     /// Its ids.
@@ -61,9 +62,23 @@ pub fn wall_clock(time: Timestamp) -> SystemTime {
 }
 
 impl Span {
-    pub(crate) fn new(trace_id: u128, parent_id: Option<u64>, name: Cow<'static, str>, kind: SpanKind) -> Span {
+    pub(crate) fn new(
+        trace_id: u128,
+        parent_id: Option<u64>,
+        name: Cow<'static, str>,
+        kind: SpanKind,
+    ) -> Span {
         let now = SystemTime::now();
-        Span { context: SpanContext::in_trace(trace_id), parent_id, name, kind, start: now, end: now, attributes: Vec::new(), error: None }
+        Span {
+            context: SpanContext::in_trace(trace_id),
+            parent_id,
+            name,
+            kind,
+            start: now,
+            end: now,
+            attributes: Vec::new(),
+            error: None,
+        }
     }
 
     /// Starts a span below another one.
@@ -74,27 +89,35 @@ impl Span {
     /// Sets an earlier start.
     #[must_use]
     pub fn since(self, start: SystemTime) -> Span {
-        Span { start: start.min(self.start), ..self }
+        Span {
+            start: start.min(self.start),
+            ..self
+        }
     }
 
     /// Adds a string attribute. A long one is cut.
     #[must_use]
     pub fn text(mut self, key: &'static str, text: &str) -> Span {
-        self.attributes.push((key, Value::Text(text[..text.floor_char_boundary(MAX_TEXT)].to_owned())));
+        self.attributes.push((
+            key,
+            Value::Text(text[..text.floor_char_boundary(MAX_TEXT)].to_owned()),
+        ));
         self
     }
 
     /// Adds an integer attribute.
     #[must_use]
     pub fn number(mut self, key: &'static str, number: impl TryInto<i64>) -> Span {
-        self.attributes.push((key, Value::Integer(number.try_into().unwrap_or(i64::MAX))));
+        self.attributes
+            .push((key, Value::Integer(number.try_into().unwrap_or(i64::MAX))));
         self
     }
 
     /// Adds a duration, in seconds.
     #[must_use]
     pub fn seconds(mut self, key: &'static str, duration: Duration) -> Span {
-        self.attributes.push((key, Value::Float(duration.as_secs_f64())));
+        self.attributes
+            .push((key, Value::Float(duration.as_secs_f64())));
         self
     }
 

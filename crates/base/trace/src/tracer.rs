@@ -17,10 +17,23 @@ pub(crate) struct Enabled {
 }
 
 impl Tracer {
-    /// Returns a tracer and the queue of its finished spans. `dropped` counts the spans that find the queue full.
-    pub fn new(sampler: Sampler, capacity: usize, dropped: Counter) -> (Tracer, mpsc::Receiver<Span>) {
+    /// Returns a tracer and the queue of its finished spans. `dropped` counts the spans that find
+    /// the queue full.
+    pub fn new(
+        sampler: Sampler,
+        capacity: usize,
+        dropped: Counter,
+    ) -> (Tracer, mpsc::Receiver<Span>) {
         let (queue, spans) = mpsc::channel(capacity.max(1));
-        (Tracer(Some(Arc::new(Enabled { sampler, queue, dropped, recent: RecentEntries::default() }))), spans)
+        (
+            Tracer(Some(Arc::new(Enabled {
+                sampler,
+                queue,
+                dropped,
+                recent: RecentEntries::default(),
+            }))),
+            spans,
+        )
     }
 
     /// Whether spans are recorded.
@@ -28,11 +41,22 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// Starts the span of a request, in its caller's trace or in a new one. It returns `None` if the trace is not sampled.
+    /// Starts the span of a request, in its caller's trace or in a new one. It returns `None` if
+    /// the trace is not sampled.
     pub fn start(&self, name: &'static str, parent: Option<TraceParent>) -> Option<Span> {
         let sampler = &self.0.as_ref()?.sampler;
-        let trace_id = parent.map_or_else(|| rand::random::<u128>().max(1), |parent| parent.context.trace_id);
-        sampler.keeps(trace_id, parent).then(|| Span::new(trace_id, parent.map(|parent| parent.context.span_id), name.into(), SpanKind::Server))
+        let trace_id = parent.map_or_else(
+            || rand::random::<u128>().max(1),
+            |parent| parent.context.trace_id,
+        );
+        sampler.keeps(trace_id, parent).then(|| {
+            Span::new(
+                trace_id,
+                parent.map(|parent| parent.context.span_id),
+                name.into(),
+                SpanKind::Server,
+            )
+        })
     }
 
     /// Ends a span now.
@@ -43,7 +67,13 @@ impl Tracer {
     /// Ends a span at a given time. It never waits: if the queue is full, the span is dropped.
     pub fn finish_at(&self, span: Span, end: SystemTime) {
         if let Some(enabled) = &self.0
-            && enabled.queue.try_send(Span { end: end.max(span.start), ..span }).is_err()
+            && enabled
+                .queue
+                .try_send(Span {
+                    end: end.max(span.start),
+                    ..span
+                })
+                .is_err()
         {
             enabled.dropped.inc();
         }

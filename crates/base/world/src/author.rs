@@ -1,4 +1,5 @@
-//! Who asked for a command. From data format 3 on it is part of the log entry, so every node knows it.
+//! Who asked for a command. From data format 3 on it is part of the log entry, so every node knows
+//! it.
 
 use crate::versions::{Eviction, Retention};
 use std::sync::Arc;
@@ -30,13 +31,24 @@ pub struct Author {
 
 impl Author {
     /// A user of the REST API.
-    pub fn user(name: impl Into<String>, groups: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Author { name: name.into(), groups: groups.into_iter().map(Into::into).collect(), ..Author::default() }
+    pub fn user(
+        name: impl Into<String>,
+        groups: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        Author {
+            name: name.into(),
+            groups: groups.into_iter().map(Into::into).collect(),
+            ..Author::default()
+        }
     }
 
     /// The other end of a KDS connection.
     pub fn peer(name: impl Into<String>) -> Self {
-        Author { via: Via::Sync, name: name.into(), ..Author::default() }
+        Author {
+            via: Via::Sync,
+            name: name.into(),
+            ..Author::default()
+        }
     }
 }
 
@@ -45,7 +57,8 @@ impl Author {
 pub struct Stamp {
     /// Who asked for the command.
     pub author: Option<Arc<Author>>,
-    /// The leader's limits for the version history. They travel with the entry, so that all nodes forget the same versions.
+    /// The leader's limits for the version history. They travel with the entry, so that all nodes
+    /// forget the same versions.
     pub retention: Retention,
     /// What a full history drops.
     pub eviction: Eviction,

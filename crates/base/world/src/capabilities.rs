@@ -1,7 +1,8 @@
-//! What a program can read: kinds, fields and the operations of a log entry. Raft members and KDS peers announce these to each other by name.
+//! What a program can read: kinds, fields and the operations of a log entry. Raft members and KDS
+//! peers announce these to each other by name.
 //!
-//! This build's announcement follows from the registry of kinds, the table of own fields and [`Operation`]. A program that announces nothing gets
-//! the frozen set of its release.
+//! This build's announcement follows from the registry of kinds, the table of own fields and
+//! [`Operation`]. A program that announces nothing gets the frozen set of its release.
 
 use crate::{
     author::HISTORY_FORMAT,
@@ -19,27 +20,35 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-/// The most names of an announcement, and the most bytes of one. A name beyond them counts as not announced.
+/// The most names of an announcement, and the most bytes of one. A name beyond them counts as not
+/// announced.
 const MAX_NAMES: usize = 512;
 const MAX_NAME_BYTES: usize = 80;
 
 /// What Kuma 2.14 and the releases of formats 1 and 2 read. These lists never change.
 const KINDS_OF_FORMAT_2: &str = "\
-    Mesh Dataplane DataplaneInsight MeshInsight ServiceInsight Zone ZoneInsight ZoneIngress ZoneIngressInsight ZoneEgress ZoneEgressInsight \
-    Secret GlobalSecret ExternalService MeshGateway HostnameGenerator MeshService MeshExternalService MeshMultiZoneService MeshIdentity \
-    MeshTrust MeshOpenTelemetryBackend MeshZoneAddress Workload MeshHTTPRoute MeshTCPRoute MeshTLS MeshLoadBalancingStrategy \
-    MeshPassthrough MeshAccessLog MeshTrace MeshFaultInjection MeshRateLimit MeshTimeout MeshTrafficPermission MeshHealthCheck \
-    MeshCircuitBreaker MeshRetry MeshMetric MeshProxyPatch CircuitBreaker FaultInjection HealthCheck ProxyTemplate RateLimit Retry Timeout \
-    TrafficLog TrafficPermission TrafficRoute TrafficTrace VirtualOutbound MeshGatewayRoute Config";
-const OPERATIONS_OF_FORMAT_2: &str = "op:Put op:Delete op:Require op:Status op:ExpectAny op:ExpectAbsent op:ExpectExists op:ExpectVersion";
+    Mesh Dataplane DataplaneInsight MeshInsight ServiceInsight Zone ZoneInsight ZoneIngress \
+     ZoneIngressInsight ZoneEgress ZoneEgressInsight Secret GlobalSecret ExternalService \
+     MeshGateway HostnameGenerator MeshService MeshExternalService MeshMultiZoneService \
+     MeshIdentity MeshTrust MeshOpenTelemetryBackend MeshZoneAddress Workload MeshHTTPRoute \
+     MeshTCPRoute MeshTLS MeshLoadBalancingStrategy MeshPassthrough MeshAccessLog MeshTrace \
+     MeshFaultInjection MeshRateLimit MeshTimeout MeshTrafficPermission MeshHealthCheck \
+     MeshCircuitBreaker MeshRetry MeshMetric MeshProxyPatch CircuitBreaker FaultInjection \
+     HealthCheck ProxyTemplate RateLimit Retry Timeout TrafficLog TrafficPermission TrafficRoute \
+     TrafficTrace VirtualOutbound MeshGatewayRoute Config";
+const OPERATIONS_OF_FORMAT_2: &str = "op:Put op:Delete op:Require op:Status op:ExpectAny \
+                                      op:ExpectAbsent op:ExpectExists op:ExpectVersion";
 /// What the only release of format 3 that announces nothing reads besides. This list never changes.
 const ADDED_BY_FORMAT_3: &str = "\
-    AccessRole AccessRoleBinding AccessAudit MeshTrafficPermission.allowConditions MeshTrafficPermission.denyConditions \
-    MeshCircuitBreaker.retryBudget Mesh.webSockets MeshExternalService.direct";
+    AccessRole AccessRoleBinding AccessAudit MeshTrafficPermission.allowConditions \
+                                 MeshTrafficPermission.denyConditions \
+                                 MeshCircuitBreaker.retryBudget Mesh.webSockets \
+                                 MeshExternalService.direct";
 
 macro_rules! operations {
     ($($name:ident),*) => {
-        /// An operation or a precondition of a log entry. The names of the variants are announced, so they never change.
+        /// An operation or a precondition of a log entry. The names of the variants are announced,
+        /// so they never change.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs)]
         pub enum Operation { $($name),* }
@@ -47,13 +56,31 @@ macro_rules! operations {
     };
 }
 
-operations!(Put, Delete, Require, Status, ExpectAny, ExpectAbsent, ExpectExists, ExpectVersion);
+operations!(
+    Put,
+    Delete,
+    Require,
+    Status,
+    ExpectAny,
+    ExpectAbsent,
+    ExpectExists,
+    ExpectVersion
+);
 
 impl Operation {
-    /// The patterns have no wildcard, so a new operation, precondition or part of one does not compile until it is announced.
+    /// The patterns have no wildcard, so a new operation, precondition or part of one does not
+    /// compile until it is announced.
     fn of(op: &Op) -> [Operation; 2] {
         let (operation, expect) = match op {
-            Op::Put(Put { key: _, labels: _, spec: _, status: _, owner: _, expect, times: _ }) => (Operation::Put, *expect),
+            Op::Put(Put {
+                key: _,
+                labels: _,
+                spec: _,
+                status: _,
+                owner: _,
+                expect,
+                times: _,
+            }) => (Operation::Put, *expect),
             Op::Delete { key: _, expect } => (Operation::Delete, *expect),
             Op::Require { key: _, expect } => (Operation::Require, *expect),
             Op::Status { key: _, status: _ } => (Operation::Status, Expect::Any),
@@ -86,8 +113,15 @@ pub enum Capability {
 impl Capability {
     /// All that this build has.
     pub fn all() -> impl Iterator<Item = Capability> {
-        let (fields, operations) = (own_fields::ALL.iter().map(Capability::Field), OPERATIONS.iter().copied().map(Capability::Operation));
-        Kind::all().map(Capability::Kind).chain(fields).chain(operations).chain([Capability::Projection, Capability::EvictionByWriter])
+        let (fields, operations) = (
+            own_fields::ALL.iter().map(Capability::Field),
+            OPERATIONS.iter().copied().map(Capability::Operation),
+        );
+        Kind::all()
+            .map(Capability::Kind)
+            .chain(fields)
+            .chain(operations)
+            .chain([Capability::Projection, Capability::EvictionByWriter])
     }
 
     /// Its name in announcements.
@@ -106,14 +140,19 @@ impl Capability {
         match self {
             Capability::Kind(kind) => Some(kind),
             Capability::Field(field) => Some(field.kind),
-            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => None,
+            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => {
+                None
+            }
         }
     }
 
     /// Whether a node needs it to decode an operation. A spec is only text at that point.
     pub fn decodes(self, op: &Op) -> bool {
         match self {
-            Capability::Kind(kind) => op.key().kind == kind || matches!(op, Op::Put(Put { owner: Some(owner), .. }) if owner.kind == kind),
+            Capability::Kind(kind) => {
+                op.key().kind == kind
+                    || matches!(op, Op::Put(Put { owner: Some(owner), .. }) if owner.kind == kind)
+            }
             Capability::Operation(operation) => Operation::of(op).contains(&operation),
             Capability::Field(_) | Capability::Projection | Capability::EvictionByWriter => false,
         }
@@ -124,21 +163,34 @@ impl Capability {
         match self {
             Capability::Kind(needed) => needed == kind,
             Capability::Field(field) => field.kind == kind && field.is_set(&spec.parsed()),
-            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => false,
+            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => {
+                false
+            }
         }
     }
 
     /// A stored resource that needs it.
     pub fn first_use(self, world: &World) -> Option<&Key> {
         let kind = self.kind()?;
-        world.list(kind).find(|r| self.reads(kind, &r.spec)).map(|r| &r.key)
+        world
+            .list(kind)
+            .find(|r| self.reads(kind, &r.spec))
+            .map(|r| &r.key)
     }
 
-    /// Whether a snapshot still needs it for resources that are gone: the history or the outcome of a rejected command names them.
+    /// Whether a snapshot still needs it for resources that are gone: the history or the outcome of
+    /// a rejected command names them.
     pub fn is_remembered(self, world: &World) -> bool {
-        let Capability::Kind(kind) = self else { return self == Capability::EvictionByWriter && world.versions().has_evicted_by_writer() };
+        let Capability::Kind(kind) = self else {
+            return self == Capability::EvictionByWriter
+                && world.versions().has_evicted_by_writer();
+        };
         world.versions().edits().any(|edit| edit.key.kind == kind)
-            || world.outcomes.values().any(|known| known.outcome().is_err_and(|rejection| rejection.key.kind == kind))
+            || world.outcomes.values().any(|known| {
+                known
+                    .outcome()
+                    .is_err_and(|rejection| rejection.key.kind == kind)
+            })
     }
 }
 
@@ -157,27 +209,43 @@ impl fmt::Display for Capability {
 /// What one program reads. The default is this build. Cloning is O(1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
-    /// Includes names that only a newer build knows, so that all builds record an announcement alike.
+    /// Includes names that only a newer build knows, so that all builds record an announcement
+    /// alike.
     names: Arc<BTreeSet<String>>,
     missing: Arc<[Capability]>,
 }
 
 impl Default for Capabilities {
     fn default() -> Self {
-        static OWN: LazyLock<Capabilities> = LazyLock::new(|| Capabilities::of(Capability::all().map(Capability::name).collect()));
+        static OWN: LazyLock<Capabilities> =
+            LazyLock::new(|| Capabilities::of(Capability::all().map(Capability::name).collect()));
         OWN.clone()
     }
 }
 
 impl Capabilities {
     fn of(names: BTreeSet<String>) -> Capabilities {
-        Capabilities { missing: Capability::all().filter(|capability| !names.contains(&capability.name())).collect(), names: Arc::new(names) }
+        Capabilities {
+            missing: Capability::all()
+                .filter(|capability| !names.contains(&capability.name()))
+                .collect(),
+            names: Arc::new(names),
+        }
     }
 
     /// Reads an announcement. An empty one is `None`: the program is from before announcements.
     pub fn announced(names: impl IntoIterator<Item = impl AsRef<str>>) -> Option<Capabilities> {
-        let names = names.into_iter().take(MAX_NAMES).filter(|name| name.as_ref().len() <= MAX_NAME_BYTES);
-        Some(names.map(|name| name.as_ref().to_owned()).collect::<BTreeSet<_>>()).filter(|names| !names.is_empty()).map(Capabilities::of)
+        let names = names
+            .into_iter()
+            .take(MAX_NAMES)
+            .filter(|name| name.as_ref().len() <= MAX_NAME_BYTES);
+        Some(
+            names
+                .map(|name| name.as_ref().to_owned())
+                .collect::<BTreeSet<_>>(),
+        )
+        .filter(|names| !names.is_empty())
+        .map(Capabilities::of)
     }
 
     /// [`Capabilities::announced`] for a JSON array.
@@ -187,13 +255,22 @@ impl Capabilities {
 
     /// The frozen set of the release that has this data format and announces nothing.
     pub fn of_format(format: u16) -> Capabilities {
-        let lists = [KINDS_OF_FORMAT_2, OPERATIONS_OF_FORMAT_2].into_iter().chain((format >= HISTORY_FORMAT).then_some(ADDED_BY_FORMAT_3));
-        Capabilities::of(lists.flat_map(|list| list.split(' ')).map(str::to_owned).collect())
+        let lists = [KINDS_OF_FORMAT_2, OPERATIONS_OF_FORMAT_2]
+            .into_iter()
+            .chain((format >= HISTORY_FORMAT).then_some(ADDED_BY_FORMAT_3));
+        Capabilities::of(
+            lists
+                .flat_map(|list| list.split(' '))
+                .map(str::to_owned)
+                .collect(),
+        )
     }
 
-    /// The frozen set of a zone that announces nothing. The release of format 3 differs from older ones and from Kuma only in its settings.
+    /// The frozen set of a zone that announces nothing. The release of format 3 differs from older
+    /// ones and from Kuma only in its settings.
     pub fn of_silent_zone(settings: &str) -> Capabilities {
-        let is_format_3 = serde_json::from_str::<Value>(settings).is_ok_and(|settings| settings["raft"].get("newCluster").is_some());
+        let is_format_3 = serde_json::from_str::<Value>(settings)
+            .is_ok_and(|settings| settings["raft"].get("newCluster").is_some());
         Capabilities::of_format(if is_format_3 { HISTORY_FORMAT } else { 2 })
     }
 
@@ -215,21 +292,30 @@ impl Capabilities {
     /// The same set without these.
     pub fn without(&self, capabilities: impl IntoIterator<Item = Capability>) -> Capabilities {
         let removed: BTreeSet<String> = capabilities.into_iter().map(Capability::name).collect();
-        if removed.is_empty() { self.clone() } else { Capabilities::of(self.names.difference(&removed).cloned().collect()) }
+        if removed.is_empty() {
+            self.clone()
+        } else {
+            Capabilities::of(self.names.difference(&removed).cloned().collect())
+        }
     }
 
     /// The fields of a kind that the program lacks.
     pub fn missing_fields(&self, kind: Kind) -> impl Iterator<Item = &'static OwnField> {
-        self.missing.iter().filter_map(move |capability| match capability {
-            Capability::Field(field) if field.kind == kind => Some(*field),
-            _ => None,
-        })
+        self.missing
+            .iter()
+            .filter_map(move |capability| match capability {
+                Capability::Field(field) if field.kind == kind => Some(*field),
+                _ => None,
+            })
     }
 }
 
 /// A write that a member of the cluster cannot read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{member} runs a release that does not know {capability}: upgrade it first (`ikadactl cluster members` shows the versions)")]
+#[error(
+    "{member} runs a release that does not know {capability}: upgrade it first (`ikadactl cluster \
+     members` shows the versions)"
+)]
 pub struct Unreadable {
     /// The member's id, name and address.
     pub member: String,
@@ -237,25 +323,35 @@ pub struct Unreadable {
     pub capability: String,
 }
 
-/// The members of a cluster that lack something, by name. The default is a cluster that runs only this build. Cloning is O(1).
+/// The members of a cluster that lack something, by name. The default is a cluster that runs only
+/// this build. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub struct MemberCapabilities(Arc<[(String, Capabilities)]>);
 
 impl FromIterator<(String, Capabilities)> for MemberCapabilities {
     fn from_iter<I: IntoIterator<Item = (String, Capabilities)>>(members: I) -> Self {
-        MemberCapabilities(members.into_iter().filter(|(_, capabilities)| !capabilities.missing.is_empty()).collect())
+        MemberCapabilities(
+            members
+                .into_iter()
+                .filter(|(_, capabilities)| !capabilities.missing.is_empty())
+                .collect(),
+        )
     }
 }
 
 impl MemberCapabilities {
     /// Each member with each capability that it lacks.
     pub fn missing(&self) -> impl Iterator<Item = (&str, Capability)> {
-        self.0.iter().flat_map(|(member, capabilities)| iter::repeat(member.as_str()).zip(capabilities.missing.iter().copied()))
+        self.0.iter().flat_map(|(member, capabilities)| {
+            iter::repeat(member.as_str()).zip(capabilities.missing.iter().copied())
+        })
     }
 
     /// A member that lacks a capability.
     pub fn lacking(&self, capability: Capability) -> Option<&str> {
-        self.missing().find(|(_, missing)| *missing == capability).map(|(member, _)| member)
+        self.missing()
+            .find(|(_, missing)| *missing == capability)
+            .map(|(member, _)| member)
     }
 
     /// What all members read.
@@ -264,19 +360,37 @@ impl MemberCapabilities {
     }
 
     fn find(&self, is_needed: impl Fn(Capability) -> bool) -> Result<(), Unreadable> {
-        let found = self.missing().find(|(_, capability)| is_needed(*capability));
-        found.map_or(Ok(()), |(member, capability)| Err(Unreadable { member: member.to_owned(), capability: capability.to_string() }))
+        let found = self
+            .missing()
+            .find(|(_, capability)| is_needed(*capability));
+        found.map_or(Ok(()), |(member, capability)| {
+            Err(Unreadable {
+                member: member.to_owned(),
+                capability: capability.to_string(),
+            })
+        })
     }
 
-    /// Checks that every member can read a resource. A spec that is stored already passes, so that its status and labels can still change.
+    /// Checks that every member can read a resource. A spec that is stored already passes, so that
+    /// its status and labels can still change.
     pub fn check_spec(&self, world: &World, key: &Key, spec: &Json) -> Result<(), Unreadable> {
-        self.find(|capability| capability == Capability::Kind(key.kind) || introduces(capability, world, key, spec))
+        self.find(|capability| {
+            capability == Capability::Kind(key.kind) || introduces(capability, world, key, spec)
+        })
     }
 
     /// Checks that every member can read a command.
     pub fn check(&self, world: &World, ops: &[Op]) -> Result<(), Unreadable> {
-        let is_introduced = |capability, op: &Op| matches!(op, Op::Put(put) if introduces(capability, world, &put.key, &put.spec));
-        self.find(|capability| ops.iter().any(|op| capability.decodes(op) || is_introduced(capability, op)))
+        let is_introduced = |capability, op: &Op| {
+            matches!(
+                op,
+                Op::Put(put) if introduces(capability, world, &put.key, &put.spec)
+            )
+        };
+        self.find(|capability| {
+            ops.iter()
+                .any(|op| capability.decodes(op) || is_introduced(capability, op))
+        })
     }
 }
 
@@ -292,58 +406,141 @@ mod tests {
     use serde_json::json;
 
     fn put(kind: Kind, spec: Value) -> Op {
-        Op::Put(Put::new(Key::new(kind, "", "a"), Labels::new(), Json::from_value(&spec)))
+        Op::Put(Put::new(
+            Key::new(kind, "", "a"),
+            Labels::new(),
+            Json::from_value(&spec),
+        ))
     }
 
     fn applied(world: &World, op: Op) -> World {
         let index = world.index() + 1;
-        world.apply(EntryMeta { index, time: Default::default() }, &Command { id: u128::from(index).to_be_bytes(), ops: vec![op] }).0
+        world
+            .apply(
+                EntryMeta {
+                    index,
+                    time: Default::default(),
+                },
+                &Command {
+                    id: u128::from(index).to_be_bytes(),
+                    ops: vec![op],
+                },
+            )
+            .0
     }
 
     #[test]
     fn this_build_announces_all_that_the_releases_read() {
         let own = Capabilities::default();
-        assert_eq!((own.names.len(), own.missing()), (Capability::all().count(), &[][..]));
-        assert_eq!(Capabilities::announced(own.names()), Some(own.clone()), "the announcement is within its limits");
+        assert_eq!(
+            (own.names.len(), own.missing()),
+            (Capability::all().count(), &[][..])
+        );
+        assert_eq!(
+            Capabilities::announced(own.names()),
+            Some(own.clone()),
+            "the announcement is within its limits"
+        );
         assert!(Capabilities::of_format(3).names.is_subset(&own.names));
-        assert!(Capabilities::of_silent_zone(r#"{"raft": {"newCluster": false}}"#).has(Capability::Kind(Kind::AccessRole)));
+        assert!(
+            Capabilities::of_silent_zone(r#"{"raft": {"newCluster": false}}"#)
+                .has(Capability::Kind(Kind::AccessRole))
+        );
         for settings in [r#"{"raft": {}}"#, "{}", "[", ""] {
-            assert_eq!(Capabilities::of_silent_zone(settings), Capabilities::of_format(1));
+            assert_eq!(
+                Capabilities::of_silent_zone(settings),
+                Capabilities::of_format(1)
+            );
         }
     }
 
     #[test]
     fn an_announcement_is_bounded() {
-        assert_eq!(Capabilities::announced(["x".repeat(MAX_NAME_BYTES + 1)]), None);
-        let flood = Capabilities::announced((0..100_000).map(|n| n.to_string()).chain(["Mesh".to_owned()])).unwrap();
-        assert_eq!((flood.names.len(), flood.has(Capability::Kind(Kind::Mesh))), (MAX_NAMES, false));
+        assert_eq!(
+            Capabilities::announced(["x".repeat(MAX_NAME_BYTES + 1)]),
+            None
+        );
+        let flood = Capabilities::announced(
+            (0..100_000)
+                .map(|n| n.to_string())
+                .chain(["Mesh".to_owned()]),
+        )
+        .unwrap();
+        assert_eq!(
+            (flood.names.len(), flood.has(Capability::Kind(Kind::Mesh))),
+            (MAX_NAMES, false)
+        );
     }
 
     #[test]
     fn a_command_is_rejected_for_a_kind_a_field_or_an_operation() {
         let old = Capabilities::of_format(2).without([Capability::Operation(Operation::Require)]);
-        let members = MemberCapabilities::from_iter([("new".to_owned(), Capabilities::default()), ("old".to_owned(), old.clone())]);
+        let members = MemberCapabilities::from_iter([
+            ("new".to_owned(), Capabilities::default()),
+            ("old".to_owned(), old.clone()),
+        ]);
         assert_eq!(members.common(), old);
-        let check =
-            |world: &World, op: Op| members.check(world, &[put(Kind::Mesh, json!({})), op]).map_err(|e| format!("{}: {}", e.member, e.capability));
+        let check = |world: &World, op: Op| {
+            members
+                .check(world, &[put(Kind::Mesh, json!({})), op])
+                .map_err(|e| format!("{}: {}", e.member, e.capability))
+        };
         let (empty, role) = (World::empty(), Key::new(Kind::AccessRole, "", "a"));
         let web_sockets = put(Kind::Mesh, json!({"networking": {"webSockets": true}}));
-        let owned = Op::Put(Put { owner: Some(role.clone()), ..Put::new(Key::new(Kind::Zone, "", "a"), Labels::new(), Json::default()) });
+        let owned = Op::Put(Put {
+            owner: Some(role.clone()),
+            ..Put::new(
+                Key::new(Kind::Zone, "", "a"),
+                Labels::new(),
+                Json::default(),
+            )
+        });
         for (op, expected) in [
-            (Op::Delete { key: role, expect: Expect::Any }, "old: the kind AccessRole"),
+            (
+                Op::Delete {
+                    key: role,
+                    expect: Expect::Any,
+                },
+                "old: the kind AccessRole",
+            ),
             (owned, "old: the kind AccessRole"),
             (web_sockets.clone(), "old: networking.webSockets of a Mesh"),
-            (Op::Require { key: Key::new(Kind::Mesh, "", "a"), expect: Expect::Any }, "old: the log operation Require"),
+            (
+                Op::Require {
+                    key: Key::new(Kind::Mesh, "", "a"),
+                    expect: Expect::Any,
+                },
+                "old: the log operation Require",
+            ),
         ] {
             assert_eq!(check(&empty, op), Err(expected.to_owned()));
         }
-        assert_eq!(check(&applied(&empty, web_sockets.clone()), web_sockets), Ok(()));
+        assert_eq!(
+            check(&applied(&empty, web_sockets.clone()), web_sockets),
+            Ok(())
+        );
     }
 
     #[test]
     fn a_rejected_command_leaves_its_kind_in_the_state() {
-        let (role, key) = (Capability::Kind(Kind::AccessRole), Key::new(Kind::AccessRole, "", "a"));
-        let world = applied(&World::empty(), Op::Delete { key, expect: Expect::Exists });
-        assert_eq!((role.first_use(&world), role.is_remembered(&world), role.is_remembered(&World::empty())), (None, true, false));
+        let (role, key) = (
+            Capability::Kind(Kind::AccessRole),
+            Key::new(Kind::AccessRole, "", "a"),
+        );
+        let world = applied(
+            &World::empty(),
+            Op::Delete {
+                key,
+                expect: Expect::Exists,
+            },
+        );
+        assert_eq!(
+            (
+                role.first_use(&world),
+                role.is_remembered(&world),
+                role.is_remembered(&World::empty())
+            ),
+            (None, true, false)
+        );
     }
 }

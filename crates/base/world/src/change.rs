@@ -27,20 +27,23 @@ impl Change {
     }
 }
 
-/// Everything that one entry changed, in the order of its operations (a delete is followed by what it cascaded to).
+/// Everything that one entry changed, in the order of its operations (a delete is followed by what
+/// it cascaded to).
 #[derive(Clone, Debug, Default)]
 pub struct ChangeSet {
     /// Log index.
     pub index: u64,
     /// The leader's clock at that entry.
     pub time: Timestamp,
-    /// Who asked for the entry's command. `None` for the control plane's own writes, and before data format 3.
+    /// Who asked for the entry's command. `None` for the control plane's own writes, and before
+    /// data format 3.
     pub author: Option<Arc<Author>>,
     /// Changes of policy state.
     pub policy: Vec<Change>,
     /// Changes of status state.
     pub status: Vec<Change>,
-    /// Taken from a snapshot: the difference to what was known here. What came and went between is not in it, nor which entry changed what.
+    /// Taken from a snapshot: the difference to what was known here. What came and went between is
+    /// not in it, nor which entry changed what.
     pub from_snapshot: bool,
     /// When this node published it. Set by who does; nothing here reads a clock.
     pub published: Option<Instant>,

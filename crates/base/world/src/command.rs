@@ -3,10 +3,12 @@
 use ikada_model::{Json, Key, Labels, Timestamp, resource::Shown};
 use std::fmt;
 
-/// Idempotency key. The same key applied twice has the effect of once, and answers what it answered first.
+/// Idempotency key. The same key applied twice has the effect of once, and answers what it answered
+/// first.
 pub type CommandId = [u8; 16];
 
-/// Facts about the log entry that carries a command. `time` is the leader's clock when it proposed the entry.
+/// Facts about the log entry that carries a command. `time` is the leader's clock when it proposed
+/// the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryMeta {
     /// Log index; becomes the revision.
@@ -43,7 +45,8 @@ pub struct Put {
     pub owner: Option<Key>,
     /// Precondition.
     pub expect: Expect,
-    /// Creation and modification time to store verbatim; `None` stamps the entry's time (and keeps the creation time on update).
+    /// Creation and modification time to store verbatim; `None` stamps the entry's time (and keeps
+    /// the creation time on update).
     pub times: Option<(Timestamp, Timestamp)>,
 }
 
@@ -54,7 +57,10 @@ impl fmt::Debug for Put {
             .field("key", &self.key)
             .field("labels", &self.labels)
             .field("spec", &Shown(kind, self.spec.text()))
-            .field("status", &self.status.as_ref().map(|s| Shown(kind, s.text())))
+            .field(
+                "status",
+                &self.status.as_ref().map(|s| Shown(kind, s.text())),
+            )
             .field("owner", &self.owner)
             .field("expect", &self.expect)
             .field("times", &self.times)
@@ -65,7 +71,15 @@ impl fmt::Debug for Put {
 impl Put {
     /// A put without status, owner and precondition.
     pub fn new(key: Key, labels: Labels, spec: Json) -> Self {
-        Put { key, labels, spec, status: None, owner: None, expect: Expect::Any, times: None }
+        Put {
+            key,
+            labels,
+            spec,
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+            times: None,
+        }
     }
 }
 
@@ -74,7 +88,8 @@ impl Put {
 pub enum Op {
     /// Create or replace. Insight kinds go to the status state.
     Put(Put),
-    /// Delete, with everything it owns. Deleting what is absent succeeds unless `expect` says otherwise.
+    /// Delete, with everything it owns. Deleting what is absent succeeds unless `expect` says
+    /// otherwise.
     Delete {
         /// Key.
         key: Key,
@@ -88,7 +103,8 @@ pub enum Op {
         /// Precondition.
         expect: Expect,
     },
-    /// Fast-changing part of the status of a resource of policy state; skipped when the resource is gone.
+    /// Fast-changing part of the status of a resource of policy state; skipped when the resource is
+    /// gone.
     Status {
         /// Key.
         key: Key,
@@ -100,7 +116,10 @@ pub enum Op {
 impl Op {
     /// The resource that the operation is about.
     pub fn key(&self) -> &Key {
-        let (Op::Put(Put { key, .. }) | Op::Delete { key, .. } | Op::Require { key, .. } | Op::Status { key, .. }) = self;
+        let (Op::Put(Put { key, .. })
+        | Op::Delete { key, .. }
+        | Op::Require { key, .. }
+        | Op::Status { key, .. }) = self;
         key
     }
 }
@@ -162,10 +181,26 @@ impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (k, m) = (&self.key, &self.key.mesh);
         match self.reason {
-            Reason::Conflict => write!(f, "resource conflict: type=\"{}\" name=\"{}\" mesh=\"{m}\"", k.kind, k.name),
-            Reason::AlreadyExists => write!(f, "resource already exists: type=\"{}\" name=\"{}\" mesh=\"{m}\"", k.kind, k.name),
-            Reason::NotFound => write!(f, "resource not found: type=\"{}\" name=\"{}\" mesh=\"{m}\"", k.kind, k.name),
-            Reason::OwnerNotFound => write!(f, "owner not found: type=\"{}\" name=\"{}\" mesh=\"{m}\"", k.kind, k.name),
+            Reason::Conflict => write!(
+                f,
+                "resource conflict: type=\"{}\" name=\"{}\" mesh=\"{m}\"",
+                k.kind, k.name
+            ),
+            Reason::AlreadyExists => write!(
+                f,
+                "resource already exists: type=\"{}\" name=\"{}\" mesh=\"{m}\"",
+                k.kind, k.name
+            ),
+            Reason::NotFound => write!(
+                f,
+                "resource not found: type=\"{}\" name=\"{}\" mesh=\"{m}\"",
+                k.kind, k.name
+            ),
+            Reason::OwnerNotFound => write!(
+                f,
+                "owner not found: type=\"{}\" name=\"{}\" mesh=\"{m}\"",
+                k.kind, k.name
+            ),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A number that is the same on all nodes which have applied the same entries by the same rules.
 //!
-//! It is kept up with every change and costs nothing to read. It does not look into specs: an entry has the same bytes everywhere, what may differ
-//! is what became of it.
+//! It is kept up with every change and costs nothing to read. It does not look into specs: an entry
+//! has the same bytes everywhere, what may differ is what became of it.
 
 use crate::command::CommandId;
 use ikada_model::{Resource, kri::fnv1a64};
@@ -54,31 +54,62 @@ mod tests {
     fn history() -> impl Iterator<Item = (EntryMeta, Command)> {
         (1u64..=3000).map(|n| {
             let x = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40;
-            let kind = [Kind::MeshTimeout, Kind::Dataplane, Kind::DataplaneInsight, Kind::MeshService][(x % 4) as usize];
+            let kind = [
+                Kind::MeshTimeout,
+                Kind::Dataplane,
+                Kind::DataplaneInsight,
+                Kind::MeshService,
+            ][(x % 4) as usize];
             let key = Key::new(kind, "m", &format!("n{}", x % 97));
-            let put = |expect| Put { expect, ..Put::new(key.clone(), Default::default(), Json::from_value(&json!({ "n": n }))) };
+            let put = |expect| Put {
+                expect,
+                ..Put::new(
+                    key.clone(),
+                    Default::default(),
+                    Json::from_value(&json!({ "n": n })),
+                )
+            };
             let ops = match x % 11 {
-                0 | 1 => vec![Op::Delete { key: key.clone(), expect: Expect::Any }],
-                2 | 3 => vec![Op::Status { key: key.clone(), status: Json::from_value(&json!({ "s": n })) }],
+                0 | 1 => vec![Op::Delete {
+                    key: key.clone(),
+                    expect: Expect::Any,
+                }],
+                2 | 3 => vec![Op::Status {
+                    key: key.clone(),
+                    status: Json::from_value(&json!({ "s": n })),
+                }],
                 4 => vec![Op::Put(put(Expect::Any)), Op::Put(put(Expect::Absent))],
-                5 => vec![Op::Put(Put { owner: Some(Key::new(Kind::MeshTimeout, "m", "n1")), ..put(Expect::Any) })],
+                5 => vec![Op::Put(Put {
+                    owner: Some(Key::new(Kind::MeshTimeout, "m", "n1")),
+                    ..put(Expect::Any)
+                })],
                 _ => vec![Op::Put(put(Expect::Any))],
             };
             // Some commands come twice.
             let id = u128::from(if n % 13 == 0 { n - 1 } else { n }).to_be_bytes();
-            (EntryMeta { index: n, time: Timestamp::from_millis(n) }, Command { id, ops })
+            (
+                EntryMeta {
+                    index: n,
+                    time: Timestamp::from_millis(n),
+                },
+                Command { id, ops },
+            )
         })
     }
 
-    /// When this fails, the rules of [`World::advance`] have changed: nodes of the old and of the new version would differ in one cluster, without a
-    /// word. A new rule has to wait until every member knows it: raise the data format, and go by the lowest one in the membership.
+    /// When this fails, the rules of [`World::advance`] have changed: nodes of the old and of the
+    /// new version would differ in one cluster, without a word. A new rule has to wait until every
+    /// member knows it: raise the data format, and go by the lowest one in the membership.
     #[test]
     fn the_rules_are_those_of_all_released_versions() {
         let mut world = World::empty();
         for (entry, command) in history() {
             world.advance(entry, &command).1.ok();
         }
-        assert_eq!((world.len(), world.digest(), crate::REMEMBERED_OUTCOMES), (406, 2_227_027_623_034_002_780, 262_144));
+        assert_eq!(
+            (world.len(), world.digest(), crate::REMEMBERED_OUTCOMES),
+            (406, 2_227_027_623_034_002_780, 262_144)
+        );
     }
 
     #[test]
@@ -88,8 +119,12 @@ mod tests {
             world.advance(entry, &command).1.ok();
             if entry.index % 250 == 0 {
                 let mut read = World::empty();
-                world.iter().for_each(|(s, r)| read.restore_resource(&ResourceRecordV1::new(s, r)).unwrap());
-                world.outcome_records().for_each(|o| read.restore_outcome(&o).unwrap());
+                world.iter().for_each(|(s, r)| {
+                    read.restore_resource(&ResourceRecordV1::new(s, r)).unwrap()
+                });
+                world
+                    .outcome_records()
+                    .for_each(|o| read.restore_outcome(&o).unwrap());
                 assert_eq!(read.digest(), world.digest());
             }
         }

@@ -1,10 +1,12 @@
 //! All resources at one revision, and how a command changes them.
 //!
-//! Pure: [`World::apply`] reads no clock, no randomness and no environment; the leader's clock comes in with the entry. A world is
-//! immutable and shares structure with the one before, so a reader holds it as long as it likes and takes no lock.
+//! Pure: [`World::apply`] reads no clock, no randomness and no environment; the leader's clock
+//! comes in with the entry. A world is immutable and shares structure with the one before, so a
+//! reader holds it as long as it likes and takes no lock.
 //!
-//! Two maps: *policy state* (what people and generators write; moves [`World::revision`]) and *status state* (insights and counters,
-//! which change all the time and move only [`World::status_revision`]).
+//! Two maps: *policy state* (what people and generators write; moves [`World::revision`]) and
+//! *status state* (insights and counters, which change all the time and move only
+//! [`World::status_revision`]).
 
 mod apply;
 mod author;
@@ -25,7 +27,9 @@ mod world;
 pub use author::{Author, HISTORY_FORMAT, Stamp, Via};
 pub use capabilities::{Capabilities, Capability, MemberCapabilities, Operation, Unreadable};
 pub use change::{Change, ChangeSet};
-pub use command::{Applied, Command, CommandId, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection};
+pub use command::{
+    Applied, Command, CommandId, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection,
+};
 pub use history::{Happened, History, HistoryLimits};
 pub use namespaces::NamespacedTag;
 pub use outcome::REMEMBERED_OUTCOMES;

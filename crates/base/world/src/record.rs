@@ -1,6 +1,8 @@
-//! Flat records of commands and resources for logs and snapshots. Their layout is a disk format: a change makes a new struct.
+//! Flat records of commands and resources for logs and snapshots. Their layout is a disk format: a
+//! change makes a new struct.
 //!
-//! Records borrow their text, from what is stored or from the bytes that are read: each is made and gone once per write and node.
+//! Records borrow their text, from what is stored or from the bytes that are read: each is made and
+//! gone once per write and node.
 
 use crate::{
     author::{Author, Stamp, Via},
@@ -25,11 +27,19 @@ pub(crate) fn key_record(k: &Key) -> KeyRecord<'_> {
     (k.kind.name(), &k.mesh, &k.name)
 }
 pub(crate) fn key(r: &KeyRecord<'_>) -> Result<Key, RecordError> {
-    let kind = Kind::by_name(r.0).ok_or_else(|| RecordError(format!("unknown kind {:?}; was it written by a newer version?", r.0)))?;
+    let kind = Kind::by_name(r.0).ok_or_else(|| {
+        RecordError(format!(
+            "unknown kind {:?}; was it written by a newer version?",
+            r.0
+        ))
+    })?;
     Ok(Key::new(kind, r.1, r.2))
 }
 fn labels(records: &[(&str, &str)]) -> Labels {
-    records.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
+    records
+        .iter()
+        .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+        .collect()
 }
 fn json(text: &str) -> Result<Json, RecordError> {
     Json::from_canonical(text).map_err(|e| RecordError(format!("spec or status is not JSON: {e}")))
@@ -120,7 +130,11 @@ impl<'a> CommandRecordV1<'a> {
                     Op::Put(p) => {
                         r.key = key_record(&p.key);
                         set_expect(&mut r, p.expect);
-                        r.labels = p.labels.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+                        r.labels = p
+                            .labels
+                            .iter()
+                            .map(|(k, v)| (k.as_str(), v.as_str()))
+                            .collect();
                         r.spec = p.spec.text();
                         r.status = p.status.as_ref().map(Json::text);
                         r.owner = p.owner.as_ref().map(key_record);
@@ -145,7 +159,11 @@ impl<'a> CommandRecordV1<'a> {
                 r
             })
             .collect();
-        CommandRecordV1 { id: c.id, time: time.0, ops }
+        CommandRecordV1 {
+            id: c.id,
+            time: time.0,
+            ops,
+        }
     }
 
     /// Back to a command. Errors on anything this version does not know.
@@ -174,7 +192,10 @@ impl<'a> CommandRecordV1<'a> {
                     }),
                     1 => Op::Delete { key: key_, expect },
                     2 => Op::Require { key: key_, expect },
-                    3 => Op::Status { key: key_, status: json(r.status.unwrap_or("{}"))? },
+                    3 => Op::Status {
+                        key: key_,
+                        status: json(r.status.unwrap_or("{}"))?,
+                    },
                     other => return Err(RecordError(format!("unknown operation {other}"))),
                 })
             })
@@ -206,7 +227,13 @@ impl<'a> AuthorRecordV1<'a> {
             Via::Sync => 1,
         };
         let groups = author.groups.iter().map(String::as_str).collect();
-        AuthorRecordV1 { via, name: &author.name, groups, address: &author.address, note: &author.note }
+        AuthorRecordV1 {
+            via,
+            name: &author.name,
+            groups,
+            address: &author.address,
+            note: &author.note,
+        }
     }
 
     pub(crate) fn author(&self) -> Result<Author, RecordError> {
@@ -215,7 +242,12 @@ impl<'a> AuthorRecordV1<'a> {
             1 => Via::Sync,
             other => return Err(RecordError(format!("unknown source {other} of a write"))),
         };
-        Ok(Author { via, address: self.address.to_owned(), note: self.note.to_owned(), ..Author::user(self.name, self.groups.iter().copied()) })
+        Ok(Author {
+            via,
+            address: self.address.to_owned(),
+            note: self.note.to_owned(),
+            ..Author::user(self.name, self.groups.iter().copied())
+        })
     }
 }
 
@@ -228,13 +260,15 @@ pub struct CommandRecordV2<'a> {
     /// Who asked for it.
     #[serde(borrow)]
     pub author: Option<AuthorRecordV1<'a>>,
-    /// How long the version history keeps a replaced version. The highest bit stands for [`Eviction::ByWriter`].
+    /// How long the version history keeps a replaced version. The highest bit stands for
+    /// [`Eviction::ByWriter`].
     pub history_seconds: u64,
     /// The size limit of the version history.
     pub history_bytes: u64,
 }
 
-/// A release without this rule takes the bit for a long retention, so a node can still go back to it.
+/// A release without this rule takes the bit for a long retention, so a node can still go back to
+/// it.
 const BY_WRITER: u64 = 1 << 63;
 
 impl<'a> CommandRecordV2<'a> {
@@ -243,16 +277,37 @@ impl<'a> CommandRecordV2<'a> {
         CommandRecordV2 {
             command: CommandRecordV1::new(time, command),
             author: stamp.author.as_deref().map(AuthorRecordV1::new),
-            history_seconds: stamp.retention.max_age.as_secs().min(!BY_WRITER) | if stamp.eviction == Eviction::ByWriter { BY_WRITER } else { 0 },
+            history_seconds: stamp.retention.max_age.as_secs().min(!BY_WRITER)
+                | if stamp.eviction == Eviction::ByWriter {
+                    BY_WRITER
+                } else {
+                    0
+                },
             history_bytes: stamp.retention.max_bytes,
         }
     }
 
     /// The stamp. Errors on anything this version does not know.
     pub fn stamp(&self) -> Result<Stamp, RecordError> {
-        let author = self.author.as_ref().map(AuthorRecordV1::author).transpose()?.map(Arc::new);
-        let retention = Retention { max_age: Duration::from_secs(self.history_seconds & !BY_WRITER), max_bytes: self.history_bytes };
-        Ok(Stamp { author, retention, eviction: if self.history_seconds & BY_WRITER == 0 { Eviction::Oldest } else { Eviction::ByWriter } })
+        let author = self
+            .author
+            .as_ref()
+            .map(AuthorRecordV1::author)
+            .transpose()?
+            .map(Arc::new);
+        let retention = Retention {
+            max_age: Duration::from_secs(self.history_seconds & !BY_WRITER),
+            max_bytes: self.history_bytes,
+        };
+        Ok(Stamp {
+            author,
+            retention,
+            eviction: if self.history_seconds & BY_WRITER == 0 {
+                Eviction::Oldest
+            } else {
+                Eviction::ByWriter
+            },
+        })
     }
 }
 
@@ -304,7 +359,11 @@ impl<'a> ResourceRecordV1<'a> {
         ResourceRecordV1 {
             is_status,
             key: key_record(&r.key),
-            labels: r.labels.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect(),
+            labels: r
+                .labels
+                .iter()
+                .map(|(k, v)| (k.as_str(), v.as_str()))
+                .collect(),
             creation_time: r.creation_time.0,
             modification_time: r.modification_time.0,
             version: r.version,
@@ -315,7 +374,8 @@ impl<'a> ResourceRecordV1<'a> {
     }
     /// Back to a resource.
     pub fn resource(&self) -> Result<Resource, RecordError> {
-        let mut r = Resource::new(key(&self.key)?, json(self.spec)?).with_labels(labels(&self.labels));
+        let mut r =
+            Resource::new(key(&self.key)?, json(self.spec)?).with_labels(labels(&self.labels));
         r.creation_time = Timestamp(self.creation_time);
         r.modification_time = Timestamp(self.modification_time);
         r.version = self.version;
@@ -334,7 +394,8 @@ pub struct OutcomeRecordV1<'a> {
     pub index: u64,
     /// Per operation: 0 created, 1 updated, 2 deleted, 3 unchanged.
     pub results: Vec<u8>,
-    /// When rejected: key and reason (0 conflict, 1 already exists, 2 not found, 3 owner not found).
+    /// When rejected: key and reason (0 conflict, 1 already exists, 2 not found, 3 owner not
+    /// found).
     #[serde(borrow)]
     pub rejected: Option<(KeyRecord<'a>, u8)>,
 }
@@ -348,7 +409,12 @@ impl<'a> OutcomeRecordV1<'a> {
                 Err(e) => (Vec::new(), Some((key_record(&e.key), e.reason as u8))),
             },
         };
-        OutcomeRecordV1 { id, index: remembered.index(), results, rejected }
+        OutcomeRecordV1 {
+            id,
+            index: remembered.index(),
+            results,
+            rejected,
+        }
     }
 
     fn outcome(&self) -> Result<Result<Applied, Rejection>, RecordError> {
@@ -360,7 +426,10 @@ impl<'a> OutcomeRecordV1<'a> {
                 3 => Reason::OwnerNotFound,
                 other => return Err(RecordError(format!("unknown reason {other}"))),
             };
-            return Ok(Err(Rejection { key: key(k)?, reason }));
+            return Ok(Err(Rejection {
+                key: key(k)?,
+                reason,
+            }));
         }
         let results = self.results.iter().map(|r| match r {
             0 => Ok(OpResult::Created),
@@ -369,7 +438,10 @@ impl<'a> OutcomeRecordV1<'a> {
             3 => Ok(OpResult::Unchanged),
             other => Err(RecordError(format!("unknown result {other}"))),
         });
-        Ok(Ok(Applied { index: self.index, results: results.collect::<Result<_, _>>()? }))
+        Ok(Ok(Applied {
+            index: self.index,
+            results: results.collect::<Result<_, _>>()?,
+        }))
     }
 }
 
@@ -380,12 +452,16 @@ impl World {
     }
     /// All remembered outcomes, for a snapshot.
     pub fn outcome_records(&self) -> impl Iterator<Item = OutcomeRecordV1<'_>> {
-        self.outcomes.iter().map(|(id, o)| OutcomeRecordV1::new(*id, o))
+        self.outcomes
+            .iter()
+            .map(|(id, o)| OutcomeRecordV1::new(*id, o))
     }
     /// The remembered outcomes of entries after `index`, oldest first.
     pub fn outcome_records_after(&self, index: u64) -> impl Iterator<Item = OutcomeRecordV1<'_>> {
         let from = (index.saturating_add(1), CommandId::default());
-        self.outcome_order.range(from..).filter_map(|(_, id)| self.outcome_record(id))
+        self.outcome_order
+            .range(from..)
+            .filter_map(|(_, id)| self.outcome_record(id))
     }
     /// The remembered outcome of one idempotency key.
     pub fn outcome_record(&self, id: &CommandId) -> Option<OutcomeRecordV1<'_>> {
@@ -393,7 +469,12 @@ impl World {
     }
     /// A world that was filled from the records of a snapshot, at its position.
     pub fn at(self, index: u64, revision: u64, status_revision: u64) -> World {
-        World { index, revision, status_revision, ..self }
+        World {
+            index,
+            revision,
+            status_revision,
+            ..self
+        }
     }
     /// Puts a resource back.
     pub fn restore_resource(&mut self, record: &ResourceRecordV1<'_>) -> Result<(), RecordError> {
@@ -430,35 +511,78 @@ mod tests {
             owner: None,
             expect: Expect::Absent,
             times: Some((Timestamp(5), Timestamp(6))),
-            ..Put::new(k.clone(), Labels::from([("a".into(), "b".into())]), Json::from_text("{\"ports\":[]}").unwrap())
+            ..Put::new(
+                k.clone(),
+                Labels::from([("a".into(), "b".into())]),
+                Json::from_text("{\"ports\":[]}").unwrap(),
+            )
         };
         let c = Command {
             id: [3; 16],
             ops: vec![
                 Op::Put(put),
-                Op::Status { key: k.clone(), status: Json::from_text("{\"x\":1}").unwrap() },
-                Op::Require { key: k.clone(), expect: Expect::Exists },
-                Op::Delete { key: Key::new(Kind::Mesh, "", "zz"), expect: Expect::Any },
+                Op::Status {
+                    key: k.clone(),
+                    status: Json::from_text("{\"x\":1}").unwrap(),
+                },
+                Op::Require {
+                    key: k.clone(),
+                    expect: Expect::Exists,
+                },
+                Op::Delete {
+                    key: Key::new(Kind::Mesh, "", "zz"),
+                    expect: Expect::Any,
+                },
             ],
         };
         let record = CommandRecordV1::new(Timestamp(9), &c);
         assert_eq!(record.command().unwrap(), c);
-        let (w, _, out) = World::empty().apply(EntryMeta { index: 4, time: Timestamp(9) }, &c);
+        let (w, _, out) = World::empty().apply(
+            EntryMeta {
+                index: 4,
+                time: Timestamp(9),
+            },
+            &c,
+        );
         out.unwrap();
         let mut back = World::empty().at(w.index(), w.revision(), w.status_revision());
-        w.resource_records().for_each(|r| back.restore_resource(&r).unwrap());
-        w.outcome_records().for_each(|o| back.restore_outcome(&o).unwrap());
-        assert_eq!(back.resource_records().collect::<Vec<_>>(), w.resource_records().collect::<Vec<_>>());
-        assert_eq!(back.outcome_records().collect::<Vec<_>>(), w.outcome_records().collect::<Vec<_>>());
-        assert_eq!(back.status_of(back.get(&k).unwrap()), w.status_of(w.get(&k).unwrap()));
+        w.resource_records()
+            .for_each(|r| back.restore_resource(&r).unwrap());
+        w.outcome_records()
+            .for_each(|o| back.restore_outcome(&o).unwrap());
+        assert_eq!(
+            back.resource_records().collect::<Vec<_>>(),
+            w.resource_records().collect::<Vec<_>>()
+        );
+        assert_eq!(
+            back.outcome_records().collect::<Vec<_>>(),
+            w.outcome_records().collect::<Vec<_>>()
+        );
+        assert_eq!(
+            back.status_of(back.get(&k).unwrap()),
+            w.status_of(w.get(&k).unwrap())
+        );
     }
 
     #[test]
     fn no_key_is_shown() {
-        let put = Put::new(Key::new(Kind::Secret, "m", "s"), Labels::new(), Json::from_text("{\"data\":\"a2V5\"}").unwrap());
-        let c = Command { id: [1; 16], ops: vec![Op::Put(put)] };
+        let put = Put::new(
+            Key::new(Kind::Secret, "m", "s"),
+            Labels::new(),
+            Json::from_text("{\"data\":\"a2V5\"}").unwrap(),
+        );
+        let c = Command {
+            id: [1; 16],
+            ops: vec![Op::Put(put)],
+        };
         let record = CommandRecordV1::new(Timestamp(1), &c);
-        let (w, changes, _) = World::empty().apply(EntryMeta { index: 1, time: Timestamp(1) }, &c);
+        let (w, changes, _) = World::empty().apply(
+            EntryMeta {
+                index: 1,
+                time: Timestamp(1),
+            },
+            &c,
+        );
         let resources: Vec<_> = w.resource_records().collect();
         let all = format!("{c:?} {record:?} {changes:?} {resources:?}");
         assert!(all.contains("redacted") && !all.contains("a2V5"), "{all}");

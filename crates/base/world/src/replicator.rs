@@ -32,7 +32,8 @@ pub enum ProposeError {
         /// Limit in bytes.
         limit: usize,
     },
-    /// A member of the cluster cannot read it. It was not accepted, and will not be until that member is upgraded or removed.
+    /// A member of the cluster cannot read it. It was not accepted, and will not be until that
+    /// member is upgraded or removed.
     #[error(transparent)]
     Unreadable(Unreadable),
 }
@@ -42,8 +43,8 @@ pub enum ProposeError {
 pub struct Contact {
     /// Who leads, as far as this node knows.
     pub leader: Option<u64>,
-    /// How long ago the leader was certainly the leader: on the leader itself, since a majority answered it; elsewhere, since this node heard
-    /// it. `None`: not since this node started.
+    /// How long ago the leader was certainly the leader: on the leader itself, since a majority
+    /// answered it; elsewhere, since this node heard it. `None`: not since this node started.
     pub since: Option<Duration>,
     /// After so long without contact somebody else may lead.
     pub lease: Duration,
@@ -51,7 +52,11 @@ pub struct Contact {
 
 impl Contact {
     /// Of a store that lives in this process alone.
-    pub const ALONE: Contact = Contact { leader: Some(1), since: Some(Duration::ZERO), lease: Duration::MAX };
+    pub const ALONE: Contact = Contact {
+        leader: Some(1),
+        since: Some(Duration::ZERO),
+        lease: Duration::MAX,
+    };
 
     /// A leader is known and was heard within the lease: what this node has applied is recent.
     pub fn is_recent(&self) -> bool {
@@ -59,7 +64,8 @@ impl Contact {
     }
 }
 
-/// The log of a restored or recovered cluster goes on at least so many indexes above the last entry of its backup.
+/// The log of a restored or recovered cluster goes on at least so many indexes above the last entry
+/// of its backup.
 pub const RESTORE_GAP: u64 = 1_000_000_000;
 
 /// The part of the log that was written after some Raft term.
@@ -73,29 +79,35 @@ pub struct NewTerm {
 
 /// The replicated store.
 ///
-/// To be correct an implementation must: answer `Ok` only when the entry is durable on a majority and visible in [`Replicator::world`]
-/// of this node; publish worlds in log order; send every change set to subscribers in log order, or tell them that they lagged.
+/// To be correct an implementation must: answer `Ok` only when the entry is durable on a majority
+/// and visible in [`Replicator::world`] of this node; publish worlds in log order; send every
+/// change set to subscribers in log order, or tell them that they lagged.
 #[async_trait]
 pub trait Replicator: Send + Sync + 'static {
     /// Replicates and applies a command.
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError>;
-    /// [`Replicator::propose`] on behalf of an author. A store without a version history ignores the author.
+    /// [`Replicator::propose`] on behalf of an author. A store without a version history ignores
+    /// the author.
     async fn propose_as(&self, command: Command, _author: Author) -> Result<Applied, ProposeError> {
         self.propose(command).await
     }
-    /// What the members of the cluster can read. A proposal that needs more fails with [`ProposeError::Unreadable`]. Never blocks.
+    /// What the members of the cluster can read. A proposal that needs more fails with
+    /// [`ProposeError::Unreadable`]. Never blocks.
     fn member_capabilities(&self) -> MemberCapabilities {
         MemberCapabilities::default()
     }
     /// Whether every member of the cluster can read this kind.
     fn accepts(&self, kind: Kind) -> bool {
-        self.member_capabilities().lacking(Capability::Kind(kind)).is_none()
+        self.member_capabilities()
+            .lacking(Capability::Kind(kind))
+            .is_none()
     }
     /// The latest applied world of this node. Never blocks.
     fn world(&self) -> Arc<World>;
     /// A world that contains every write that was acknowledged before the call.
     async fn linearizable(&self) -> Result<Arc<World>, ProposeError>;
-    /// Change sets from now on. A receiver that lagged gets `RecvError::Lagged` and must start over from [`Replicator::world`].
+    /// Change sets from now on. A receiver that lagged gets `RecvError::Lagged` and must start over
+    /// from [`Replicator::world`].
     fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>>;
     /// Whether this node leads. Components of the leader start and stop with it.
     fn leadership(&self) -> watch::Receiver<bool>;
@@ -103,7 +115,8 @@ pub trait Replicator: Send + Sync + 'static {
     fn contact(&self) -> Contact {
         Contact::ALONE
     }
-    /// What this node has applied after the term `than`, if anything. It knows of every entry in a world that was read before the call.
+    /// What this node has applied after the term `than`, if anything. It knows of every entry in a
+    /// world that was read before the call.
     fn newer_term(&self, _than: u64) -> Option<NewTerm> {
         None
     }

@@ -20,6 +20,13 @@ pub fn data(r: &Resource) -> Option<Vec<u8>> {
 
 /// Names and data of all Secrets of a mesh, or of all GlobalSecrets when `mesh` is "".
 pub fn all(world: &World, mesh: &str) -> Vec<(String, Vec<u8>)> {
-    let kind = if mesh.is_empty() { Kind::GlobalSecret } else { Kind::Secret };
-    world.list_in(kind, mesh).filter_map(|r| Some((r.name().to_owned(), data(r)?))).collect()
+    let kind = if mesh.is_empty() {
+        Kind::GlobalSecret
+    } else {
+        Kind::Secret
+    };
+    world
+        .list_in(kind, mesh)
+        .filter_map(|r| Some((r.name().to_owned(), data(r)?)))
+        .collect()
 }

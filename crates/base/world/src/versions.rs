@@ -1,7 +1,9 @@
-//! The version history: what each policy was before it changed, with the author, time and revision of the change.
+//! The version history: what each policy was before it changed, with the author, time and revision
+//! of the change.
 //!
-//! It is an undo log inside the [`World`]. An edit holds the version that it replaced; the version that it wrote is held by the next edit of
-//! that resource, or is the current one. Because it is replicated state, snapshots, the state cache, backups and encryption cover it.
+//! It is an undo log inside the [`World`]. An edit holds the version that it replaced; the version
+//! that it wrote is held by the next edit of that resource, or is the current one. Because it is
+//! replicated state, snapshots, the state cache, backups and encryption cover it.
 
 mod evict;
 mod record;
@@ -23,7 +25,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 const EDIT_OVERHEAD: u64 = 384;
 /// What a label takes in memory besides its texts, in bytes.
 const LABEL_OVERHEAD: usize = 64;
-/// Restores that are told apart. Older ones are merged, and the revisions between them count as unknown.
+/// Restores that are told apart. Older ones are merged, and the revisions between them count as
+/// unknown.
 const MAX_GAPS: usize = 64;
 
 /// Stands for all meshes in [`Versions::incomplete`]. No mesh can have this name.
@@ -40,7 +43,10 @@ pub struct Retention {
 
 impl Default for Retention {
     fn default() -> Self {
-        Retention { max_age: Duration::from_secs(30 * 24 * 3600), max_bytes: 16 << 20 }
+        Retention {
+            max_age: Duration::from_secs(30 * 24 * 3600),
+            max_bytes: 16 << 20,
+        }
     }
 }
 
@@ -49,7 +55,8 @@ impl Default for Retention {
 pub enum After {
     /// The next edit of the resource holds it, or it is the current one.
     Next,
-    /// The next edit was dropped, and left the version here. `None` if this edit deleted the resource.
+    /// The next edit was dropped, and left the version here. `None` if this edit deleted the
+    /// resource.
     Kept(Option<Arc<Resource>>),
     /// It was dropped with the next edit, which had the same writer.
     Dropped,
@@ -66,7 +73,8 @@ pub struct Edit {
     pub author: Option<Arc<Author>>,
     /// The resource that changed.
     pub key: Key,
-    /// The version that was replaced or deleted, without status and with stand-ins for inline keys. `None` if the resource was created.
+    /// The version that was replaced or deleted, without status and with stand-ins for inline keys.
+    /// `None` if the resource was created.
     pub before: Option<Arc<Resource>>,
     /// The version that was written.
     pub after: After,
@@ -74,16 +82,38 @@ pub struct Edit {
 
 impl Edit {
     fn bytes(&self) -> u64 {
-        let version = |r: &Resource| r.spec.text().len() + r.labels.iter().map(|(k, v)| k.len() + v.len() + LABEL_OVERHEAD).sum::<usize>();
-        let author = self.author.as_ref().map_or(0, |a| a.name.len() + a.note.len());
-        let after = if let After::Kept(Some(after)) = &self.after { version(after) } else { 0 };
-        EDIT_OVERHEAD + (self.key.mesh.len() + self.key.name.len() + author + self.before.as_deref().map_or(0, version) + after) as u64
+        let version = |r: &Resource| {
+            r.spec.text().len()
+                + r.labels
+                    .iter()
+                    .map(|(k, v)| k.len() + v.len() + LABEL_OVERHEAD)
+                    .sum::<usize>()
+        };
+        let author = self
+            .author
+            .as_ref()
+            .map_or(0, |a| a.name.len() + a.note.len());
+        let after = if let After::Kept(Some(after)) = &self.after {
+            version(after)
+        } else {
+            0
+        };
+        EDIT_OVERHEAD
+            + (self.key.mesh.len()
+                + self.key.name.len()
+                + author
+                + self.before.as_deref().map_or(0, version)
+                + after) as u64
     }
 }
 
 /// The mesh whose history has a resource's edits. It is empty for a resource outside of meshes.
 pub fn mesh_of(key: &Key) -> &str {
-    if key.kind == Kind::Mesh { &key.name } else { &key.mesh }
+    if key.kind == Kind::Mesh {
+        &key.name
+    } else {
+        &key.mesh
+    }
 }
 
 /// Why the history cannot answer for a revision.
@@ -93,7 +123,10 @@ pub enum Uncovered {
     #[error("there is no history yet: it begins when every member of the cluster is upgraded")]
     NotStarted,
     /// The changes since that revision are not all kept.
-    #[error("the history no longer covers revision {revision}: the oldest revision that it covers is {oldest}")]
+    #[error(
+        "the history no longer covers revision {revision}: the oldest revision that it covers is \
+         {oldest}"
+    )]
     TooOld {
         /// The revision that was asked for.
         revision: u64,
@@ -109,7 +142,10 @@ pub enum Uncovered {
         newest: u64,
     },
     /// The revision came after the backup that this cluster was restored from.
-    #[error("revision {revision} was lost when the cluster was restored from its state at revision {backup}")]
+    #[error(
+        "revision {revision} was lost when the cluster was restored from its state at revision \
+         {backup}"
+    )]
     Lost {
         /// The revision that was asked for.
         revision: u64,
@@ -131,15 +167,25 @@ pub struct Versions {
     bytes: u64,
 }
 
-/// Whether resources of this kind have a history. Secrets and trust bundles have none, and neither has what proxies and zones register.
+/// Whether resources of this kind have a history. Secrets and trust bundles have none, and neither
+/// has what proxies and zones register.
 pub fn is_versioned_kind(kind: Kind) -> bool {
-    let excluded = matches!(kind, Kind::Secret | Kind::GlobalSecret | Kind::MeshTrust | Kind::Config | Kind::Zone | Kind::MeshZoneAddress);
+    let excluded = matches!(
+        kind,
+        Kind::Secret
+            | Kind::GlobalSecret
+            | Kind::MeshTrust
+            | Kind::Config
+            | Kind::Zone
+            | Kind::MeshZoneAddress
+    );
     !(excluded || kind.descriptor().insight || kind.descriptor().is_proxy())
 }
 
 /// Whether a resource has a history. One that a controller generates counts as absent.
 pub fn is_versioned(resource: &Resource) -> bool {
-    let is_generated = matches!(resource.kind(), Kind::MeshService | Kind::Workload) && resource.label(labels::MANAGED_BY).is_some_and(is_generator);
+    let is_generated = matches!(resource.kind(), Kind::MeshService | Kind::Workload)
+        && resource.label(labels::MANAGED_BY).is_some_and(is_generator);
     is_versioned_kind(resource.kind()) && !is_generated
 }
 
@@ -147,7 +193,8 @@ fn is_generator(manager: &str) -> bool {
     manager.ends_with("-generator") || manager == "k8s-controller"
 }
 
-/// A spec without the fields that controllers keep up to date in it. Those change with every proxy that comes or goes.
+/// A spec without the fields that controllers keep up to date in it. Those change with every proxy
+/// that comes or goes.
 fn authored(kind: Kind, spec: &Json) -> Json {
     if kind != Kind::MeshService {
         return spec.clone();
@@ -164,38 +211,62 @@ pub fn is_same_spec(kind: Kind, a: &Json, b: &Json) -> bool {
     a == b || authored(kind, a) == authored(kind, b)
 }
 
-/// A resource as the history keeps it: without status, owner and what controllers derive, and with stand-ins for inline keys.
+/// A resource as the history keeps it: without status, owner and what controllers derive, and with
+/// stand-ins for inline keys.
 pub fn as_version(resource: &Resource) -> Resource {
     let mut spec = authored(resource.kind(), &resource.spec);
     if hidden::may_hold(spec.text()) {
         let mut value = spec.parsed();
-        hidden::visit(&mut value, &mut |_, key, form| *key = hidden::write(&hidden::stand_in(key), form));
+        hidden::visit(&mut value, &mut |_, key, form| {
+            *key = hidden::write(&hidden::stand_in(key), form)
+        });
         spec = Json::from_value(&value);
     }
     let mut version = Resource::new(resource.key.clone(), spec);
     version.labels = resource.labels.share();
-    (version.creation_time, version.modification_time, version.version) = (resource.creation_time, resource.modification_time, resource.version);
+    (
+        version.creation_time,
+        version.modification_time,
+        version.version,
+    ) = (
+        resource.creation_time,
+        resource.modification_time,
+        resource.version,
+    );
     version
 }
 
-/// The versioned resources whose spec or labels an entry changed, each with its version before the entry.
+/// The versioned resources whose spec or labels an entry changed, each with its version before the
+/// entry.
 fn replaced(changes: &[Change]) -> impl Iterator<Item = (&Key, Option<&Resource>)> {
     let mut net = BTreeMap::new();
     for change in changes {
-        let Some(key) = change.key().filter(|key| is_versioned_kind(key.kind)) else { continue };
-        let (before, after) = (change.before.as_deref().filter(|r| is_versioned(r)), change.after.as_deref().filter(|r| is_versioned(r)));
+        let Some(key) = change.key().filter(|key| is_versioned_kind(key.kind)) else {
+            continue;
+        };
+        let (before, after) = (
+            change.before.as_deref().filter(|r| is_versioned(r)),
+            change.after.as_deref().filter(|r| is_versioned(r)),
+        );
         // By the kind's name, because the order of kinds differs between releases.
-        net.entry((key.kind.name(), key)).or_insert((before, after)).1 = after;
+        net.entry((key.kind.name(), key))
+            .or_insert((before, after))
+            .1 = after;
     }
     let differs = |pair: (Option<&Resource>, Option<&Resource>)| match pair {
-        (Some(before), Some(after)) => !is_same_spec(after.kind(), &before.spec, &after.spec) || before.labels != after.labels,
+        (Some(before), Some(after)) => {
+            !is_same_spec(after.kind(), &before.spec, &after.spec) || before.labels != after.labels
+        }
         (before, after) => before.is_some() || after.is_some(),
     };
-    net.into_iter().filter(move |(_, pair)| differs(*pair)).map(|((_, key), (before, _))| (key, before))
+    net.into_iter()
+        .filter(move |(_, pair)| differs(*pair))
+        .map(|((_, key), (before, _))| (key, before))
 }
 
 impl Versions {
-    /// The revision after which the history begins. `None` while the cluster replicates an older data format.
+    /// The revision after which the history begins. `None` while the cluster replicates an older
+    /// data format.
     pub fn oldest_revision(&self) -> Option<u64> {
         self.floor
     }
@@ -203,7 +274,10 @@ impl Versions {
     /// The oldest revision at which a mesh, or with `None` everything, is known as a whole.
     pub fn oldest_complete(&self, mesh: Option<&str>) -> Option<u64> {
         let lost = match mesh {
-            Some(mesh) => self.incomplete.get(mesh).max(self.incomplete.get(EVERY_MESH)),
+            Some(mesh) => self
+                .incomplete
+                .get(mesh)
+                .max(self.incomplete.get(EVERY_MESH)),
             None => self.incomplete.values().max(),
         };
         self.floor.max(lost.copied())
@@ -221,12 +295,27 @@ impl Versions {
 
     /// The edits after a revision, newest first.
     pub fn edits_after(&self, revision: u64) -> impl Iterator<Item = &Arc<Edit>> {
-        self.edits.iter().rev().take_while(move |edit| edit.revision > revision)
+        self.edits
+            .iter()
+            .rev()
+            .take_while(move |edit| edit.revision > revision)
     }
 
-    /// Adds what an entry changed and drops what is beyond the limits. `revision` is the world's revision before the entry.
-    pub(crate) fn record(&mut self, entry: EntryMeta, stamp: Option<&Stamp>, revision: u64, changes: &[Change]) {
-        let Some(Stamp { author, retention, eviction }) = stamp.filter(|stamp| stamp.retention.max_bytes > 0) else {
+    /// Adds what an entry changed and drops what is beyond the limits. `revision` is the world's
+    /// revision before the entry.
+    pub(crate) fn record(
+        &mut self,
+        entry: EntryMeta,
+        stamp: Option<&Stamp>,
+        revision: u64,
+        changes: &[Change],
+    ) {
+        let Some(Stamp {
+            author,
+            retention,
+            eviction,
+        }) = stamp.filter(|stamp| stamp.retention.max_bytes > 0)
+        else {
             // A change that is not recorded makes everything before it unknown.
             if stamp.is_some() || self.floor.is_some() && replaced(changes).next().is_some() {
                 self.floor = Some(entry.index);
@@ -238,13 +327,34 @@ impl Versions {
         self.floor.get_or_insert(revision);
         let mut kept_author = None;
         for (key, before) in replaced(changes) {
-            let brief = |a: &Arc<Author>| Arc::new(Author { via: a.via, name: a.name.clone(), note: a.note.clone(), ..Author::default() });
-            let author = kept_author.get_or_insert_with(|| author.as_ref().map(brief)).clone();
+            let brief = |a: &Arc<Author>| {
+                Arc::new(Author {
+                    via: a.via,
+                    name: a.name.clone(),
+                    note: a.note.clone(),
+                    ..Author::default()
+                })
+            };
+            let author = kept_author
+                .get_or_insert_with(|| author.as_ref().map(brief))
+                .clone();
             let before = before.map(|r| Arc::new(as_version(r)));
-            self.push(Edit { revision: entry.index, time: entry.time, author, key: key.clone(), before, after: After::Next });
+            self.push(Edit {
+                revision: entry.index,
+                time: entry.time,
+                author,
+                key: key.clone(),
+                before,
+                after: After::Next,
+            });
         }
-        let expiry = entry.time.0.saturating_sub(i64::try_from(retention.max_age.as_nanos()).unwrap_or(i64::MAX));
-        self.drop_while(|oldest, bytes| oldest.time.0 < expiry || *eviction == Eviction::Oldest && bytes > retention.max_bytes);
+        let expiry = entry
+            .time
+            .0
+            .saturating_sub(i64::try_from(retention.max_age.as_nanos()).unwrap_or(i64::MAX));
+        self.drop_while(|oldest, bytes| {
+            oldest.time.0 < expiry || *eviction == Eviction::Oldest && bytes > retention.max_bytes
+        });
         self.evict_by_writer(retention.max_bytes);
     }
 
@@ -253,10 +363,15 @@ impl Versions {
         self.edits.push_back(Arc::new(edit));
     }
 
-    /// Drops the oldest revision, with all its edits, as long as `is_due` says so of its first edit and the total size.
+    /// Drops the oldest revision, with all its edits, as long as `is_due` says so of its first edit
+    /// and the total size.
     fn drop_while(&mut self, is_due: impl Fn(&Edit, u64) -> bool) {
         let floor = self.floor;
-        while let Some(oldest) = self.edits.front().filter(|oldest| Some(oldest.revision) <= self.floor || is_due(oldest, self.bytes)) {
+        while let Some(oldest) = self
+            .edits
+            .front()
+            .filter(|oldest| Some(oldest.revision) <= self.floor || is_due(oldest, self.bytes))
+        {
             self.floor = self.floor.max(Some(oldest.revision));
             self.bytes -= oldest.bytes();
             self.edits.pop_front();
@@ -295,15 +410,28 @@ impl World {
 
     /// The current version of a resource in the form of the history, if it has one.
     pub fn current_version(&self, key: &Key) -> Option<Arc<Resource>> {
-        self.get(key).filter(|r| is_versioned(r)).map(|r| Arc::new(as_version(r)))
+        self.get(key)
+            .filter(|r| is_versioned(r))
+            .map(|r| Arc::new(as_version(r)))
     }
 
     fn check_covered(&self, mesh: Option<&str>, revision: u64) -> Result<(), Uncovered> {
         if revision > self.index {
-            return Err(Uncovered::InFuture { revision, newest: self.index });
+            return Err(Uncovered::InFuture {
+                revision,
+                newest: self.index,
+            });
         }
-        if let Some((backup, _)) = self.versions.gaps.iter().find(|(last, first)| *last < revision && revision < *first) {
-            return Err(Uncovered::Lost { revision, backup: *backup });
+        if let Some((backup, _)) = self
+            .versions
+            .gaps
+            .iter()
+            .find(|(last, first)| *last < revision && revision < *first)
+        {
+            return Err(Uncovered::Lost {
+                revision,
+                backup: *backup,
+            });
         }
         match self.versions.oldest_complete(mesh) {
             None => Err(Uncovered::NotStarted),
@@ -315,28 +443,56 @@ impl World {
     /// A resource of a versioned kind as it was at a revision. `None` if it did not exist.
     ///
     /// # Errors
-    /// The history does not cover the revision, and the oldest known version of the resource was written after it.
+    /// The history does not cover the revision, and the oldest known version of the resource was
+    /// written after it.
     pub fn version_at(&self, key: &Key, revision: u64) -> Result<Option<Arc<Resource>>, Uncovered> {
-        let next_edit = self.versions.edits_after(revision).filter(|edit| edit.key == *key).last();
-        let version = next_edit.map_or_else(|| self.current_version(key), |edit| edit.before.clone());
-        let written = || self.versions.edits_after(revision.saturating_sub(1)).find(|edit| edit.revision == revision && edit.key == *key);
+        let next_edit = self
+            .versions
+            .edits_after(revision)
+            .filter(|edit| edit.key == *key)
+            .last();
+        let version =
+            next_edit.map_or_else(|| self.current_version(key), |edit| edit.before.clone());
+        let written = || {
+            self.versions
+                .edits_after(revision.saturating_sub(1))
+                .find(|edit| edit.revision == revision && edit.key == *key)
+        };
         match self.check_covered(Some(mesh_of(key)), revision) {
-            Err(Uncovered::TooOld { .. }) if let Some(Edit { after: After::Kept(written), .. }) = written().map(|edit| &**edit) => {
+            Err(Uncovered::TooOld { .. })
+                if let Some(Edit {
+                    after: After::Kept(written),
+                    ..
+                }) = written().map(|edit| &**edit) =>
+            {
                 Ok(written.clone())
             }
-            Err(Uncovered::TooOld { .. } | Uncovered::NotStarted) if version.as_ref().is_some_and(|v| v.version <= revision) => Ok(version),
+            Err(Uncovered::TooOld { .. } | Uncovered::NotStarted)
+                if version.as_ref().is_some_and(|v| v.version <= revision) =>
+            {
+                Ok(version)
+            }
             covered => covered.map(|()| version),
         }
     }
 
-    /// Every resource of one mesh, or of all, that was edited after a revision, as it was at that revision. `None` if it did not exist.
+    /// Every resource of one mesh, or of all, that was edited after a revision, as it was at that
+    /// revision. `None` if it did not exist.
     ///
     /// # Errors
     /// The history does not cover the revision.
-    pub fn versions_at(&self, mesh: Option<&str>, revision: u64) -> Result<BTreeMap<Key, Option<Arc<Resource>>>, Uncovered> {
+    pub fn versions_at(
+        &self,
+        mesh: Option<&str>,
+        revision: u64,
+    ) -> Result<BTreeMap<Key, Option<Arc<Resource>>>, Uncovered> {
         self.check_covered(mesh, revision)?;
         let mut versions = BTreeMap::new();
-        for edit in self.versions.edits_after(revision).filter(|edit| mesh.is_none_or(|mesh| mesh == mesh_of(&edit.key))) {
+        for edit in self
+            .versions
+            .edits_after(revision)
+            .filter(|edit| mesh.is_none_or(|mesh| mesh == mesh_of(&edit.key)))
+        {
             versions.insert(edit.key.clone(), edit.before.clone());
         }
         Ok(versions)

@@ -66,15 +66,23 @@ impl World {
     pub fn digest(&self) -> u64 {
         self.digest.0
     }
-    /// The compiled form of the roles and bindings. Later worlds share it until one of these resources changes.
+    /// The compiled form of the roles and bindings. Later worlds share it until one of these
+    /// resources changes.
     ///
     /// # Panics
     /// Callers ask for different types.
     pub fn access_index<T: Any + Send + Sync>(&self, build: impl FnOnce() -> T) -> &T {
-        self.access.get_or_init(|| Box::new(build())).downcast_ref().expect("only ikada-access builds this index")
+        self.access
+            .get_or_init(|| Box::new(build()))
+            .downcast_ref()
+            .expect("only ikada-access builds this index")
     }
     pub(crate) fn map(&self, kind: Kind) -> &OrdMap<Key, Arc<Resource>> {
-        if kind.descriptor().insight { &self.status } else { &self.policy }
+        if kind.descriptor().insight {
+            &self.status
+        } else {
+            &self.policy
+        }
     }
     /// By key.
     pub fn get(&self, key: &Key) -> Option<&Arc<Resource>> {
@@ -90,73 +98,163 @@ impl World {
     }
     /// All resources of a kind, ordered by mesh, then name.
     pub fn list(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
-        let from = Key { kind, mesh: "".into(), name: "".into() };
+        let from = Key {
+            kind,
+            mesh: "".into(),
+            name: "".into(),
+        };
         // By the keys: a list that is counted does not look at its resources.
-        self.map(kind).range(from..).take_while(move |(key, _)| key.kind == kind).map(|(_, r)| r)
+        self.map(kind)
+            .range(from..)
+            .take_while(move |(key, _)| key.kind == kind)
+            .map(|(_, r)| r)
     }
     /// All resources of a kind in one mesh, ordered by name. Global kinds: pass "".
-    pub fn list_in<'a>(&'a self, kind: Kind, mesh: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+    pub fn list_in<'a>(
+        &'a self,
+        kind: Kind,
+        mesh: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         // The least text after `mesh`.
-        let end = Key { kind, mesh: [mesh, "\0"].concat().into(), name: Arc::default() };
-        let from = Key { kind, mesh: mesh.into(), name: Arc::default() };
+        let end = Key {
+            kind,
+            mesh: [mesh, "\0"].concat().into(),
+            name: Arc::default(),
+        };
+        let from = Key {
+            kind,
+            mesh: mesh.into(),
+            name: Arc::default(),
+        };
         self.map(kind).range(from..end).map(|(_, r)| r)
     }
-    /// The length of [`World::list_in`], or of [`World::list`] without a mesh, and at most `size` of it from `offset` on.
-    pub fn page(&self, kind: Kind, mesh: Option<&str>, offset: usize, size: usize) -> (usize, Vec<&Arc<Resource>>) {
-        let least = Key { kind, mesh: mesh.unwrap_or_default().into(), name: Arc::default() };
+    /// The length of [`World::list_in`], or of [`World::list`] without a mesh, and at most `size`
+    /// of it from `offset` on.
+    pub fn page(
+        &self,
+        kind: Kind,
+        mesh: Option<&str>,
+        offset: usize,
+        size: usize,
+    ) -> (usize, Vec<&Arc<Resource>>) {
+        let least = Key {
+            kind,
+            mesh: mesh.unwrap_or_default().into(),
+            name: Arc::default(),
+        };
         let is_listed = |key: &Key| key.kind == kind && mesh.is_none_or(|mesh| *key.mesh == *mesh);
         let (mut total, mut page) = (0, Vec::new());
-        for (start, count) in self.stripes.from(least).take_while(|(start, _)| is_listed(start)) {
+        for (start, count) in self
+            .stripes
+            .from(least)
+            .take_while(|(start, _)| is_listed(start))
+        {
             if (total..total + count).contains(&offset) {
                 let rest = self.map(kind).range(start.clone()..).skip(offset - total);
-                page.extend(rest.take_while(|(key, _)| is_listed(key)).take(size).map(|(_, r)| r));
+                page.extend(
+                    rest.take_while(|(key, _)| is_listed(key))
+                        .take(size)
+                        .map(|(_, r)| r),
+                );
             }
             total += count;
         }
         (total, page)
     }
-    /// Dataplanes of a mesh that have an inbound or gateway with this `kuma.io/service`, ordered by name.
-    pub fn dataplanes_of_service<'a>(&'a self, mesh: &str, service: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+    /// Dataplanes of a mesh that have an inbound or gateway with this `kuma.io/service`, ordered by
+    /// name.
+    pub fn dataplanes_of_service<'a>(
+        &'a self,
+        mesh: &str,
+        service: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         self.indexed(&self.by_service, mesh, service)
     }
 
-    /// Dataplanes of a mesh that have all these labels, ordered by name. Without a workload or a namespace among them it reads every one.
-    pub fn dataplanes_with_labels<'a, 'b>(&'a self, mesh: &str, wanted: &'b Labels) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
-        self.dataplane_candidates(mesh, wanted).filter(move |r| wanted.iter().all(|(key, value)| r.label(key) == Some(value.as_str())))
+    /// Dataplanes of a mesh that have all these labels, ordered by name. Without a workload or a
+    /// namespace among them it reads every one.
+    pub fn dataplanes_with_labels<'a, 'b>(
+        &'a self,
+        mesh: &str,
+        wanted: &'b Labels,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
+        self.dataplane_candidates(mesh, wanted).filter(move |r| {
+            wanted
+                .iter()
+                .all(|(key, value)| r.label(key) == Some(value.as_str()))
+        })
     }
 
     /// The Dataplanes that [`World::dataplanes_with_labels`] reads.
-    pub fn dataplane_candidates<'a>(&'a self, mesh: &str, wanted: &Labels) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-        let of_workload = wanted.get(WORKLOAD).map(|workload| self.indexed(&self.by_workload, mesh, workload));
-        let tag = if of_workload.is_none() { self.rarest_tag(mesh, wanted) } else { None };
+    pub fn dataplane_candidates<'a>(
+        &'a self,
+        mesh: &str,
+        wanted: &Labels,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        let of_workload = wanted
+            .get(WORKLOAD)
+            .map(|workload| self.indexed(&self.by_workload, mesh, workload));
+        let tag = if of_workload.is_none() {
+            self.rarest_tag(mesh, wanted)
+        } else {
+            None
+        };
         let of_namespace = tag.map(|tag| self.dataplanes_with_tag(mesh, tag));
-        let all = (of_workload.is_none() && tag.is_none()).then(|| self.list_in(Kind::Dataplane, mesh));
-        of_workload.into_iter().flatten().chain(of_namespace.into_iter().flatten()).chain(all.into_iter().flatten())
+        let all =
+            (of_workload.is_none() && tag.is_none()).then(|| self.list_in(Kind::Dataplane, mesh));
+        of_workload
+            .into_iter()
+            .flatten()
+            .chain(of_namespace.into_iter().flatten())
+            .chain(all.into_iter().flatten())
     }
 
-    fn indexed<'a>(&'a self, index: &'a DataplaneIndex, mesh: &str, value: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+    fn indexed<'a>(
+        &'a self,
+        index: &'a DataplaneIndex,
+        mesh: &str,
+        value: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         let (m, s): (Arc<str>, Arc<str>) = (mesh.into(), value.into());
         let from = (m.clone(), s.clone(), Arc::<str>::from(""));
         index
             .range(from..)
             .take_while(move |(a, b, _)| *a == m && *b == s)
-            .filter_map(|(mesh, _, name)| self.policy.get(&Key { kind: Kind::Dataplane, mesh: mesh.clone(), name: name.clone() }))
+            .filter_map(|(mesh, _, name)| {
+                self.policy.get(&Key {
+                    kind: Kind::Dataplane,
+                    mesh: mesh.clone(),
+                    name: name.clone(),
+                })
+            })
     }
     /// Distinct `kuma.io/service` values of a mesh, in order. Costs as much as there are services.
     pub fn services<'a>(&'a self, mesh: &str) -> impl Iterator<Item = &'a Arc<str>> + use<'a> {
         let mesh: Arc<str> = mesh.into();
         let next = move |from: String| {
-            let first = self.by_service.range((mesh.clone(), from.into(), "".into())..).next();
-            first.filter(|(m, _, _)| *m == mesh).map(|(_, service, _)| service)
+            let first = self
+                .by_service
+                .range((mesh.clone(), from.into(), "".into())..)
+                .next();
+            first
+                .filter(|(m, _, _)| *m == mesh)
+                .map(|(_, service, _)| service)
         };
         let first = next(String::new());
         // The least text after `service`.
         std::iter::successors(first, move |service| next(format!("{service}\0")))
     }
-    /// Status of a resource as readers see it: the stored one with the fast-changing part laid over it.
+    /// Status of a resource as readers see it: the stored one with the fast-changing part laid over
+    /// it.
     pub fn status_of(&self, r: &Resource) -> Value {
         let stored = r.status.value();
-        let Some(over) = self.status.get(&r.key).filter(|_| !r.kind().descriptor().insight) else { return stored.clone() };
+        let Some(over) = self
+            .status
+            .get(&r.key)
+            .filter(|_| !r.kind().descriptor().insight)
+        else {
+            return stored.clone();
+        };
         match (stored, over.status.value()) {
             (Value::Object(a), Value::Object(b)) => {
                 let mut all = a.clone();
@@ -173,18 +271,35 @@ impl World {
     /// What a resource owns, directly.
     pub fn owned_by<'a>(&'a self, owner: &Key) -> impl Iterator<Item = &'a Key> {
         let owner = owner.clone();
-        let least = Key { kind: Kind::Mesh, mesh: "".into(), name: "".into() };
-        self.owned.range((owner.clone(), least)..).take_while(move |(o, _)| *o == owner).map(|(_, k)| k)
+        let least = Key {
+            kind: Kind::Mesh,
+            mesh: "".into(),
+            name: "".into(),
+        };
+        self.owned
+            .range((owner.clone(), least)..)
+            .take_while(move |(o, _)| *o == owner)
+            .map(|(_, k)| k)
     }
-    /// What is different from an earlier world: each resource once, as it was there and as it is here. Costs as much as there are differences,
-    /// since what two worlds have in common they share. Worlds of which one was read from a snapshot share nothing: they are compared whole.
+    /// What is different from an earlier world: each resource once, as it was there and as it is
+    /// here. Costs as much as there are differences, since what two worlds have in common they
+    /// share. Worlds of which one was read from a snapshot share nothing: they are compared whole.
     pub fn changes_since(&self, before: &World) -> ChangeSet {
         let changes = |a: &OrdMap<Key, Arc<Resource>>, b: &OrdMap<Key, Arc<Resource>>| {
             a.diff(b)
                 .map(|d| match d {
-                    DiffItem::Add(_, new) => Change { before: None, after: Some(new.clone()) },
-                    DiffItem::Update { old, new } => Change { before: Some(old.1.clone()), after: Some(new.1.clone()) },
-                    DiffItem::Remove(_, old) => Change { before: Some(old.clone()), after: None },
+                    DiffItem::Add(_, new) => Change {
+                        before: None,
+                        after: Some(new.clone()),
+                    },
+                    DiffItem::Update { old, new } => Change {
+                        before: Some(old.1.clone()),
+                        after: Some(new.1.clone()),
+                    },
+                    DiffItem::Remove(_, old) => Change {
+                        before: Some(old.clone()),
+                        after: None,
+                    },
                 })
                 .collect()
         };
@@ -203,26 +318,36 @@ impl World {
     pub fn is_empty(&self) -> bool {
         self.policy.is_empty() && self.status.is_empty()
     }
-    /// Both have the same resources, because they are the same: as of one entry, or with only entries between them that changed nothing.
+    /// Both have the same resources, because they are the same: as of one entry, or with only
+    /// entries between them that changed nothing.
     pub fn is_same(&self, other: &World) -> bool {
         self.policy.ptr_eq(&other.policy) && self.status.ptr_eq(&other.status)
     }
     /// Every resource of policy state, then of status state (overlays included).
     pub fn iter(&self) -> impl Iterator<Item = (bool, &Arc<Resource>)> {
-        self.policy.values().map(|r| (false, r)).chain(self.status.values().map(|r| (true, r)))
+        self.policy
+            .values()
+            .map(|r| (false, r))
+            .chain(self.status.values().map(|r| (true, r)))
     }
 }
 
 /// Index keys of a dataplane.
 pub(crate) fn service_keys(r: &Resource) -> Vec<IndexKey> {
     r.view::<Dataplane>()
-        .map(|dp| dp.services().into_iter().map(|s| (r.key.mesh.clone(), s.into(), r.key.name.clone())).collect())
+        .map(|dp| {
+            dp.services()
+                .into_iter()
+                .map(|s| (r.key.mesh.clone(), s.into(), r.key.name.clone()))
+                .collect()
+        })
         .unwrap_or_default()
 }
 
 /// The key of a Dataplane in the index of workloads.
 pub(crate) fn workload_key(r: &Resource) -> Option<IndexKey> {
-    r.label(WORKLOAD).map(|workload| (r.key.mesh.clone(), workload.into(), r.key.name.clone()))
+    r.label(WORKLOAD)
+        .map(|workload| (r.key.mesh.clone(), workload.into(), r.key.name.clone()))
 }
 
 #[cfg(test)]
@@ -232,19 +357,70 @@ mod tests {
 
     #[test]
     fn dataplanes_are_found_by_their_workload_without_reading_the_others() {
-        let labels = |pairs: &[(&str, &str)]| pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect::<Labels>();
+        let labels = |pairs: &[(&str, &str)]| {
+            pairs
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect::<Labels>()
+        };
         let key = |name: &str| Key::new(Kind::Dataplane, "m", name);
-        let put =
-            |name: &str, workload: &str, tier: &str| Op::Put(Put::new(key(name), labels(&[(WORKLOAD, workload), ("tier", tier)]), Json::default()));
-        let first = vec![put("a", "web", "1"), put("b", "web", "2"), put("c", "web", "1"), put("d", "db", "1"), put("e", "web", "1")];
-        let second = vec![put("c", "db", "1"), Op::Delete { key: key("e"), expect: Expect::Any }];
+        let put = |name: &str, workload: &str, tier: &str| {
+            Op::Put(Put::new(
+                key(name),
+                labels(&[(WORKLOAD, workload), ("tier", tier)]),
+                Json::default(),
+            ))
+        };
+        let first = vec![
+            put("a", "web", "1"),
+            put("b", "web", "2"),
+            put("c", "web", "1"),
+            put("d", "db", "1"),
+            put("e", "web", "1"),
+        ];
+        let second = vec![
+            put("c", "db", "1"),
+            Op::Delete {
+                key: key("e"),
+                expect: Expect::Any,
+            },
+        ];
         let mut world = World::empty();
         for (index, ops) in (1..).zip([first, second]) {
-            world.advance(EntryMeta { index: u64::from(index), time: Default::default() }, &Command { id: [index; 16], ops }).1.unwrap();
+            world
+                .advance(
+                    EntryMeta {
+                        index: u64::from(index),
+                        time: Default::default(),
+                    },
+                    &Command {
+                        id: [index; 16],
+                        ops,
+                    },
+                )
+                .1
+                .unwrap();
         }
-        let found = |pairs: &[(&str, &str)]| world.dataplanes_with_labels("m", &labels(pairs)).map(|r| r.name()).collect::<String>();
-        assert_eq!([found(&[(WORKLOAD, "db")]), found(&[(WORKLOAD, "web"), ("tier", "1")]), found(&[("tier", "1")])], ["cd", "a", "acd"]);
-        assert_eq!(world.dataplane_candidates("m", &labels(&[(WORKLOAD, "web")])).count(), 2);
+        let found = |pairs: &[(&str, &str)]| {
+            world
+                .dataplanes_with_labels("m", &labels(pairs))
+                .map(|r| r.name())
+                .collect::<String>()
+        };
+        assert_eq!(
+            [
+                found(&[(WORKLOAD, "db")]),
+                found(&[(WORKLOAD, "web"), ("tier", "1")]),
+                found(&[("tier", "1")])
+            ],
+            ["cd", "a", "acd"]
+        );
+        assert_eq!(
+            world
+                .dataplane_candidates("m", &labels(&[(WORKLOAD, "web")]))
+                .count(),
+            2
+        );
         assert_eq!(world.by_workload.len(), 4);
     }
 
@@ -255,14 +431,36 @@ mod tests {
         // A fixed sequence that fills and thins the maps out, so that nodes split and join.
         for n in 0u64..1500 {
             let x = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40;
-            let kind = if x % 5 == 0 { Kind::DataplaneInsight } else { Kind::MeshTimeout };
+            let kind = if x % 5 == 0 {
+                Kind::DataplaneInsight
+            } else {
+                Kind::MeshTimeout
+            };
             let key = Key::new(kind, "m", &format!("n{}", x % 400));
             let op = match x % 3 {
-                0 => Op::Delete { key, expect: Expect::Any },
-                _ => Op::Put(Put::new(key, Default::default(), Json::from_value(&serde_json::json!({ "n": n })))),
+                0 => Op::Delete {
+                    key,
+                    expect: Expect::Any,
+                },
+                _ => Op::Put(Put::new(
+                    key,
+                    Default::default(),
+                    Json::from_value(&serde_json::json!({ "n": n })),
+                )),
             };
-            let entry = EntryMeta { index: n + 1, time: Default::default() };
-            world = world.apply(entry, &Command { id: u128::from(n).to_be_bytes(), ops: vec![op] }).0;
+            let entry = EntryMeta {
+                index: n + 1,
+                time: Default::default(),
+            };
+            world = world
+                .apply(
+                    entry,
+                    &Command {
+                        id: u128::from(n).to_be_bytes(),
+                        ops: vec![op],
+                    },
+                )
+                .0;
             if n % 37 == 0 {
                 seen.push(world.clone());
             }
@@ -270,7 +468,10 @@ mod tests {
         for before in &seen {
             let changes = world.changes_since(before);
             let mut rebuilt = before.clone();
-            for (map, list) in [(&mut rebuilt.policy, &changes.policy), (&mut rebuilt.status, &changes.status)] {
+            for (map, list) in [
+                (&mut rebuilt.policy, &changes.policy),
+                (&mut rebuilt.status, &changes.status),
+            ] {
                 for change in list {
                     let key = change.key().unwrap();
                     assert_eq!(map.get(key), change.before.as_ref());

@@ -1,4 +1,5 @@
-//! Whatever a client sends: the reader and the machine answer or refuse, with a status that says why, and hold no more than they may.
+//! Whatever a client sends: the reader and the machine answer or refuse, with a status that says
+//! why, and hold no more than they may.
 
 use crate::{
     machine::{Limits, Machine, Variant},
@@ -36,7 +37,13 @@ fn frame(message: &[u8]) -> Vec<u8> {
 }
 
 fn text() -> impl Strategy<Value = String> {
-    prop_oneof![Just(String::new()), Just("*".to_owned()), "[a-e]".prop_map(String::from), ".{0,12}", Just("9999999999999999999999".to_owned())]
+    prop_oneof![
+        Just(String::new()),
+        Just("*".to_owned()),
+        "[a-e]".prop_map(String::from),
+        ".{0,12}",
+        Just("9999999999999999999999".to_owned())
+    ]
 }
 
 fn url() -> impl Strategy<Value = String> {
@@ -44,15 +51,31 @@ fn url() -> impl Strategy<Value = String> {
 }
 
 fn node() -> impl Strategy<Value = Option<Node>> {
-    prop::option::of((text(), text()).prop_map(|(id, value)| Node {
-        id,
-        metadata: Some(Struct { fields: [("a".to_owned(), Value { kind: Some(Kind::StringValue(value)) })].into() }),
-        ..Default::default()
+    prop::option::of((text(), text()).prop_map(|(id, value)| {
+        Node {
+            id,
+            metadata: Some(Struct {
+                fields: [(
+                    "a".to_owned(),
+                    Value {
+                        kind: Some(Kind::StringValue(value)),
+                    },
+                )]
+                .into(),
+            }),
+            ..Default::default()
+        }
     }))
 }
 
 fn detail() -> impl Strategy<Value = Option<rpc::Status>> {
-    prop::option::weighted(0.3, text()).prop_map(|m| m.map(|message| rpc::Status { code: 3, message, details: vec![Any::default()] }))
+    prop::option::weighted(0.3, text()).prop_map(|m| {
+        m.map(|message| rpc::Status {
+            code: 3,
+            message,
+            details: vec![Any::default()],
+        })
+    })
 }
 
 fn texts() -> impl Strategy<Value = Vec<String>> {
@@ -61,28 +84,48 @@ fn texts() -> impl Strategy<Value = Vec<String>> {
 
 /// A valid request of the delta variant.
 fn delta() -> impl Strategy<Value = Vec<u8>> {
-    (node(), url(), texts(), texts(), prop::collection::hash_map(text(), text(), 0..4), text(), detail()).prop_map(
-        |(node, type_url, subscribe, unsubscribe, initial, nonce, error_detail)| {
-            DeltaDiscoveryRequest {
+    (
+        node(),
+        url(),
+        texts(),
+        texts(),
+        prop::collection::hash_map(text(), text(), 0..4),
+        text(),
+        detail(),
+    )
+        .prop_map(
+            |(node, type_url, subscribe, unsubscribe, initial, nonce, error_detail)| {
+                DeltaDiscoveryRequest {
+                    node,
+                    type_url,
+                    resource_names_subscribe: subscribe,
+                    resource_names_unsubscribe: unsubscribe,
+                    initial_resource_versions: initial,
+                    response_nonce: if nonce.is_empty() { "1".into() } else { nonce },
+                    error_detail,
+                    ..Default::default()
+                }
+                .encode_to_vec()
+            },
+        )
+}
+
+/// A valid request of the other variant.
+fn full() -> impl Strategy<Value = Vec<u8>> {
+    (node(), url(), texts(), text(), text(), detail()).prop_map(
+        |(node, type_url, resource_names, version_info, response_nonce, error_detail)| {
+            DiscoveryRequest {
                 node,
                 type_url,
-                resource_names_subscribe: subscribe,
-                resource_names_unsubscribe: unsubscribe,
-                initial_resource_versions: initial,
-                response_nonce: if nonce.is_empty() { "1".into() } else { nonce },
+                resource_names,
+                version_info,
+                response_nonce,
                 error_detail,
                 ..Default::default()
             }
             .encode_to_vec()
         },
     )
-}
-
-/// A valid request of the other variant.
-fn full() -> impl Strategy<Value = Vec<u8>> {
-    (node(), url(), texts(), text(), text(), detail()).prop_map(|(node, type_url, resource_names, version_info, response_nonce, error_detail)| {
-        DiscoveryRequest { node, type_url, resource_names, version_info, response_nonce, error_detail, ..Default::default() }.encode_to_vec()
-    })
 }
 
 /// What becomes of a message on its way.
@@ -147,27 +190,49 @@ fn stream(message: impl Strategy<Value = Vec<u8>> + 'static) -> impl Strategy<Va
 }
 
 fn machine(variant: Variant) -> Machine {
-    let limits = Limits { max_names: 20, nack_backoff: Duration::from_secs(1), ..Limits::from(&crate::Options::default()) };
+    let limits = Limits {
+        max_names: 20,
+        nack_backoff: Duration::from_secs(1),
+        ..Limits::from(&crate::Options::default())
+    };
     let table = Interner::default();
     let mut b = SnapshotBuilder::new(&table);
-    for (url, name) in [(CLUSTER, "a"), (CLUSTER, "b"), (ENDPOINTS, "a"), (LISTENER, "c"), (SECRET, "d")] {
-        b.insert(Resource { name: name.into(), type_url: url, version: 1, body: Bytes::from_static(b"\x12\x00") });
+    for (url, name) in [
+        (CLUSTER, "a"),
+        (CLUSTER, "b"),
+        (ENDPOINTS, "a"),
+        (LISTENER, "c"),
+        (SECRET, "d"),
+    ] {
+        b.insert(Resource {
+            name: name.into(),
+            type_url: url,
+            version: 1,
+            body: Bytes::from_static(b"\x12\x00"),
+        });
     }
     let mut machine = Machine::new(variant, limits);
     machine.on_snapshot(Arc::new(b.build().unwrap()));
     machine
 }
 
-/// Reads a stream to its end as the task of a stream does. Gives the requests that were taken, or why it was refused.
+/// Reads a stream to its end as the task of a stream does. Gives the requests that were taken, or
+/// why it was refused.
 async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> {
-    let pieces: Vec<_> = bytes.chunks(piece).map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c)))).collect();
-    let mut requests = ikada_request_budget::grpc::Intake::new(Default::default(), LIMIT).messages(StreamBody::new(tokio_stream::iter(pieces)));
+    let pieces: Vec<_> = bytes
+        .chunks(piece)
+        .map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c))))
+        .collect();
+    let mut requests = ikada_request_budget::grpc::Intake::new(Default::default(), LIMIT)
+        .messages(StreamBody::new(tokio_stream::iter(pieces)));
     let mut machine = machine(P::VARIANT);
     let mut now = Instant::now();
     let mut taken = 0;
     while let Some(message) = requests.message().await? {
         let (_, request) = P::read(message)?;
-        machine.on_request(request, now).map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
+        machine
+            .on_request(request, now)
+            .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
         now += Duration::from_millis(300);
         while machine.next(now).is_some() {}
         taken += 1;
@@ -176,9 +241,14 @@ async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> 
 }
 
 fn check<P: Protocol>(bytes: &[u8], piece: usize) -> Result<(), TestCaseError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
     if let Err(status) = runtime.block_on(read::<P>(bytes, piece)) {
-        let expected = matches!(status.code(), Code::InvalidArgument | Code::ResourceExhausted | Code::Unimplemented);
+        let expected = matches!(
+            status.code(),
+            Code::InvalidArgument | Code::ResourceExhausted | Code::Unimplemented
+        );
         prop_assert!(expected && !status.message().is_empty(), "{status:?}");
     }
     Ok(())
@@ -213,13 +283,27 @@ proptest! {
 
 #[test]
 fn limits_are_named() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
     let said = |bytes: &[u8]| {
         let status = runtime.block_on(read::<Delta>(bytes, 7)).unwrap_err();
         (status.code(), status.message().to_owned())
     };
-    assert_eq!(said(&[0, 0, 1, 0, 0]), (Code::ResourceExhausted, format!("the message has 65536 bytes, the limit is {LIMIT}")));
+    assert_eq!(
+        said(&[0, 0, 1, 0, 0]),
+        (
+            Code::ResourceExhausted,
+            format!("the message has 65536 bytes, the limit is {LIMIT}")
+        )
+    );
     assert_eq!(said(&[1, 0, 0, 0, 0]).0, Code::Unimplemented);
-    assert_eq!(said(&[0, 0, 0, 0, 9, 1]), (Code::InvalidArgument, "the stream ended within a message".into()));
+    assert_eq!(
+        said(&[0, 0, 0, 0, 9, 1]),
+        (
+            Code::InvalidArgument,
+            "the stream ended within a message".into()
+        )
+    );
     assert_eq!(said(&frame(&[0xff])).0, Code::InvalidArgument);
 }

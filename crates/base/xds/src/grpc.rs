@@ -1,7 +1,8 @@
-//! The response side of a gRPC stream: responses in pieces, and a status at the end. `ikada_request_budget` reads the requests.
+//! The response side of a gRPC stream: responses in pieces, and a status at the end.
+//! `ikada_request_budget` reads the requests.
 //!
-//! tonic would keep two buffers of 8 KiB and more per stream, and the bytes of the last response as long as the stream is idle. Here an idle
-//! stream keeps no bytes at all.
+//! tonic would keep two buffers of 8 KiB and more per stream, and the bytes of the last response as
+//! long as the stream is idle. Here an idle stream keeps no bytes at all.
 
 use crate::response::Response;
 use bytes::Bytes;
@@ -78,7 +79,8 @@ impl Responses {
     pub fn taken(&self) -> Option<Instant> {
         self.0.lock().taken
     }
-    /// Sends a response. To be called when the transport is idle: another one that was not taken would be replaced.
+    /// Sends a response. To be called when the transport is idle: another one that was not taken
+    /// would be replaced.
     pub fn send(&self, response: Response) {
         let reader = {
             let mut s = self.0.lock();
@@ -158,7 +160,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let mut s = self.0.lock();
         if let Some(response) = &mut s.response {
             let piece = response.piece().unwrap_or_default();

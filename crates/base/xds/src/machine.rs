@@ -1,15 +1,20 @@
-//! All state of one stream, without clock, socket or task: requests and snapshots go in, responses come out.
+//! All state of one stream, without clock, socket or task: requests and snapshots go in, responses
+//! come out.
 //!
-//! Invariants: at most one response per type is awaited; a response is diffed from the newest snapshot at the moment it is made; what the client is
-//! believed to have (`known`) changes only by an acknowledgement or by the client's own word. Envoy applies the valid part of a response that it
-//! rejects, so after a NACK every resource of that response is unknown, and is sent or removed again. The rejected ones are retried by a timer,
-//! because the cause may go away by itself: another program may release a port.
+//! Invariants: at most one response per type is awaited; a response is diffed from the newest
+//! snapshot at the moment it is made; what the client is believed to have (`known`) changes only by
+//! an acknowledgement or by the client's own word. Envoy applies the valid part of a response that
+//! it rejects, so after a NACK every resource of that response is unknown, and is sent or removed
+//! again. The rejected ones are retried by a timer, because the cause may go away by itself:
+//! another program may release a port.
 //!
-//! Order: clusters, their endpoints, listeners, routes. Listeners and routes wait for clusters for a bounded time (see [`order`]). Endpoints are sent
-//! after clusters but must not wait for their acknowledgement: Envoy withholds it until the clusters are warm, which takes their endpoints. For the
-//! same reason a newer set of clusters replaces an unanswered one. Clusters are removed last, when listeners and routes have settled (make before
-//! break). Secrets and runtime wait for nobody. Listeners are added and removed in one response: Envoy removes first, and a renamed listener keeps
-//! its port.
+//! Order: clusters, their endpoints, listeners, routes. Listeners and routes wait for clusters for
+//! a bounded time (see [`order`]). Endpoints are sent after clusters but must not wait for their
+//! acknowledgement: Envoy withholds it until the clusters are warm, which takes their endpoints.
+//! For the same reason a newer set of clusters replaces an unanswered one. Clusters are removed
+//! last, when listeners and routes have settled (make before break). Secrets and runtime wait for
+//! nobody. Listeners are added and removed in one response: Envoy removes first, and a renamed
+//! listener keeps its port.
 
 mod names;
 mod order;
@@ -59,8 +64,25 @@ pub(crate) struct Limits {
 
 impl From<&Options> for Limits {
     fn from(options: &Options) -> Self {
-        let Options { max_names, nack_backoff, nack_retry, endpoint_grace, warming_grace, warming_limit, ack_timeout, .. } = *options;
-        Limits { max_names, nack_backoff, nack_retry, endpoint_grace, warming_grace, warming_limit, ack_timeout }
+        let Options {
+            max_names,
+            nack_backoff,
+            nack_retry,
+            endpoint_grace,
+            warming_grace,
+            warming_limit,
+            ack_timeout,
+            ..
+        } = *options;
+        Limits {
+            max_names,
+            nack_backoff,
+            nack_retry,
+            endpoint_grace,
+            warming_grace,
+            warming_limit,
+            ack_timeout,
+        }
     }
 }
 
@@ -69,7 +91,8 @@ impl From<&Options> for Limits {
 pub(crate) struct Outgoing {
     pub type_url: Arc<str>,
     pub nonce: u64,
-    /// Hash over the content of the type: with deltas (`system_version_info`) as it is here, else (`version_info`) as the client has it after this.
+    /// Hash over the content of the type: with deltas (`system_version_info`) as it is here, else
+    /// (`version_info`) as the client has it after this.
     pub version: u64,
     pub resources: Vec<Arc<Encoded>>,
     /// Delta only.
@@ -79,8 +102,15 @@ pub(crate) struct Outgoing {
 /// What a request said about a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    Ack { nonce: u64 },
-    Nack { nonce: u64, message: String, rejected: Vec<(Arc<str>, u64)>, is_retry: bool },
+    Ack {
+        nonce: u64,
+    },
+    Nack {
+        nonce: u64,
+        message: String,
+        rejected: Vec<(Arc<str>, u64)>,
+        is_retry: bool,
+    },
 }
 
 /// What a type would send now.
@@ -132,14 +162,17 @@ pub(crate) struct Machine {
     has_target: bool,
     /// [`Self::synced`] told the snapshot.
     synced_told: bool,
-    /// Assignments that left the snapshot, by the cluster that needs them: the client still has, or is being sent, that cluster. Without them a cluster
-    /// that leaves before its endpoints went out would never warm up, never be acknowledged and so never be removed.
+    /// Assignments that left the snapshot, by the cluster that needs them: the client still has, or
+    /// is being sent, that cluster. Without them a cluster that leaves before its endpoints went
+    /// out would never warm up, never be acknowledged and so never be removed.
     retained: BTreeMap<Arc<str>, Arc<Encoded>>,
     nonces: u64,
-    /// Assignments of clusters the client just accepted and has not asked for yet; listeners wait for them until then.
+    /// Assignments of clusters the client just accepted and has not asked for yet; listeners wait
+    /// for them until then.
     expected_endpoints: BTreeSet<Arc<str>>,
     expected_until: Option<Instant>,
-    /// Until then clusters are not removed unless the client asked for listeners: on a new stream its first requests come one after the other.
+    /// Until then clusters are not removed unless the client asked for listeners: on a new stream
+    /// its first requests come one after the other.
     settle_until: Option<Instant>,
     /// From then on, newer clusters replace the unanswered response with clusters.
     replace_clusters_at: Option<Instant>,
@@ -173,7 +206,9 @@ impl Machine {
     /// A new target.
     pub fn on_snapshot(&mut self, snapshot: Arc<Snapshot>) {
         let old = self.snapshot.take().unwrap_or_default();
-        let changed = |url: &str| old.typed(url).map(|t| t.digest()) != snapshot.typed(url).map(|t| t.digest());
+        let changed = |url: &str| {
+            old.typed(url).map(|t| t.digest()) != snapshot.typed(url).map(|t| t.digest())
+        };
         for t in &mut self.types {
             if !self.has_target || changed(t.type_url()) {
                 t.diff = None;
@@ -181,15 +216,30 @@ impl Machine {
             }
         }
         self.has_newer_clusters |= changed(CLUSTER);
-        let same_names = || old.typed(ENDPOINTS).zip(snapshot.typed(ENDPOINTS)).is_some_and(|(a, b)| a.has_names_of(b));
+        let same_names = || {
+            old.typed(ENDPOINTS)
+                .zip(snapshot.typed(ENDPOINTS))
+                .is_some_and(|(a, b)| a.has_names_of(b))
+        };
         if changed(ENDPOINTS) && !same_names() {
-            let present = |name: &str| snapshot.typed(ENDPOINTS).is_some_and(|t| t.get(name).is_some());
+            let present = |name: &str| {
+                snapshot
+                    .typed(ENDPOINTS)
+                    .is_some_and(|t| t.get(name).is_some())
+            };
             self.expected_endpoints.retain(|n| present(n));
-            let left: BTreeMap<&str, _> =
-                old.typed(ENDPOINTS).into_iter().flat_map(|t| t.iter()).filter(|e| !present(e.name())).map(|e| (&**e.name(), e)).collect();
+            let left: BTreeMap<&str, _> = old
+                .typed(ENDPOINTS)
+                .into_iter()
+                .flat_map(|t| t.iter())
+                .filter(|e| !present(e.name()))
+                .map(|e| (&**e.name(), e))
+                .collect();
             if !left.is_empty() {
                 let clusters = old.typed(CLUSTER).into_iter().flat_map(|t| t.iter());
-                self.retained.extend(clusters.filter_map(|c| Some((c.name().clone(), (*left.get(&**c.endpoints()?)?).clone()))));
+                self.retained.extend(clusters.filter_map(|c| {
+                    Some((c.name().clone(), (*left.get(&**c.endpoints()?)?).clone()))
+                }));
             }
             self.retained.retain(|_, e| !present(e.name()));
         }
@@ -211,7 +261,9 @@ impl Machine {
         }
         let before = self.retained.len();
         match self.types.iter().find(|t| &**t.type_url() == CLUSTER) {
-            Some(clusters) => self.retained.retain(|name, _| clusters.has_or_is_sent(name)),
+            Some(clusters) => self
+                .retained
+                .retain(|name, _| clusters.has_or_is_sent(name)),
             None => self.retained.clear(),
         }
         if self.retained.len() != before
@@ -222,22 +274,39 @@ impl Machine {
     }
 
     /// A request. Returns what it said about the outstanding response of its type.
-    pub fn on_request(&mut self, request: Request, now: Instant) -> Result<Option<Verdict>, Refusal> {
+    pub fn on_request(
+        &mut self,
+        request: Request,
+        now: Instant,
+    ) -> Result<Option<Verdict>, Refusal> {
         request.check(self.limits.max_names)?;
         let wanted = (rank(&request.type_url), &*request.type_url);
-        let (first, at) = match self.types.binary_search_by(|t| (rank(t.type_url()), &**t.type_url()).cmp(&wanted)) {
+        let (first, at) = match self
+            .types
+            .binary_search_by(|t| (rank(t.type_url()), &**t.type_url()).cmp(&wanted))
+        {
             Ok(at) => (false, at),
-            Err(_) if self.types.len() >= MAX_TYPES => return Err(Refusal::TooManyTypes(MAX_TYPES)),
+            Err(_) if self.types.len() >= MAX_TYPES => {
+                return Err(Refusal::TooManyTypes(MAX_TYPES));
+            }
             Err(at) => {
                 self.types.reserve_exact(1);
-                self.types.insert(at, TypeState::new(request.type_url.clone()));
+                self.types
+                    .insert(at, TypeState::new(request.type_url.clone()));
                 (true, at)
             }
         };
         let variant = self.variant;
-        self.settle_until.get_or_insert(now + self.limits.endpoint_grace);
-        let typed = self.snapshot.as_ref().and_then(|s| s.typed(&request.type_url)).map(|t| &**t);
-        let Some(t) = self.types.get_mut(at) else { return Ok(None) };
+        self.settle_until
+            .get_or_insert(now + self.limits.endpoint_grace);
+        let typed = self
+            .snapshot
+            .as_ref()
+            .and_then(|s| s.typed(&request.type_url))
+            .map(|t| &**t);
+        let Some(t) = self.types.get_mut(at) else {
+            return Ok(None);
+        };
         let mut verdict = None;
         let mut stale = false;
         if !first && !request.response_nonce.is_empty() {
@@ -250,24 +319,34 @@ impl Machine {
                     verdict = Some((pending, None));
                 }
                 Answer::Nack(pending, message) => {
-                    let rejected = t.reject(variant, &pending, &message, now + self.limits.nack_retry);
+                    let rejected =
+                        t.reject(variant, &pending, &message, now + self.limits.nack_retry);
                     // A failed retry must not delay the next change.
                     let is_retry = t.is_retrying;
-                    // A client that loads services at their first use can reject what it has accepted before.
+                    // A client that loads services at their first use can reject what it has
+                    // accepted before.
                     self.synced_told = false;
                     t.hold_until = (!is_retry).then(|| now + self.limits.nack_backoff);
                     verdict = Some((pending, Some((message, rejected, is_retry))));
                 }
             }
         }
-        // Differences of subscriptions count whatever nonce they come with; a full list with a stale nonce is outdated itself.
+        // Differences of subscriptions count whatever nonce they come with; a full list with a
+        // stale nonce is outdated itself.
         match &request.update {
-            Update::Full { names, version_info } => {
+            Update::Full {
+                names,
+                version_info,
+            } => {
                 if !stale {
                     t.subscribe_full(typed, names, first.then_some(version_info.as_str()));
                 }
             }
-            Update::Difference { subscribe, unsubscribe, initial } => {
+            Update::Difference {
+                subscribe,
+                unsubscribe,
+                initial,
+            } => {
                 t.subscribe_difference(typed, first, subscribe, unsubscribe, initial);
             }
         }
@@ -280,26 +359,43 @@ impl Machine {
                 if &*request.type_url == CLUSTER {
                     self.expect_endpoints(&pending, now);
                 }
-                Verdict::Ack { nonce: pending.nonce }
+                Verdict::Ack {
+                    nonce: pending.nonce,
+                }
             }
-            Some((message, rejected, is_retry)) => Verdict::Nack { nonce: pending.nonce, message, rejected, is_retry },
+            Some((message, rejected, is_retry)) => Verdict::Nack {
+                nonce: pending.nonce,
+                message,
+                rejected,
+                is_retry,
+            },
         }))
     }
 
     fn expect_endpoints(&mut self, accepted: &Pending, now: Instant) {
-        let Some(assignments) = self.snapshot.as_ref().and_then(|s| s.typed(ENDPOINTS)) else { return };
+        let Some(assignments) = self.snapshot.as_ref().and_then(|s| s.typed(ENDPOINTS)) else {
+            return;
+        };
         let eds = self.state(ENDPOINTS);
         let expected = accepted.upserts.iter().filter_map(|e| e.endpoints());
-        let fresh: BTreeSet<_> = expected.filter(|n| !eds.is_some_and(|t| t.wants(n)) && assignments.get(n).is_some()).cloned().collect();
+        let fresh: BTreeSet<_> = expected
+            .filter(|n| !eds.is_some_and(|t| t.wants(n)) && assignments.get(n).is_some())
+            .cloned()
+            .collect();
         if !fresh.is_empty() {
             self.expected_endpoints.extend(fresh);
             self.expected_until = Some(now + self.limits.endpoint_grace);
         }
     }
 
-    /// The digest of the snapshot, once, when the client has acknowledged all of it that it asked for. To be asked after [`next`](Self::next) had nothing.
+    /// The digest of the snapshot, once, when the client has acknowledged all of it that it asked
+    /// for. To be asked after [`next`](Self::next) had nothing.
     pub fn synced(&mut self) -> Option<u64> {
-        let settled = |t: &TypeState| t.pending.is_none() && !t.has_rejected() && t.diff.as_ref().is_some_and(|d| d.is_empty() && !d.waits);
+        let settled = |t: &TypeState| {
+            t.pending.is_none()
+                && !t.has_rejected()
+                && t.diff.as_ref().is_some_and(|d| d.is_empty() && !d.waits)
+        };
         if self.synced_told || self.types.is_empty() || !self.types.iter().all(settled) {
             return None;
         }
@@ -309,7 +405,10 @@ impl Machine {
 
     /// Resources that the client needs and that only their owner can make, by type.
     pub fn missing(&mut self) -> Option<(Arc<str>, Vec<Arc<str>>)> {
-        let t = self.types.iter_mut().find(|t| t.diff.as_ref().is_some_and(|d| !d.held.is_empty()))?;
+        let t = self
+            .types
+            .iter_mut()
+            .find(|t| t.diff.as_ref().is_some_and(|d| !d.held.is_empty()))?;
         let held = t.diff.as_mut().map(|d| std::mem::take(&mut d.held))?;
         Some((t.type_url().clone(), held))
     }
@@ -319,17 +418,37 @@ impl Machine {
         self.state(type_url).is_some()
     }
 
-    /// When [`next`](Self::next), which had nothing at `now`, may have something without a new request or snapshot. To be asked with the same `now`.
+    /// When [`next`](Self::next), which had nothing at `now`, may have something without a new
+    /// request or snapshot. To be asked with the same `now`.
     pub fn wake_at(&self, now: Instant) -> Option<Instant> {
-        let holds = self.types.iter().flat_map(|t| [t.hold_until, t.retry_at()]).flatten();
+        let holds = self
+            .types
+            .iter()
+            .flat_map(|t| [t.hold_until, t.retry_at()])
+            .flatten();
         let phases = [self.limits.warming_grace, self.limits.warming_limit];
-        let waits = self.types.iter().filter_map(|t| t.waiting_since).flat_map(|since| phases.map(|phase| since + phase));
+        let waits = self
+            .types
+            .iter()
+            .filter_map(|t| t.waiting_since)
+            .flat_map(|since| phases.map(|phase| since + phase));
         let replacement = self.replace_clusters_at.filter(|_| self.has_newer_clusters);
-        let grace = if self.expected_endpoints.is_empty() { None } else { self.expected_until };
-        holds.chain(waits).chain(replacement).chain(grace).chain(self.settle_until).filter(|at| *at > now).min()
+        let grace = if self.expected_endpoints.is_empty() {
+            None
+        } else {
+            self.expected_until
+        };
+        holds
+            .chain(waits)
+            .chain(replacement)
+            .chain(grace)
+            .chain(self.settle_until)
+            .filter(|at| *at > now)
+            .min()
     }
 
-    /// The first response that has not been answered for the timeout and was not told yet; tells it once.
+    /// The first response that has not been answered for the timeout and was not told yet; tells it
+    /// once.
     pub fn overdue(&mut self, now: Instant) -> Option<(Arc<str>, u64, Duration)> {
         for t in &mut self.types {
             if let Some(p) = &mut t.pending {
@@ -346,12 +465,21 @@ impl Machine {
 
     /// Since when the oldest unanswered response waits.
     pub fn unanswered_since(&self) -> Option<Instant> {
-        self.types.iter().filter_map(|t| t.pending.as_ref()).map(|p| p.sent_at).min()
+        self.types
+            .iter()
+            .filter_map(|t| t.pending.as_ref())
+            .map(|p| p.sent_at)
+            .min()
     }
 
     /// When the next response becomes overdue.
     pub fn overdue_at(&self) -> Option<Instant> {
-        self.types.iter().filter_map(|t| t.pending.as_ref()).filter(|p| !p.overdue_told).map(|p| p.sent_at + self.limits.ack_timeout).min()
+        self.types
+            .iter()
+            .filter_map(|t| t.pending.as_ref())
+            .filter(|p| !p.overdue_told)
+            .map(|p| p.sent_at + self.limits.ack_timeout)
+            .min()
     }
 
     /// The next response to send, if any. It counts as sent.
@@ -361,29 +489,55 @@ impl Machine {
             self.expected_endpoints.clear();
             self.expected_until = None;
         }
-        let replaces = self.has_newer_clusters && self.replace_clusters_at.is_some_and(|at| at <= now);
-        let replaced = self.state_mut(CLUSTER).filter(|_| replaces).and_then(TypeState::abandon);
+        let replaces =
+            self.has_newer_clusters && self.replace_clusters_at.is_some_and(|at| at <= now);
+        let replaced = self
+            .state_mut(CLUSTER)
+            .filter(|_| replaces)
+            .and_then(TypeState::abandon);
         self.release();
         let none = BTreeMap::new();
         for t in &mut self.types {
-            let retained = if &**t.type_url() == ENDPOINTS { &self.retained } else { &none };
+            let retained = if &**t.type_url() == ENDPOINTS {
+                &self.retained
+            } else {
+                &none
+            };
             let typed = snapshot.typed(t.type_url()).map(|t| &**t);
             t.refresh(self.variant, typed, retained);
             if t.begin_retry(now) {
                 t.refresh(self.variant, typed, retained);
             }
-            if let Some(diff) = t.diff.as_ref().filter(|_| matches!(&**t.type_url(), LISTENER | ROUTE)) {
-                t.waiting_since = if diff.is_empty() { None } else { t.waiting_since.or(Some(now)) };
+            if let Some(diff) = t
+                .diff
+                .as_ref()
+                .filter(|_| matches!(&**t.type_url(), LISTENER | ROUTE))
+            {
+                t.waiting_since = if diff.is_empty() {
+                    None
+                } else {
+                    t.waiting_since.or(Some(now))
+                };
             }
         }
-        // While the client rejects a listener or route, what it has instead may refer to clusters that are gone from the snapshot.
-        let settled =
-            |m: &Self, url: &str| m.state(url).is_none_or(|t| t.pending.is_none() && !t.has_rejected() && t.diff.as_ref().is_none_or(Diff::is_empty));
-        let listeners_asked = self.state(LISTENER).is_some() || self.settle_until.is_none_or(|until| until <= now);
+        // While the client rejects a listener or route, what it has instead may refer to clusters
+        // that are gone from the snapshot.
+        let settled = |m: &Self, url: &str| {
+            m.state(url).is_none_or(|t| {
+                t.pending.is_none()
+                    && !t.has_rejected()
+                    && t.diff.as_ref().is_none_or(Diff::is_empty)
+            })
+        };
+        let listeners_asked =
+            self.state(LISTENER).is_some() || self.settle_until.is_none_or(|until| until <= now);
         let cluster_removals = listeners_asked && settled(self, LISTENER) && settled(self, ROUTE);
         let (at, removals, release) = self.types.iter().enumerate().find_map(|(at, t)| {
             let removals = &**t.type_url() != CLUSTER || cluster_removals;
-            let diff = t.diff.as_ref().filter(|d| d.adds() || (removals && !d.removals.is_empty()))?;
+            let diff = t
+                .diff
+                .as_ref()
+                .filter(|d| d.adds() || (removals && !d.removals.is_empty()))?;
             if t.pending.is_some() || t.hold_until.is_some_and(|until| until > now) {
                 return None;
             }
@@ -395,7 +549,9 @@ impl Machine {
         self.nonces += 1;
         let t = self.types.get_mut(at)?;
         match (release, &mut t.diff) {
-            (Release::Only(upserts), Some(diff)) => (diff.upserts, diff.undecided) = (upserts, true),
+            (Release::Only(upserts), Some(diff)) => {
+                (diff.upserts, diff.undecided) = (upserts, true)
+            }
             _ => t.waiting_since = None,
         }
         let out = t.send(self.variant, self.nonces, removals, now);
@@ -406,14 +562,19 @@ impl Machine {
             }
             self.replace_clusters_at = Some(now + self.limits.warming_grace);
             self.has_newer_clusters = false;
-            let changed: Vec<_> = t.pending.iter().flat_map(|p| &p.upserts).filter_map(|c| c.endpoints().cloned()).collect();
+            let changed: Vec<_> = t
+                .pending
+                .iter()
+                .flat_map(|p| &p.upserts)
+                .filter_map(|c| c.endpoints().cloned())
+                .collect();
             self.repeat_endpoints(changed);
         }
         Some(out)
     }
 
-    /// The client waits for the endpoints of each cluster it is sent. Their wire version tells most changes, but not a cluster that changed there and
-    /// back before its endpoints went out.
+    /// The client waits for the endpoints of each cluster it is sent. Their wire version tells most
+    /// changes, but not a cluster that changed there and back before its endpoints went out.
     fn repeat_endpoints(&mut self, names: Vec<Arc<str>>) {
         if let Some(eds) = self.state_mut(ENDPOINTS) {
             eds.ask_again(names);

@@ -17,18 +17,20 @@ pub struct Options {
     pub max_names: usize,
     /// How long the first request may take.
     pub first_request_timeout: Duration,
-    /// How long a response may wait without the transport taking any of it; then the stream ends ([`crate::CloseReason::SlowReader`]).
+    /// How long a response may wait without the transport taking any of it; then the stream ends
+    /// ([`crate::CloseReason::SlowReader`]).
     pub write_timeout: Duration,
     /// When an unanswered response is reported ([`crate::Session::on_unacknowledged`]).
     pub ack_timeout: Duration,
-    /// How long a response may stay unanswered; then the stream ends ([`crate::CloseReason::Stuck`]). A proxy that warms up what it got may
-    /// take minutes.
+    /// How long a response may stay unanswered; then the stream ends
+    /// ([`crate::CloseReason::Stuck`]). A proxy that warms up what it got may take minutes.
     pub stuck_timeout: Duration,
     /// Pause of a type after a rejected response (`xdsServer.nackBackoff`).
     pub nack_backoff: Duration,
     /// Interval at which rejected resources are sent again.
     pub nack_retry: Duration,
-    /// How long listeners wait for clusters that they do not name, and newer clusters for the answer to older ones.
+    /// How long listeners wait for clusters that they do not name, and newer clusters for the
+    /// answer to older ones.
     pub warming_grace: Duration,
     /// How long listeners wait for the clusters that they name.
     pub warming_limit: Duration,
@@ -42,7 +44,11 @@ pub struct Options {
 
 impl Options {
     pub(crate) fn counts(&self, variant: Variant) -> &CallCounts {
-        if variant == Variant::Delta { &self.delta_counts } else { &self.full_counts }
+        if variant == Variant::Delta {
+            &self.delta_counts
+        } else {
+            &self.full_counts
+        }
     }
 }
 

@@ -25,7 +25,8 @@ pub struct Resource {
     pub body: Bytes,
 }
 
-/// One resource as it goes over the wire. Equal ones of many proxies are one `Arc` (see [`Interner`]).
+/// One resource as it goes over the wire. Equal ones of many proxies are one `Arc` (see
+/// [`Interner`]).
 #[derive(Debug)]
 pub struct Encoded {
     name: Arc<str>,
@@ -36,11 +37,13 @@ pub struct Encoded {
     presence: Presence,
     /// The encoded message, as it was generated: whoever else keeps it keeps the same bytes.
     body: Bytes,
-    /// What is around the body in field 2 of a `DeltaDiscoveryResponse`: tag, length, `Resource { version, Any { type_url, body }, name }`.
+    /// What is around the body in field 2 of a `DeltaDiscoveryResponse`: tag, length,
+    /// `Resource { version, Any { type_url, body }, name }`.
     frame: Box<[u8]>,
     /// Where the body belongs.
     split: u32,
-    /// Where the `Any` begins; it ends with the body. `DiscoveryResponse` and `Resource` have it as their field 2 both.
+    /// Where the `Any` begins; it ends with the body. `DiscoveryResponse` and `Resource` have it as
+    /// their field 2 both.
     any: u32,
     text: Range<u32>,
 }
@@ -93,7 +96,10 @@ pub(crate) fn version_text(version: u64) -> String {
 /// A version of the wire as a number: that of 16 hexadecimal digits, the hash of any other text.
 pub(crate) fn text_version(text: &str) -> u64 {
     let digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    u64::from_str_radix(text, 16).ok().filter(|_| digits).unwrap_or_else(|| content_hash([text.as_bytes()]))
+    u64::from_str_radix(text, 16)
+        .ok()
+        .filter(|_| digits)
+        .unwrap_or_else(|| content_hash([text.as_bytes()]))
 }
 
 fn place(n: usize) -> u32 {
@@ -101,27 +107,54 @@ fn place(n: usize) -> u32 {
 }
 
 impl Encoded {
-    /// A resource of one proxy whose version is a text of the owner's: who sees it again knows by it what the proxy has.
+    /// A resource of one proxy whose version is a text of the owner's: who sees it again knows by
+    /// it what the proxy has.
     pub fn marked(resource: &Resource, mark: &str) -> Arc<Self> {
         Arc::new(Encoded::new(resource, text_version(mark), mark))
     }
-    /// A resource of which only the version is known: the client has it already, as it says itself. It cannot be sent; a client that turns out
-    /// not to have it is told to the session ([`crate::Session::on_missing`]).
+    /// A resource of which only the version is known: the client has it already, as it says itself.
+    /// It cannot be sent; a client that turns out not to have it is told to the session
+    /// ([`crate::Session::on_missing`]).
     pub fn held(name: &Arc<str>, type_url: &'static str, mark: &str) -> Arc<Self> {
-        let nothing = Resource { name: name.clone(), type_url, version: 0, body: Bytes::new() };
+        let nothing = Resource {
+            name: name.clone(),
+            type_url,
+            version: 0,
+            body: Bytes::new(),
+        };
         let new = Encoded::new(&nothing, text_version(mark), mark);
-        // Not the digest of the one that can be sent under this version: a stream has to see that it is there.
-        Arc::new(Encoded { presence: Presence::Held, print: !new.print, ..new })
+        // Not the digest of the one that can be sent under this version: a stream has to see that
+        // it is there.
+        Arc::new(Encoded {
+            presence: Presence::Held,
+            print: !new.print,
+            ..new
+        })
     }
-    /// A resource whose version will be known soon: nothing of it is sent, and what the client has of it is left as it is.
+    /// A resource whose version will be known soon: nothing of it is sent, and what the client has
+    /// of it is left as it is.
     pub fn undecided(name: &Arc<str>, type_url: &'static str) -> Arc<Self> {
-        let nothing = Resource { name: name.clone(), type_url, version: 0, body: Bytes::new() };
-        Arc::new(Encoded { presence: Presence::Undecided, ..Encoded::new(&nothing, 0, "") })
+        let nothing = Resource {
+            name: name.clone(),
+            type_url,
+            version: 0,
+            body: Bytes::new(),
+        };
+        Arc::new(Encoded {
+            presence: Presence::Undecided,
+            ..Encoded::new(&nothing, 0, "")
+        })
     }
 
-    /// A resource under a version of the wire. Reads from a cluster's body which assignment it needs; a body that does not decode needs none.
+    /// A resource under a version of the wire. Reads from a cluster's body which assignment it
+    /// needs; a body that does not decode needs none.
     fn new(resource: &Resource, version: u64, text: &str) -> Self {
-        let Resource { name, type_url, body, .. } = resource;
+        let Resource {
+            name,
+            type_url,
+            body,
+            ..
+        } = resource;
         let present = |len: usize| if len == 0 { 0 } else { field_len(len) };
         let any = present(type_url.len()) + present(body.len());
         let message = field_len(text.len()) + field_len(any) + present(name.len());
@@ -137,7 +170,11 @@ impl Encoded {
         }
         let split = frame.len();
         put_field(&mut frame, 3, name.as_bytes());
-        let endpoints = if *type_url == type_url::CLUSTER { assignment_of(name, body) } else { None };
+        let endpoints = if *type_url == type_url::CLUSTER {
+            assignment_of(name, body)
+        } else {
+            None
+        };
         Encoded {
             name: name.clone(),
             type_url,
@@ -161,8 +198,10 @@ impl Encoded {
     pub fn type_url(&self) -> &'static str {
         self.type_url
     }
-    /// Version on the wire: the hash of the content, but for assignments mixed with the version of their cluster. So endpoints are sent again whenever
-    /// their cluster changed (Envoy keeps a changed cluster warming until it hears from EDS), also over reconnects and moves to another node.
+    /// Version on the wire: the hash of the content, but for assignments mixed with the version of
+    /// their cluster. So endpoints are sent again whenever their cluster changed (Envoy keeps a
+    /// changed cluster warming until it hears from EDS), also over reconnects and moves to another
+    /// node.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -170,8 +209,8 @@ impl Encoded {
     pub(crate) fn print(&self) -> u64 {
         self.print
     }
-    /// Whether it is this resource under this version of the wire. The content counts too: nobody may get a resource of somebody else by finding
-    /// a collision of its hash.
+    /// Whether it is this resource under this version of the wire. The content counts too: nobody
+    /// may get a resource of somebody else by finding a collision of its hash.
     pub(crate) fn is(&self, r: &Resource, version: u64) -> bool {
         let same = |a: &[u8], b: &[u8]| std::ptr::eq(a, b) || a == b;
         self.version == version
@@ -206,23 +245,34 @@ impl Encoded {
     }
     /// Field 2 of a `DeltaDiscoveryResponse`, in its parts.
     pub(crate) fn delta_field(&self) -> [&[u8]; 3] {
-        [self.around(0, self.split), &self.body, self.around(self.split, u32::MAX)]
+        [
+            self.around(0, self.split),
+            &self.body,
+            self.around(self.split, u32::MAX),
+        ]
     }
     /// Field 2 of a `DiscoveryResponse`, in its parts.
     pub(crate) fn full_field(&self) -> [&[u8]; 3] {
         [self.around(self.any, self.split), &self.body, &[]]
     }
     fn around(&self, from: u32, to: u32) -> &[u8] {
-        self.frame.get(from as usize..self.frame.len().min(to as usize)).unwrap_or_default()
+        self.frame
+            .get(from as usize..self.frame.len().min(to as usize))
+            .unwrap_or_default()
     }
 }
 
 fn assignment_of(name: &Arc<str>, body: &Bytes) -> Option<Arc<str>> {
     let eds = ClusterEds::decode(body.clone()).ok()?.eds_cluster_config?;
-    Some(if eds.service_name.is_empty() { name.clone() } else { eds.service_name.into() })
+    Some(if eds.service_name.is_empty() {
+        name.clone()
+    } else {
+        eds.service_name.into()
+    })
 }
 
-/// 64-bit FNV-1a: the hash of versions. Equal on all nodes and builds, never 0 (0 means "unknown version").
+/// 64-bit FNV-1a: the hash of versions. Equal on all nodes and builds, never 0 (0 means "unknown
+/// version").
 pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     let mut h: u64 = 0xcbf2_9ce4_8422_2325;
     for part in parts {
@@ -234,10 +284,15 @@ pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
 }
 
 fn print(type_url: &str, name: &str, version: u64) -> u64 {
-    content_hash([type_url.as_bytes(), name.as_bytes(), version.to_le_bytes().as_slice()])
+    content_hash([
+        type_url.as_bytes(),
+        name.as_bytes(),
+        version.to_le_bytes().as_slice(),
+    ])
 }
 
-/// One step of a digest over a sequence of prints: both halves of the product, so that every bit of what came before counts.
+/// One step of a digest over a sequence of prints: both halves of the product, so that every bit of
+/// what came before counts.
 pub(crate) fn mix(digest: u64, print: u64) -> u64 {
     let product = u128::from(digest ^ 0x9e37_79b9_7f4a_7c15) * u128::from(print | 1);
     (product as u64 ^ (product >> 64) as u64).rotate_left(23) ^ print
@@ -247,10 +302,12 @@ pub(crate) fn mix(digest: u64, print: u64) -> u64 {
 const SHARDS: usize = 16;
 /// Resources in one part; what does not fit is not shared, and works all the same.
 const SHARD_LIMIT: usize = 1 << 18;
-/// A part is searched for resources that are gone when it has grown to twice what was alive then, but not below this.
+/// A part is searched for resources that are gone when it has grown to twice what was alive then,
+/// but not below this.
 const SWEEP_FROM: usize = 256;
 
-/// Resources by version and name. Those of no snapshot go by themselves: the table holds them weakly.
+/// Resources by version and name. Those of no snapshot go by themselves: the table holds them
+/// weakly.
 #[derive(Debug)]
 pub struct Interner {
     shards: [Mutex<Shard<Encoded>>; SHARDS],
@@ -260,7 +317,10 @@ pub struct Interner {
 
 impl Default for Interner {
     fn default() -> Self {
-        Interner { shards: std::array::from_fn(|_| Shard::empty()), lists: Shard::empty() }
+        Interner {
+            shards: std::array::from_fn(|_| Shard::empty()),
+            lists: Shard::empty(),
+        }
     }
 }
 
@@ -273,10 +333,16 @@ struct Shard<T> {
 
 impl<T> Shard<T> {
     fn empty() -> Mutex<Self> {
-        Mutex::new(Shard { all: HashMap::new(), sweep_at: 0 })
+        Mutex::new(Shard {
+            all: HashMap::new(),
+            sweep_at: 0,
+        })
     }
     fn get(&self, key: u64, is_wanted: impl FnOnce(&T) -> bool) -> Option<Arc<T>> {
-        self.all.get(&key)?.upgrade().filter(|found| is_wanted(found))
+        self.all
+            .get(&key)?
+            .upgrade()
+            .filter(|found| is_wanted(found))
     }
     fn put(&mut self, key: u64, value: &Arc<T>) {
         if self.all.len() >= self.sweep_at.max(SWEEP_FROM) {
@@ -294,9 +360,21 @@ impl Interner {
     /// The resource under a version of the wire: the one that is there, else a new one.
     pub(crate) fn encoded(&self, resource: &Resource, version: u64) -> Arc<Encoded> {
         // Not all of the name: versions come from the content, which mostly has it.
-        let (len, end) = (resource.name.len(), resource.name.as_bytes().rchunks(8).next().unwrap_or_default());
-        let key = end.iter().fold(mix(version, len as u64), |k, b| k.rotate_left(8) ^ u64::from(*b));
-        let shard = usize::try_from(key % SHARDS as u64).ok().and_then(|i| self.shards.get(i));
+        let (len, end) = (
+            resource.name.len(),
+            resource
+                .name
+                .as_bytes()
+                .rchunks(8)
+                .next()
+                .unwrap_or_default(),
+        );
+        let key = end.iter().fold(mix(version, len as u64), |k, b| {
+            k.rotate_left(8) ^ u64::from(*b)
+        });
+        let shard = usize::try_from(key % SHARDS as u64)
+            .ok()
+            .and_then(|i| self.shards.get(i));
         let lock = || shard.map(|s| s.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some(found) = lock().and_then(|s| s.get(key, |found| found.is(resource, version))) {
             return found;
@@ -323,8 +401,14 @@ impl Interner {
     }
     /// How many resources are alive.
     pub fn len(&self) -> usize {
-        let alive =
-            |s: &Mutex<Shard<Encoded>>| s.lock().unwrap_or_else(PoisonError::into_inner).all.values().filter(|e| e.strong_count() > 0).count();
+        let alive = |s: &Mutex<Shard<Encoded>>| {
+            s.lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .all
+                .values()
+                .filter(|e| e.strong_count() > 0)
+                .count()
+        };
         self.shards.iter().map(alive).sum()
     }
     /// None is alive.
@@ -337,13 +421,20 @@ impl Interner {
 mod tests {
     use super::*;
     use envoy_types::pb::{
-        envoy::service::discovery::v3::{DeltaDiscoveryResponse, DiscoveryResponse, Resource as Wire},
+        envoy::service::discovery::v3::{
+            DeltaDiscoveryResponse, DiscoveryResponse, Resource as Wire,
+        },
         google::protobuf::Any,
     };
     use proptest::prelude::*;
 
     fn resource(name: &str, version: u64, body: &[u8]) -> Resource {
-        Resource { name: name.into(), type_url: type_url::LISTENER, version, body: body.to_vec().into() }
+        Resource {
+            name: name.into(),
+            type_url: type_url::LISTENER,
+            version,
+            body: body.to_vec().into(),
+        }
     }
 
     proptest! {
@@ -381,7 +472,11 @@ mod tests {
         for i in 0..100_000u64 {
             table.encoded(&resource(&format!("r{i}"), i, b""), i);
         }
-        let slots: usize = table.shards.iter().map(|s| s.lock().unwrap().all.len()).sum();
+        let slots: usize = table
+            .shards
+            .iter()
+            .map(|s| s.lock().unwrap().all.len())
+            .sum();
         assert!(slots <= SHARDS * SWEEP_FROM, "{slots}");
     }
 }

@@ -1,4 +1,5 @@
-//! Responses on the wire: the same bytes as prost's, with the resources' part taken as it is from [`Encoded`].
+//! Responses on the wire: the same bytes as prost's, with the resources' part taken as it is from
+//! [`Encoded`].
 
 use crate::{
     machine::{Outgoing, Variant},
@@ -7,7 +8,8 @@ use crate::{
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
-/// A response that goes over the wire in pieces, so that a slow client costs one piece, and the resources that it shares with others.
+/// A response that goes over the wire in pieces, so that a slow client costs one piece, and the
+/// resources that it shares with others.
 #[derive(Debug)]
 pub(crate) struct Response {
     variant: Variant,
@@ -27,7 +29,8 @@ pub(crate) struct Response {
 /// Parts of a resource.
 const PARTS: usize = 3;
 
-/// Most bytes in one piece: a TLS record, less the header of a frame of HTTP/2. With one byte more a piece takes two records.
+/// Most bytes in one piece: a TLS record, less the header of a frame of HTTP/2. With one byte more
+/// a piece takes two records.
 const PIECE: usize = 16 * 1024 - 9;
 /// Uncompressed message, length of four bytes.
 const GRPC_PREFIX: usize = 5;
@@ -55,7 +58,11 @@ impl Response {
             Variant::Delta => {
                 for name in &out.removed {
                     // An empty name is an element all the same.
-                    prost::encoding::encode_key(6, prost::encoding::WireType::LengthDelimited, &mut tail);
+                    prost::encoding::encode_key(
+                        6,
+                        prost::encoding::WireType::LengthDelimited,
+                        &mut tail,
+                    );
                     prost::encoding::encode_varint(name.len() as u64, &mut tail);
                     tail.extend_from_slice(name.as_bytes());
                 }
@@ -63,7 +70,11 @@ impl Response {
             }
             Variant::StateOfTheWorld => 6,
         };
-        prost::encoding::encode_key(control_plane_field, prost::encoding::WireType::LengthDelimited, &mut tail);
+        prost::encoding::encode_key(
+            control_plane_field,
+            prost::encoding::WireType::LengthDelimited,
+            &mut tail,
+        );
         prost::encoding::encode_varint(control_plane.len() as u64, &mut tail);
         tail.extend_from_slice(&control_plane);
         let mut fields = Vec::new();
@@ -75,7 +86,15 @@ impl Response {
         head.extend_from_slice(&len.to_be_bytes());
         head.extend_from_slice(&fields);
         let left = head.len() + resources + tail.len();
-        Some(Response { variant, head: head.into(), resources: out.resources.into(), tail: tail.into(), left, taken: 0, part: 0 })
+        Some(Response {
+            variant,
+            head: head.into(),
+            resources: out.resources.into(),
+            tail: tail.into(),
+            left,
+            taken: 0,
+            part: 0,
+        })
     }
 
     fn current(&self) -> Option<&[u8]> {
@@ -95,7 +114,9 @@ impl Response {
         self.left -= left;
         let mut out = BytesMut::with_capacity(left);
         while left > 0 {
-            let Some(rest) = self.current().and_then(|c| c.get(self.taken..)) else { break };
+            let Some(rest) = self.current().and_then(|c| c.get(self.taken..)) else {
+                break;
+            };
             let n = rest.len().min(left);
             out.put_slice(rest.get(..n).unwrap_or_default());
             left -= n;

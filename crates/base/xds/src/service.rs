@@ -22,12 +22,13 @@ use std::{
 };
 use tonic::{Status, codegen::Service, server::NamedService};
 
-/// Request extension with the peer's address, for connections that tonic's own transport did not accept.
+/// Request extension with the peer's address, for connections that tonic's own transport did not
+/// accept.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerAddr(pub SocketAddr);
 
-/// The service over a source: a tower service of `http::Request`s, for tonic's router or for routing by hand (path [`PATH`]`/…`). Cheap to clone.
-/// Needs a tokio runtime: one task per stream.
+/// The service over a source: a tower service of `http::Request`s, for tonic's router or for
+/// routing by hand (path [`PATH`]`/…`). Cheap to clone. Needs a tokio runtime: one task per stream.
 #[derive(Debug)]
 pub struct Ads<S>(Arc<Inner<S>>);
 
@@ -51,7 +52,12 @@ impl<S> Clone for Ads<S> {
 /// The service over a source.
 pub fn service<S: Source>(source: Arc<S>, options: Options) -> Ads<S> {
     let intake = Intake::new(options.load.clone(), options.max_request_bytes);
-    Ads(Arc::new(Inner { source, options: Arc::new(options), intake, streams: AtomicU64::new(0) }))
+    Ads(Arc::new(Inner {
+        source,
+        options: Arc::new(options),
+        intake,
+        streams: AtomicU64::new(0),
+    }))
 }
 
 impl<S> NamedService for Ads<S> {
@@ -67,17 +73,29 @@ impl<S: Source> Ads<S> {
         let id = self.0.streams.fetch_add(1, Ordering::Relaxed) + 1;
         let (parts, requests) = request.into_parts();
         let peer = parts.extensions.get::<PeerAddr>().map(|p| p.0);
-        let incoming = Incoming { id, requests, credential: credential(&parts.headers), peer };
+        let incoming = Incoming {
+            id,
+            requests,
+            credential: credential(&parts.headers),
+            peer,
+        };
         self.0.options.counts(P::VARIANT).started();
         let (responses, body) = pipe();
-        tokio::spawn(run::<P, S, B>(self.0.source.clone(), self.0.options.clone(), incoming, responses));
+        tokio::spawn(run::<P, S, B>(
+            self.0.source.clone(),
+            self.0.options.clone(),
+            incoming,
+            responses,
+        ));
         body
     }
 }
 
 fn credential(headers: &HeaderMap) -> Result<Option<String>, Status> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
-    let Some(one) = values.next() else { return Ok(None) };
+    let Some(one) = values.next() else {
+        return Ok(None);
+    };
     let more = values.count();
     if more > 0 {
         return Err(Status::unauthenticated(format!(
@@ -87,7 +105,9 @@ fn credential(headers: &HeaderMap) -> Result<Option<String>, Status> {
     }
     match one.to_str() {
         Ok(text) => Ok(Some(text.to_owned())),
-        Err(_) => Err(Status::unauthenticated("authentication failed: the \"authorization\" header is not text")),
+        Err(_) => Err(Status::unauthenticated(
+            "authentication failed: the \"authorization\" header is not text",
+        )),
     }
 }
 
@@ -106,19 +126,26 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let mut response = match self.0.intake.accept(request) {
-            Ok(request) => Response::new(match request.uri().path().strip_prefix(PATH).unwrap_or_default() {
-                "/DeltaAggregatedResources" => self.start::<Delta, B>(request),
-                "/StreamAggregatedResources" => self.start::<Full, B>(request),
-                _ => ResponseBody::ended(Status::unimplemented("no such method")),
-            }),
+            Ok(request) => Response::new(
+                match request.uri().path().strip_prefix(PATH).unwrap_or_default() {
+                    "/DeltaAggregatedResources" => self.start::<Delta, B>(request),
+                    "/StreamAggregatedResources" => self.start::<Full, B>(request),
+                    _ => ResponseBody::ended(Status::unimplemented("no such method")),
+                },
+            ),
             Err(rejection) => {
                 let mut response = Response::new(ResponseBody::ended(rejection.status));
                 *response.status_mut() = rejection.http_status;
                 response
             }
         };
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        response.headers_mut().insert(ikada_first_use::HEADER, HeaderValue::from_static("1"));
+        response.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
+        response
+            .headers_mut()
+            .insert(ikada_first_use::HEADER, HeaderValue::from_static("1"));
         ready(Ok(response))
     }
 }

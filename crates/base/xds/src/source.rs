@@ -30,11 +30,13 @@ pub struct StreamOpen {
     pub returns: bool,
     /// Address of the peer, when the transport tells it (see [`crate::PeerAddr`]).
     pub peer: Option<SocketAddr>,
-    /// Ends the stream from outside, e.g. when a newer stream of the same proxy took over. Keep a clone.
+    /// Ends the stream from outside, e.g. when a newer stream of the same proxy took over. Keep a
+    /// clone.
     pub handle: StreamHandle,
 }
 
-/// Ends a stream from outside. Clones end the same stream; the first status given is the one the client sees.
+/// Ends a stream from outside. Clones end the same stream; the first status given is the one the
+/// client sees.
 #[derive(Debug, Clone, Default)]
 pub struct StreamHandle(Arc<End>);
 
@@ -73,8 +75,9 @@ pub trait Source: Send + Sync + 'static {
     /// Per-stream part.
     type Session: Session;
 
-    /// Checks the credential alone, before any request is read. A stream that fails this may still send one small request, so that
-    /// [`Source::open`] can name the proxy in its error. The source limits how long this takes; it is cancelled when the client disconnects.
+    /// Checks the credential alone, before any request is read. A stream that fails this may still
+    /// send one small request, so that [`Source::open`] can name the proxy in its error. The source
+    /// limits how long this takes; it is cancelled when the client disconnects.
     ///
     /// # Errors
     /// The credential is not valid for any proxy.
@@ -83,33 +86,37 @@ pub trait Source: Send + Sync + 'static {
         Ok(())
     }
 
-    /// First request of a stream: authenticate the proxy, register it. `Err` ends the stream with this status.
-    /// Cancelled (dropped) when the client goes away meanwhile.
+    /// First request of a stream: authenticate the proxy, register it. `Err` ends the stream with
+    /// this status. Cancelled (dropped) when the client goes away meanwhile.
     async fn open(&self, open: StreamOpen) -> Result<Self::Session, Status>;
 }
 
-/// One stream of one proxy. All methods are called from the stream's task, in order, and must not block.
+/// One stream of one proxy. All methods are called from the stream's task, in order, and must not
+/// block.
 pub trait Session: Send + Sync + 'static {
-    /// What the proxy should have; `None` until it is known. Called once. Only the newest value matters; intermediate ones may be skipped.
-    /// The stream ends when the sender is dropped.
+    /// What the proxy should have; `None` until it is known. Called once. Only the newest value
+    /// matters; intermediate ones may be skipped. The stream ends when the sender is dropped.
     fn snapshots(&self) -> watch::Receiver<Option<Arc<Snapshot>>>;
-    /// The client asks for a type for the first time on this stream and says what it has of it: names and versions (delta only). Nothing of the
-    /// type was sent before.
+    /// The client asks for a type for the first time on this stream and says what it has of it:
+    /// names and versions (delta only). Nothing of the type was sent before.
     fn on_first(&self, type_url: &str, has: &HashMap<String, String>) {
         let _ = (type_url, has);
     }
-    /// Whether the client rejected a response on its previous stream. Envoy does not record the part of a rejected response that it applied,
-    /// so the versions that it reports for clusters, listeners and routes are not believed then.
+    /// Whether the client rejected a response on its previous stream. Envoy does not record the
+    /// part of a rejected response that it applied, so the versions that it reports for clusters,
+    /// listeners and routes are not believed then.
     fn rejected_before(&self) -> bool {
         false
     }
-    /// The client needs resources of which the snapshot holds only the version ([`crate::Encoded::held`]). Nothing is sent of them until they are
-    /// in a snapshot. May be told again.
+    /// The client needs resources of which the snapshot holds only the version
+    /// ([`crate::Encoded::held`]). Nothing is sent of them until they are in a snapshot. May be
+    /// told again.
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         let _ = (type_url, names);
     }
-    /// The client says which services it has loaded. If the endpoints in its snapshot may be out of date, the result is a channel that closes
-    /// when they are current. A report with a nonce is answered after that.
+    /// The client says which services it has loaded. If the endpoints in its snapshot may be out of
+    /// date, the result is a channel that closes when they are current. A report with a nonce is
+    /// answered after that.
     fn on_report(&self, report: Report) -> Option<oneshot::Receiver<()>> {
         let _ = report;
         None
@@ -126,14 +133,16 @@ pub trait Session: Send + Sync + 'static {
     fn on_nack(&self, nack: &Nack<'_>) {
         let _ = nack;
     }
-    /// Everything of the snapshot with this [`Snapshot::digest`] that the client asked for is acknowledged. Called once per snapshot, also when
-    /// nothing of it had to be sent; not for a snapshot that a newer one overtook or that was rejected in part. It is called again
-    /// after the client has rejected a resource that it had accepted before, and has then accepted the retry.
+    /// Everything of the snapshot with this [`Snapshot::digest`] that the client asked for is
+    /// acknowledged. Called once per snapshot, also when nothing of it had to be sent; not for a
+    /// snapshot that a newer one overtook or that was rejected in part. It is called again after
+    /// the client has rejected a resource that it had accepted before, and has then accepted the
+    /// retry.
     fn on_synced(&self, digest: u64) {
         let _ = digest;
     }
-    /// A response has not been answered for [`crate::Options::ack_timeout`]. Called once per response. The stream goes on, and waits until
-    /// [`crate::Options::stuck_timeout`].
+    /// A response has not been answered for [`crate::Options::ack_timeout`]. Called once per
+    /// response. The stream goes on, and waits until [`crate::Options::stuck_timeout`].
     fn on_unacknowledged(&self, late: &Unacknowledged<'_>) {
         let _ = late;
     }

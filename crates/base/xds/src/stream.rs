@@ -1,5 +1,6 @@
-//! The task of one stream. It owns the stream's [`Machine`]; it ends when the client goes, breaks the protocol or does not read, when the stream is
-//! ended from outside, or when the session's snapshots end.
+//! The task of one stream. It owns the stream's [`Machine`]; it ends when the client goes, breaks
+//! the protocol or does not read, when the stream is ended from outside, or when the session's
+//! snapshots end.
 
 use crate::{
     grpc::{Responses, Transport},
@@ -43,7 +44,15 @@ impl Protocol for Delta {
             unsubscribe: r.resource_names_unsubscribe,
             initial: r.initial_resource_versions,
         };
-        Ok((r.node, Request { type_url: type_url::shared(&r.type_url), response_nonce: r.response_nonce, error: error(r.error_detail), update }))
+        Ok((
+            r.node,
+            Request {
+                type_url: type_url::shared(&r.type_url),
+                response_nonce: r.response_nonce,
+                error: error(r.error_detail),
+                update,
+            },
+        ))
     }
 }
 
@@ -51,8 +60,19 @@ impl Protocol for Full {
     const VARIANT: Variant = Variant::StateOfTheWorld;
     fn read(request: Bytes) -> Result<(Option<Node>, Request), Status> {
         let r: FullRequest = decode(request)?;
-        let update = Update::Full { names: r.resource_names, version_info: r.version_info };
-        Ok((r.node, Request { type_url: type_url::shared(&r.type_url), response_nonce: r.response_nonce, error: error(r.error_detail), update }))
+        let update = Update::Full {
+            names: r.resource_names,
+            version_info: r.version_info,
+        };
+        Ok((
+            r.node,
+            Request {
+                type_url: type_url::shared(&r.type_url),
+                response_nonce: r.response_nonce,
+                error: error(r.error_detail),
+                update,
+            },
+        ))
     }
 }
 
@@ -60,7 +80,10 @@ fn error(detail: Option<ErrorDetail>) -> Option<String> {
     detail.map(|s| {
         let mut message = s.message;
         if message.len() > MAX_ERROR_BYTES {
-            let cut = (0..=MAX_ERROR_BYTES).rev().find(|i| message.is_char_boundary(*i)).unwrap_or(0);
+            let cut = (0..=MAX_ERROR_BYTES)
+                .rev()
+                .find(|i| message.is_char_boundary(*i))
+                .unwrap_or(0);
             message.truncate(cut);
         }
         // Envoy quotes the resource that it rejects, and the message goes into logs and insights.
@@ -80,8 +103,12 @@ pub(crate) struct Incoming<B> {
 }
 
 /// The task of a stream.
-pub(crate) async fn run<P: Protocol, S: Source, B>(source: Arc<S>, options: Arc<Options>, incoming: Incoming<B>, responses: Responses)
-where
+pub(crate) async fn run<P: Protocol, S: Source, B>(
+    source: Arc<S>,
+    options: Arc<Options>,
+    incoming: Incoming<B>,
+    responses: Responses,
+) where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<tonic::codegen::StdError>,
 {
@@ -116,8 +143,8 @@ struct Opened<S: Session, B> {
     id: u64,
 }
 
-/// The first request, and what the source says to it. Boxed, as all that is needed only then: what is kept across a wait is kept as long as the
-/// stream lives. `Err` = how the stream ends.
+/// The first request, and what the source says to it. Boxed, as all that is needed only then: what
+/// is kept across a wait is kept as long as the stream lives. `Err` = how the stream ends.
 async fn open<P: Protocol, S: Source, B>(
     source: &Arc<S>,
     options: &Options,
@@ -129,38 +156,83 @@ where
     B::Error: Into<tonic::codegen::StdError>,
 {
     let opening = async move {
-        let Incoming { id, mut requests, credential, peer } = incoming;
+        let Incoming {
+            id,
+            mut requests,
+            credential,
+            peer,
+        } = incoming;
         let checked = match &credential {
             Ok(credential) => source.check_credential(credential.as_deref()).await,
             Err(status) => Err(status.clone()),
         };
-        let first = match timeout(options.first_request_timeout, requests.first_message(checked)).await {
+        let first = match timeout(
+            options.first_request_timeout,
+            requests.first_message(checked),
+        )
+        .await
+        {
             Ok(Ok(Some(first))) => first,
             Ok(Ok(None)) => return Err(None),
             Ok(Err(status)) => return Err(Some(status)),
-            Err(_) => return Err(Some(Status::deadline_exceeded(format!("no request within {:?}", options.first_request_timeout)))),
+            Err(_) => {
+                return Err(Some(Status::deadline_exceeded(format!(
+                    "no request within {:?}",
+                    options.first_request_timeout
+                ))));
+            }
         };
-        // The message holds its share of the budget until the node is admitted, because its decoded form is kept until then.
+        // The message holds its share of the budget until the node is admitted, because its decoded
+        // form is kept until then.
         let _reserved = first.clone();
         let (node, first) = P::read(first).map_err(Some)?;
         let Some(node) = node.filter(|n| !n.id.is_empty()) else {
-            return Err(Some(Status::invalid_argument("the first request of a stream must carry the node and its id")));
+            return Err(Some(Status::invalid_argument(
+                "the first request of a stream must carry the node and its id",
+            )));
         };
-        let node = envoy_core::Node { id: node.id, metadata: node.metadata, ..Default::default() };
+        let node = envoy_core::Node {
+            id: node.id,
+            metadata: node.metadata,
+            ..Default::default()
+        };
         let credential = credential.map_err(Some)?;
         let handle = StreamHandle::default();
         let node_id = node.id.as_str().into();
-        let resumes = matches!(&first.update, Update::Difference { initial, .. } if !initial.is_empty());
-        let returns = resumes || matches!(&first.update, Update::Full { version_info, .. } if !version_info.is_empty());
-        let open =
-            StreamOpen { stream_id: id, node, credential, resumes, returns, delta: P::VARIANT == Variant::Delta, peer, handle: handle.clone() };
+        let resumes =
+            matches!(&first.update, Update::Difference { initial, .. } if !initial.is_empty());
+        let returns = resumes
+            || matches!(
+                &first.update,
+                Update::Full { version_info, .. } if !version_info.is_empty()
+            );
+        let open = StreamOpen {
+            stream_id: id,
+            node,
+            credential,
+            resumes,
+            returns,
+            delta: P::VARIANT == Variant::Delta,
+            peer,
+            handle: handle.clone(),
+        };
         let session = tokio::select! {
             session = source.open(open) => session.map_err(Some)?,
             status = handle.ended() => return Err(Some(status)),
         };
         // The reason is replaced when the stream ends in a regular way.
-        let closing = Closing { session, reason: CloseReason::Ended("the server stopped".to_owned()) };
-        Ok(Box::new(Opened { closing, requests, first: Some(Box::new(first)), node_id, handle, id }))
+        let closing = Closing {
+            session,
+            reason: CloseReason::Ended("the server stopped".to_owned()),
+        };
+        Ok(Box::new(Opened {
+            closing,
+            requests,
+            first: Some(Box::new(first)),
+            node_id,
+            handle,
+            id,
+        }))
     };
     tokio::select! {
         opened = Box::pin(opening) => opened,
@@ -173,12 +245,25 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<tonic::codegen::StdError>,
 {
-    async fn serve<P: Protocol>(&mut self, options: &Options, responses: &Responses) -> Option<Status> {
+    async fn serve<P: Protocol>(
+        &mut self,
+        options: &Options,
+        responses: &Responses,
+    ) -> Option<Status> {
         let first = self.first.take()?;
         let machine = Machine::new(P::VARIANT, Limits::from(options));
-        let mut stream =
-            Stream { session: &self.closing.session, options, responses, node_id: &self.node_id, machine, unread_since: None, question: None };
-        let (reason, status) = stream.serve::<P, B>(&mut self.requests, first, &self.handle).await;
+        let mut stream = Stream {
+            session: &self.closing.session,
+            options,
+            responses,
+            node_id: &self.node_id,
+            machine,
+            unread_since: None,
+            question: None,
+        };
+        let (reason, status) = stream
+            .serve::<P, B>(&mut self.requests, first, &self.handle)
+            .await;
         tracing::debug!(stream = self.id, %reason, "Stream ended.");
         self.closing.reason = reason;
         status
@@ -193,7 +278,8 @@ struct Stream<'a, S: Session> {
     responses: &'a Responses,
     node_id: &'a str,
     machine: Machine,
-    /// Since when the transport has taken nothing of the response that it has; as known when this was looked at last.
+    /// Since when the transport has taken nothing of the response that it has; as known when this
+    /// was looked at last.
     unread_since: Option<Instant>,
     question: Option<Box<Question>>,
 }
@@ -208,14 +294,25 @@ struct Question {
 /// Waits until the snapshot has what the question waits for, and forever if it waits for nothing.
 fn renewed(question: &mut Option<Box<Question>>) -> impl Future<Output = ()> {
     std::future::poll_fn(move |cx| {
-        let Some(question) = question.as_mut() else { return Poll::Pending };
-        let Some(outdated) = question.outdated.as_mut() else { return Poll::Pending };
-        Pin::new(outdated).poll(cx).map(|_| question.outdated = None)
+        let Some(question) = question.as_mut() else {
+            return Poll::Pending;
+        };
+        let Some(outdated) = question.outdated.as_mut() else {
+            return Poll::Pending;
+        };
+        Pin::new(outdated)
+            .poll(cx)
+            .map(|_| question.outdated = None)
     })
 }
 
 impl<S: Session> Stream<'_, S> {
-    async fn serve<P: Protocol, B>(&mut self, requests: &mut Messages<B>, first: Box<Request>, handle: &StreamHandle) -> End
+    async fn serve<P: Protocol, B>(
+        &mut self,
+        requests: &mut Messages<B>,
+        first: Box<Request>,
+        handle: &StreamHandle,
+    ) -> End
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<tonic::codegen::StdError>,
@@ -232,7 +329,11 @@ impl<S: Session> Stream<'_, S> {
                 Ok(next) => next,
                 Err(end) => return end,
             };
-            let transport = if self.unread_since.is_some() { Transport::Busy } else { Transport::Idle };
+            let transport = if self.unread_since.is_some() {
+                Transport::Busy
+            } else {
+                Transport::Idle
+            };
             let wake = self.wake_at(next);
             tokio::select! {
                 message = requests.message() => {
@@ -270,8 +371,10 @@ impl<S: Session> Stream<'_, S> {
         }
     }
 
-    /// Sends what can be sent now. Returns when there may be more without a request or snapshot, seen from the very moment at which there was nothing:
-    /// a hold that ends between two looks at the clock would be waited for by neither. `None` also while the transport is busy, which wakes by itself.
+    /// Sends what can be sent now. Returns when there may be more without a request or snapshot,
+    /// seen from the very moment at which there was nothing: a hold that ends between two looks at
+    /// the clock would be waited for by neither. `None` also while the transport is busy, which
+    /// wakes by itself.
     fn send(&mut self) -> Result<Option<Instant>, End> {
         loop {
             match self.responses.state() {
@@ -304,8 +407,13 @@ impl<S: Session> Stream<'_, S> {
                 bytes: out.resources.iter().map(|e| e.body().len()).sum(),
                 snapshot: self.machine.digest().unwrap_or(0),
             };
-            let Some(response) = Response::new(self.machine.variant(), out, &self.options.identifier) else {
-                return Err((CloseReason::Ended("too large".to_owned()), Some(Status::resource_exhausted("a response has more than 4 GiB"))));
+            let Some(response) =
+                Response::new(self.machine.variant(), out, &self.options.identifier)
+            else {
+                return Err((
+                    CloseReason::Ended("too large".to_owned()),
+                    Some(Status::resource_exhausted("a response has more than 4 GiB")),
+                ));
             };
             self.responses.send(response);
             self.options.counts(self.machine.variant()).sent();
@@ -314,24 +422,47 @@ impl<S: Session> Stream<'_, S> {
         }
     }
 
-    /// The answer to a report, once the client has ACKed its current endpoints. The client does not ACK it.
+    /// The answer to a report, once the client has ACKed its current endpoints. The client does not
+    /// ACK it.
     fn answer(&mut self) -> Option<Response> {
-        let question = self.question.take_if(|question| question.outdated.is_none() && self.machine.is_quiet(type_url::ENDPOINTS))?;
-        let out = Outgoing { type_url: REPORT_TYPE.into(), nonce: question.nonce, version: 0, resources: Vec::new(), removed: Vec::new() };
+        let question = self.question.take_if(|question| {
+            question.outdated.is_none() && self.machine.is_quiet(type_url::ENDPOINTS)
+        })?;
+        let out = Outgoing {
+            type_url: REPORT_TYPE.into(),
+            nonce: question.nonce,
+            version: 0,
+            resources: Vec::new(),
+            removed: Vec::new(),
+        };
         Response::new(Variant::Delta, out, &self.options.identifier)
     }
 
     fn on_message<P: Protocol>(&mut self, message: &Bytes) -> Result<(), End> {
-        let unreadable = |status: Status| (CloseReason::Refused(status.message().to_owned()), Some(status));
+        let unreadable = |status: Status| {
+            (
+                CloseReason::Refused(status.message().to_owned()),
+                Some(status),
+            )
+        };
         let (node, request) = P::read(message.clone()).map_err(unreadable)?;
         self.check_node(node)?;
         if P::VARIANT != Variant::Delta || &*request.type_url != REPORT_TYPE {
             return self.on_request(request);
         }
         self.options.counts(P::VARIANT).received();
-        let outdated = self.session.on_report(decode::<ReportRequest>(message.clone()).map_err(unreadable)?.report.unwrap_or_default());
+        let outdated = self.session.on_report(
+            decode::<ReportRequest>(message.clone())
+                .map_err(unreadable)?
+                .report
+                .unwrap_or_default(),
+        );
         // A report without a nonce does not cancel an earlier question.
-        let nonce = request.response_nonce.parse().ok().or_else(|| self.question.as_ref().map(|question| question.nonce));
+        let nonce = request
+            .response_nonce
+            .parse()
+            .ok()
+            .or_else(|| self.question.as_ref().map(|question| question.nonce));
         self.question = nonce.map(|nonce| Box::new(Question { nonce, outdated }));
         Ok(())
     }
@@ -339,7 +470,8 @@ impl<S: Session> Stream<'_, S> {
     fn check_node(&self, node: Option<Node>) -> Result<(), End> {
         match node {
             Some(node) if !node.id.is_empty() && node.id != self.node_id => Err(refused(format!(
-                "stream was authenticated for ID {}. Received request is for node with ID {}. Node ID cannot be changed after stream is initialized",
+                "stream was authenticated for ID {}. Received request is for node with ID {}. \
+                 Node ID cannot be changed after stream is initialized",
                 self.node_id, node.id
             ))),
             _ => Ok(()),
@@ -354,41 +486,82 @@ impl<S: Session> Stream<'_, S> {
         {
             self.session.on_first(&type_url, initial);
         }
-        let is_applied_in_parts = matches!(&*type_url, type_url::CLUSTER | type_url::LISTENER | type_url::ROUTE);
-        if is_applied_in_parts && !self.machine.knows(&type_url) && request.update.has_versions() && self.session.rejected_before() {
+        let is_applied_in_parts = matches!(
+            &*type_url,
+            type_url::CLUSTER | type_url::LISTENER | type_url::ROUTE
+        );
+        if is_applied_in_parts
+            && !self.machine.knows(&type_url)
+            && request.update.has_versions()
+            && self.session.rejected_before()
+        {
             request.update.forget_versions();
         }
         match self.machine.on_request(request, Instant::now()) {
             Err(refusal) => return Err(refused(refusal.to_string())),
             Ok(None) => {}
             Ok(Some(Verdict::Ack { nonce })) => self.session.on_ack(&type_url, &nonce.to_string()),
-            Ok(Some(Verdict::Nack { nonce, message, rejected, is_retry })) => {
-                self.session.on_nack(&Nack { type_url: &type_url, nonce: &nonce.to_string(), message: &message, rejected: &rejected, is_retry });
+            Ok(Some(Verdict::Nack {
+                nonce,
+                message,
+                rejected,
+                is_retry,
+            })) => {
+                self.session.on_nack(&Nack {
+                    type_url: &type_url,
+                    nonce: &nonce.to_string(),
+                    message: &message,
+                    rejected: &rejected,
+                    is_retry,
+                });
             }
         }
         Ok(())
     }
 
     fn wake_at(&self, next: Option<Instant>) -> Option<Instant> {
-        let unread = self.unread_since.map(|since| since + self.options.write_timeout);
-        let stuck = self.machine.unanswered_since().map(|since| since + self.options.stuck_timeout);
-        [next, self.machine.overdue_at(), unread, stuck].into_iter().flatten().min()
+        let unread = self
+            .unread_since
+            .map(|since| since + self.options.write_timeout);
+        let stuck = self
+            .machine
+            .unanswered_since()
+            .map(|since| since + self.options.stuck_timeout);
+        [next, self.machine.overdue_at(), unread, stuck]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn on_time(&mut self) -> Result<(), End> {
         let now = Instant::now();
         while let Some((type_url, nonce, age)) = self.machine.overdue(now) {
-            self.session.on_unacknowledged(&Unacknowledged { type_url: &type_url, nonce: &nonce.to_string(), age });
+            self.session.on_unacknowledged(&Unacknowledged {
+                type_url: &type_url,
+                nonce: &nonce.to_string(),
+                age,
+            });
         }
-        if self.machine.unanswered_since().is_some_and(|since| now.saturating_duration_since(since) >= self.options.stuck_timeout) {
+        if self
+            .machine
+            .unanswered_since()
+            .is_some_and(|since| now.saturating_duration_since(since) >= self.options.stuck_timeout)
+        {
             let reason = CloseReason::Stuck(self.options.stuck_timeout);
             let status = Status::deadline_exceeded(reason.to_string());
             return Err((reason, Some(status)));
         }
         // Who reads slowly but steadily is not stuck.
-        self.unread_since = self.unread_since.map(|since| self.responses.taken().map_or(since, |taken| taken.max(since)));
+        self.unread_since = self.unread_since.map(|since| {
+            self.responses
+                .taken()
+                .map_or(since, |taken| taken.max(since))
+        });
         match self.unread_since {
-            Some(since) if now.saturating_duration_since(since) >= self.options.write_timeout && self.responses.state() == Transport::Busy => {
+            Some(since)
+                if now.saturating_duration_since(since) >= self.options.write_timeout
+                    && self.responses.state() == Transport::Busy =>
+            {
                 let reason = CloseReason::SlowReader(self.options.write_timeout);
                 let status = Status::deadline_exceeded(reason.to_string());
                 Err((reason, Some(status)))
@@ -399,7 +572,10 @@ impl<S: Session> Stream<'_, S> {
 }
 
 fn refused(text: String) -> End {
-    (CloseReason::Refused(text.clone()), Some(Status::invalid_argument(text)))
+    (
+        CloseReason::Refused(text.clone()),
+        Some(Status::invalid_argument(text)),
+    )
 }
 
 #[cfg(test)]
@@ -448,31 +624,62 @@ mod tests {
     }
 
     async fn frame(body: &mut ResponseBody) -> Option<Frame<Bytes>> {
-        std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await.transpose().unwrap_or_default()
+        std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx))
+            .await
+            .transpose()
+            .unwrap_or_default()
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_reads_slowly_but_steadily_gets_everything() {
         let interner = Interner::default();
         let mut builder = SnapshotBuilder::new(&interner);
-        builder.insert(Resource { name: "x".into(), type_url: type_url::CLUSTER, version: 1, body: vec![7; 100 << 10].into() });
-        let source = Arc::new(Large(watch::channel(Some(Arc::new(builder.build().unwrap()))).0));
+        builder.insert(Resource {
+            name: "x".into(),
+            type_url: type_url::CLUSTER,
+            version: 1,
+            body: vec![7; 100 << 10].into(),
+        });
+        let source = Arc::new(Large(
+            watch::channel(Some(Arc::new(builder.build().unwrap()))).0,
+        ));
         let first = DeltaRequest {
-            node: Some(Node { id: "m.slow".into(), ..Node::default() }),
+            node: Some(Node {
+                id: "m.slow".into(),
+                ..Node::default()
+            }),
             type_url: type_url::CLUSTER.into(),
             ..DeltaRequest::default()
         }
         .encode_to_vec();
-        let message = [&[0][..], &u32::try_from(first.len()).unwrap().to_be_bytes(), &first].concat();
-        let requests = tokio_stream::once(Ok::<_, Infallible>(Frame::data(Bytes::from(message)))).chain(tokio_stream::pending());
-        let incoming = Incoming { id: 1, requests: intake().messages(http_body_util::StreamBody::new(requests)), credential: Ok(None), peer: None };
+        let message = [
+            &[0][..],
+            &u32::try_from(first.len()).unwrap().to_be_bytes(),
+            &first,
+        ]
+        .concat();
+        let requests = tokio_stream::once(Ok::<_, Infallible>(Frame::data(Bytes::from(message))))
+            .chain(tokio_stream::pending());
+        let incoming = Incoming {
+            id: 1,
+            requests: intake().messages(http_body_util::StreamBody::new(requests)),
+            credential: Ok(None),
+            peer: None,
+        };
         let (responses, mut body) = pipe();
-        let options = Arc::new(Options { write_timeout: Duration::from_secs(30), ..Options::default() });
+        let options = Arc::new(Options {
+            write_timeout: Duration::from_secs(30),
+            ..Options::default()
+        });
         let task = tokio::spawn(run::<Delta, Large, _>(source, options, incoming, responses));
         // A piece of 16 KiB every 20 s: the whole takes longer than the limit.
         let mut bytes = 0;
         while bytes < 100 << 10 {
-            let piece = frame(&mut body).await.unwrap().into_data().expect("the stream must not end before everything was read");
+            let piece = frame(&mut body)
+                .await
+                .unwrap()
+                .into_data()
+                .expect("the stream must not end before everything was read");
             bytes += piece.len();
             tokio::time::sleep(Duration::from_secs(20)).await;
         }
@@ -485,16 +692,25 @@ mod tests {
 
     #[test]
     fn a_key_that_envoy_quotes_in_a_nack_is_not_passed_on() {
-        let message = "invalid cluster: inline_string: \"-----BEGIN EC PRIVATE KEY-----\\nMHcC\"".to_owned();
+        let message =
+            "invalid cluster: inline_string: \"-----BEGIN EC PRIVATE KEY-----\\nMHcC\"".to_owned();
         let kept = error(Some(ErrorDetail { message })).unwrap();
-        assert!(kept.starts_with("invalid cluster") && !kept.contains("MHcC"), "{kept}");
+        assert!(
+            kept.starts_with("invalid cluster") && !kept.contains("MHcC"),
+            "{kept}"
+        );
     }
 
     /// Ten thousand idle streams have ten thousand of these.
     #[test]
     fn a_stream_is_small() {
         let requests = intake().messages(http_body_util::Empty::<Bytes>::new());
-        let incoming = Incoming { id: 1, requests, credential: Ok(None), peer: None };
+        let incoming = Incoming {
+            id: 1,
+            requests,
+            credential: Ok(None),
+            peer: None,
+        };
         let task = run::<Delta, Nowhere, _>(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);
         let size = std::mem::size_of_val(&task);
         assert!(size <= 2048, "the task of a stream has {size} bytes");

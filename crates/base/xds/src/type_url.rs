@@ -21,12 +21,18 @@ pub const ORDER: [&str; 6] = [CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET, RUNTI
 /// A type URL; the text of one in [`ORDER`] exists once.
 pub(crate) fn shared(type_url: &str) -> Arc<str> {
     static TEXTS: LazyLock<[Arc<str>; ORDER.len()]> = LazyLock::new(|| ORDER.map(Into::into));
-    TEXTS.get(rank(type_url)).cloned().unwrap_or_else(|| type_url.into())
+    TEXTS
+        .get(rank(type_url))
+        .cloned()
+        .unwrap_or_else(|| type_url.into())
 }
 
 /// Position in [`ORDER`], `ORDER.len()` for other types.
 pub(crate) fn rank(type_url: &str) -> usize {
-    ORDER.iter().position(|t| *t == type_url).unwrap_or(ORDER.len())
+    ORDER
+        .iter()
+        .position(|t| *t == type_url)
+        .unwrap_or(ORDER.len())
 }
 
 /// Types for which a first request without names means all resources (the legacy form of `*`).
@@ -36,8 +42,9 @@ pub(crate) fn legacy_wildcard(type_url: &str) -> bool {
 
 /// Types whose absence is not told to a client that names them.
 ///
-/// Envoy takes a removed assignment as an empty one, and a removed secret or runtime layer as an error; what it wants is to wait until the resource
-/// exists. It unsubscribes by itself when nothing refers to the resource any more.
+/// Envoy takes a removed assignment as an empty one, and a removed secret or runtime layer as an
+/// error; what it wants is to wait until the resource exists. It unsubscribes by itself when
+/// nothing refers to the resource any more.
 pub(crate) fn absence_is_silent(type_url: &str) -> bool {
     type_url == ENDPOINTS || type_url == SECRET || type_url == RUNTIME
 }

@@ -1,7 +1,7 @@
 //! Requests on the wire, with only the fields that the server reads.
 //!
-//! Envoy lists the extensions of its build in its node: 600 messages, and 61 KB of a first request of 62 KB. prost skips a field that is not
-//! declared here without allocating for it.
+//! Envoy lists the extensions of its build in its node: 600 messages, and 61 KB of a first request
+//! of 62 KB. prost skips a field that is not declared here without allocating for it.
 
 use bytes::Bytes;
 use envoy_types::pb::google::protobuf::Struct;
@@ -68,10 +68,14 @@ pub(crate) struct FullRequest {
     pub error_detail: Option<ErrorDetail>,
 }
 
-const _: () = assert!(ikada_first_use::REPORT_FIELD == 1000, "the tag above must be a literal");
+const _: () = assert!(
+    ikada_first_use::REPORT_FIELD == 1000,
+    "the tag above must be a literal"
+);
 
 pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
-    M::decode(&*bytes).map_err(|e| Status::invalid_argument(format!("the request cannot be decoded: {e}")))
+    M::decode(&*bytes)
+        .map_err(|e| Status::invalid_argument(format!("the request cannot be decoded: {e}")))
 }
 
 #[cfg(test)]

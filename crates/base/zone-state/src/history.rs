@@ -1,15 +1,18 @@
 //! The histories of a cluster's log, by which a zone learns whether its global has lost a write.
 //!
-//! A log index alone does not identify an entry: after a start from a stale disk, the same indexes are written again. A log can only fork where a
-//! new Raft term begins, so every term gets a history with a random id. The list is an ordinary resource, which backups and disk images take along.
-//! An entry is still in the log exactly if its history is in the list and the next history begins after it.
+//! A log index alone does not identify an entry: after a start from a stale disk, the same indexes
+//! are written again. A log can only fork where a new Raft term begins, so every term gets a
+//! history with a random id. The list is an ordinary resource, which backups and disk images take
+//! along. An entry is still in the log exactly if its history is in the list and the next history
+//! begins after it.
 
 use crate::zones::{DataOwner, put_record, read_record};
 use ikada_model::{Key, Kind};
 use ikada_world::{NewTerm, Op, RESTORE_GAP, World};
 use serde::{Deserialize, Serialize};
 
-/// Histories that are kept. A zone that was disconnected for more than half as many elections can no longer be checked, and freezes.
+/// Histories that are kept. A zone that was disconnected for more than half as many elections can
+/// no longer be checked, and freezes.
 const MAX_HISTORIES: usize = 1000;
 /// Cluster ids that are kept of a lineage: the first and the latest ones.
 pub const MAX_LINEAGE: usize = 16;
@@ -28,7 +31,8 @@ pub struct Histories {
     /// The Raft cluster and the term of the last history.
     cluster: String,
     term: u64,
-    /// Ids of the Raft clusters that have had this data, oldest first. A restore or a recovery adds one.
+    /// Ids of the Raft clusters that have had this data, oldest first. A restore or a recovery adds
+    /// one.
     pub lineage: Vec<String>,
     list: Vec<History>,
 }
@@ -42,16 +46,28 @@ pub fn version(world: &World) -> u64 {
     world.get(&key()).map_or(0, |r| r.version)
 }
 
-/// Whether the last history covers the end of the log. `newer_term` is [`ikada_world::Replicator::newer_term`]; it has to be asked after `world` was read.
-pub fn is_current(world: &World, cluster: &str, newer_term: impl Fn(u64) -> Option<NewTerm>) -> bool {
+/// Whether the last history covers the end of the log. `newer_term` is
+/// [`ikada_world::Replicator::newer_term`]; it has to be asked after `world` was read.
+pub fn is_current(
+    world: &World,
+    cluster: &str,
+    newer_term: impl Fn(u64) -> Option<NewTerm>,
+) -> bool {
     world
         .get(&key())
         .map(|r| r.spec.value())
-        .is_some_and(|last| last["cluster"] == cluster && newer_term(last["term"].as_u64().unwrap_or(0)).is_none())
+        .is_some_and(|last| {
+            last["cluster"] == cluster && newer_term(last["term"].as_u64().unwrap_or(0)).is_none()
+        })
 }
 
 /// Operations that begin the history `id`; none if the last one [is current](is_current).
-pub fn begin(world: &World, cluster: &str, newer_term: impl Fn(u64) -> Option<NewTerm>, id: String) -> Vec<Op> {
+pub fn begin(
+    world: &World,
+    cluster: &str,
+    newer_term: impl Fn(u64) -> Option<NewTerm>,
+    id: String,
+) -> Vec<Op> {
     if is_current(world, cluster, &newer_term) {
         return Vec::new();
     }
@@ -63,10 +79,17 @@ pub fn begin(world: &World, cluster: &str, newer_term: impl Fn(u64) -> Option<Ne
         _ => end_of_backup(world) + 1,
     };
     all.term = newer.map_or(all.term, |newer| newer.term);
-    all.list.push(History { id, first: first.max(all.list.last().map_or(0, |last| last.first)) });
-    all.list.drain(..all.list.len().saturating_sub(MAX_HISTORIES));
+    all.list.push(History {
+        id,
+        first: first.max(all.list.last().map_or(0, |last| last.first)),
+    });
+    all.list
+        .drain(..all.list.len().saturating_sub(MAX_HISTORIES));
     // Data of a version without histories names its former clusters in another record.
-    let former = DataOwner::read(world).filter(|_| all.lineage.is_empty()).into_iter().flat_map(|owner| [owner.cluster, owner.holder]);
+    let former = DataOwner::read(world)
+        .filter(|_| all.lineage.is_empty())
+        .into_iter()
+        .flat_map(|owner| [owner.cluster, owner.holder]);
     for id in former.chain([cluster.to_owned()]) {
         if !all.lineage.contains(&id) {
             all.lineage.push(id);
@@ -76,13 +99,23 @@ pub fn begin(world: &World, cluster: &str, newer_term: impl Fn(u64) -> Option<Ne
         all.lineage.remove(1);
     }
     cluster.clone_into(&mut all.cluster);
-    [Op::Put(put_record(world, key(), &all))].into_iter().chain(DataOwner::note(world, cluster)).collect()
+    [Op::Put(put_record(world, key(), &all))]
+        .into_iter()
+        .chain(DataOwner::note(world, cluster))
+        .collect()
 }
 
-/// The last command of the backup that this cluster was restored from. The log goes on far above it.
+/// The last command of the backup that this cluster was restored from. The log goes on far above
+/// it.
 fn end_of_backup(world: &World) -> u64 {
-    let indexes = world.outcome_records().map(|outcome| outcome.index).chain(world.iter().map(|(_, r)| r.version));
-    indexes.filter(|index| *index <= world.index().saturating_sub(RESTORE_GAP)).max().unwrap_or(0)
+    let indexes = world
+        .outcome_records()
+        .map(|outcome| outcome.index)
+        .chain(world.iter().map(|(_, r)| r.version));
+    indexes
+        .filter(|index| *index <= world.index().saturating_sub(RESTORE_GAP))
+        .max()
+        .unwrap_or(0)
 }
 
 impl Histories {
@@ -93,12 +126,19 @@ impl Histories {
 
     /// The id of the history that has this log entry.
     pub fn id_at(&self, index: u64) -> &str {
-        self.list.iter().rfind(|history| history.first <= index).map_or("", |history| &history.id)
+        self.list
+            .iter()
+            .rfind(|history| history.first <= index)
+            .map_or("", |history| &history.id)
     }
 
-    /// Entries before this one are in histories that will soon be dropped from the list, so a position should not name them.
+    /// Entries before this one are in histories that will soon be dropped from the list, so a
+    /// position should not name them.
     pub fn oldest_safe_index(&self) -> u64 {
-        self.list.iter().nth_back(MAX_HISTORIES / 2).map_or(0, |history| history.first)
+        self.list
+            .iter()
+            .nth_back(MAX_HISTORIES / 2)
+            .map_or(0, |history| history.first)
     }
 
     /// Whether the log that ends with `world` has the entry `index` of this history.
@@ -114,7 +154,19 @@ mod tests {
 
     fn apply(world: &mut World, ops: Vec<Op>) {
         let index = world.index() + 1;
-        world.advance(EntryMeta { index, time: Default::default() }, &Command { id: u128::from(index).to_be_bytes(), ops }).1.unwrap();
+        world
+            .advance(
+                EntryMeta {
+                    index,
+                    time: Default::default(),
+                },
+                &Command {
+                    id: u128::from(index).to_be_bytes(),
+                    ops,
+                },
+            )
+            .1
+            .unwrap();
     }
 
     /// A leader is elected, commits `early` entries, and begins its history.
@@ -127,7 +179,9 @@ mod tests {
     }
 
     fn contains(world: &World, history: &str, index: u64) -> bool {
-        Histories::read(world).unwrap().contains(world, history, index)
+        Histories::read(world)
+            .unwrap()
+            .contains(world, history, index)
     }
 
     #[test]
@@ -137,7 +191,10 @@ mod tests {
         let image = world.index();
         elect(&mut world, "a", 2, 10, "second");
         assert!(contains(&world, "first", image) && !contains(&world, "first", image + 1));
-        assert!(contains(&world, "second", world.index()) && !contains(&world, "second", world.index() + 1));
+        assert!(
+            contains(&world, "second", world.index())
+                && !contains(&world, "second", world.index() + 1)
+        );
         assert!(!contains(&world, "lost", 1) && !contains(&world, "", 1));
     }
 
@@ -155,8 +212,17 @@ mod tests {
 
     #[test]
     fn the_list_and_the_lineage_are_bounded() {
-        let mut all = Histories { cluster: "0".to_owned(), term: 1, lineage: (0..MAX_LINEAGE).map(|n| n.to_string()).collect(), list: Vec::new() };
-        all.list.extend((0..MAX_HISTORIES as u64).map(|first| History { id: first.to_string(), first }));
+        let mut all = Histories {
+            cluster: "0".to_owned(),
+            term: 1,
+            lineage: (0..MAX_LINEAGE).map(|n| n.to_string()).collect(),
+            list: Vec::new(),
+        };
+        all.list
+            .extend((0..MAX_HISTORIES as u64).map(|first| History {
+                id: first.to_string(),
+                first,
+            }));
         let mut world = World::empty();
         world.skip(5000);
         let stored = put_record(&world, key(), &all);
@@ -164,7 +230,15 @@ mod tests {
         world.skip(world.index() + RESTORE_GAP);
         elect(&mut world, "next", 2, 0, "next");
         let all = Histories::read(&world).unwrap();
-        assert_eq!((all.list.len(), all.lineage.len(), &*all.lineage[0], all.oldest_safe_index()), (MAX_HISTORIES, MAX_LINEAGE, "0", 500));
+        assert_eq!(
+            (
+                all.list.len(),
+                all.lineage.len(),
+                &*all.lineage[0],
+                all.oldest_safe_index()
+            ),
+            (MAX_HISTORIES, MAX_LINEAGE, "0", 500)
+        );
         assert!(!contains(&world, "0", 0) && contains(&world, "1", 1));
     }
 }

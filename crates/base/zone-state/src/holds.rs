@@ -1,4 +1,5 @@
-//! Why a control plane holds back what the other side of a KDS connection sends, and which resources that applies to.
+//! Why a control plane holds back what the other side of a KDS connection sends, and which
+//! resources that applies to.
 
 use ikada_model::{Kind, Labels, Resource, kind::kds, labels};
 use ikada_world::World;
@@ -38,8 +39,12 @@ impl HoldReason {
         Some(match stored {
             "" => return None,
             "staleDisk" | "it has come back with older data than it had" => HoldReason::StaleDisk,
-            "awaitingZones" | "the zones of these have not joined it yet" => HoldReason::AwaitingZones,
-            _ if stored == "restored" || stored.starts_with("it was replaced or restored") => HoldReason::Restored,
+            "awaitingZones" | "the zones of these have not joined it yet" => {
+                HoldReason::AwaitingZones
+            }
+            _ if stored == "restored" || stored.starts_with("it was replaced or restored") => {
+                HoldReason::Restored
+            }
             _ => HoldReason::Incomplete,
         })
     }
@@ -48,15 +53,27 @@ impl HoldReason {
 impl fmt::Display for HoldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            HoldReason::Restored => "the sender was replaced or restored, and has lost writes that the receiver had applied",
-            HoldReason::StaleDisk => "the sender was started from an older disk, and has lost writes that the receiver had applied",
-            HoldReason::Incomplete => "the sender came back without resources that the receiver uses, and cannot tell whether it has lost them",
-            HoldReason::AwaitingZones => "these resources belong to zones that have not synced with the global yet",
+            HoldReason::Restored => {
+                "the sender was replaced or restored, and has lost writes that the receiver had \
+                 applied"
+            }
+            HoldReason::StaleDisk => {
+                "the sender was started from an older disk, and has lost writes that the receiver \
+                 had applied"
+            }
+            HoldReason::Incomplete => {
+                "the sender came back without resources that the receiver uses, and cannot tell \
+                 whether it has lost them"
+            }
+            HoldReason::AwaitingZones => {
+                "these resources belong to zones that have not synced with the global yet"
+            }
         })
     }
 }
 
-/// Stores a hold as a string that is empty without one. Nodes of earlier versions in the same cluster then keep holding.
+/// Stores a hold as a string that is empty without one. Nodes of earlier versions in the same
+/// cluster then keep holding.
 pub(crate) mod stored {
     use super::HoldReason;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -88,11 +105,16 @@ impl<'a> Authority<'a> {
     /// Of a resource with these labels, on either side.
     pub fn of(kind: Kind, all: &'a Labels) -> Self {
         let label = |name| all.get(name).map(String::as_str);
-        let is_producer = label(labels::POLICY_ROLE) == Some("producer") && label(labels::NAMESPACE).is_some();
+        let is_producer =
+            label(labels::POLICY_ROLE) == Some("producer") && label(labels::NAMESPACE).is_some();
         match (kind, label(labels::ZONE)) {
             _ if kind == Kind::Config || kind.descriptor().insight => Authority::Computed,
-            (Kind::MeshTrust, _) => label(labels::TRUST_OF_ZONE).map_or(Authority::Global, Authority::Zone),
-            (_, zone) if !kind.descriptor().has(kds::PROVIDED_BY_GLOBAL) => Authority::Zone(zone.unwrap_or_default()),
+            (Kind::MeshTrust, _) => {
+                label(labels::TRUST_OF_ZONE).map_or(Authority::Global, Authority::Zone)
+            }
+            (_, zone) if !kind.descriptor().has(kds::PROVIDED_BY_GLOBAL) => {
+                Authority::Zone(zone.unwrap_or_default())
+            }
             (_, Some(zone)) if is_producer => Authority::Zone(zone),
             _ => Authority::Global,
         }
@@ -105,5 +127,8 @@ pub fn frozen_zones(world: &World) -> impl Iterator<Item = &str> {
         let sync = &insight.spec.value()["sync"];
         sync["heldByPeer"]["frozen"] == true || sync["withheld"].is_string()
     };
-    world.list(Kind::ZoneInsight).filter(move |insight| is_frozen(insight)).map(|insight| insight.name())
+    world
+        .list(Kind::ZoneInsight)
+        .filter(move |insight| is_frozen(insight))
+        .map(|insight| insight.name())
 }

@@ -1,5 +1,6 @@
-//! The records that a control plane stores about its zones or its global: membership, peers, holds and histories.
-//! The functions read a `World` and return operations. `ikada-kds` runs the sync that these records steer.
+//! The records that a control plane stores about its zones or its global: membership, peers, holds
+//! and histories. The functions read a `World` and return operations. `ikada-kds` runs the sync
+//! that these records steer.
 
 pub mod history;
 pub mod holds;
@@ -19,5 +20,8 @@ pub fn zone_online(world: &World, zone: &str) -> bool {
     world
         .find(Kind::ZoneInsight, "", zone)
         .and_then(|i| i.spec.value().get("subscriptions")?.as_array().cloned())
-        .is_some_and(|all| all.iter().any(|s| set(s, "connectTime") && !set(s, "disconnectTime")))
+        .is_some_and(|all| {
+            all.iter()
+                .any(|s| set(s, "connectTime") && !set(s, "disconnectTime"))
+        })
 }

@@ -1,5 +1,6 @@
-//! What is stored about the link between a zone and its global: whether the zone is a member, whom each side has heard last, and whether this
-//! side was restored. All are resources of the internal kind `Config`, which never leave their cluster. Links follow them at once.
+//! What is stored about the link between a zone and its global: whether the zone is a member, whom
+//! each side has heard last, and whether this side was restored. All are resources of the internal
+//! kind `Config`, which never leave their cluster. Links follow them at once.
 
 use crate::{
     CLUSTER_ID,
@@ -20,7 +21,12 @@ const DATA_OWNER: &str = "ikada-sync-lineage";
 /// GlobalSecrets that each cluster has for itself, by how their names begin.
 const PRIVATE_PREFIXES: [&str; 2] = ["user-token-signing-key", "zone-token-signing-key"];
 /// The same, by their names.
-const PRIVATE_NAMES: [&str; 4] = ["envoy-admin-ca", "admin-user-token", "inter-cp-ca", "user-token-revocations"];
+const PRIVATE_NAMES: [&str; 4] = [
+    "envoy-admin-ca",
+    "admin-user-token",
+    "inter-cp-ca",
+    "user-token-revocations",
+];
 
 /// What an operator has decided about a zone.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +44,8 @@ pub enum Membership {
 pub struct Peer {
     /// The one connection that may write what the other side sends.
     pub session: String,
-    /// Id of the cluster that it has last sent all its resources to: another one than this when the record is from a backup.
+    /// Id of the cluster that it has last sent all its resources to: another one than this when the
+    /// record is from a backup.
     pub heard_by: String,
     /// The [version of the histories](crate::history::version) here at that time.
     pub heard_in: u64,
@@ -47,8 +54,9 @@ pub struct Peer {
     /// Of a zone: the clusters that its name belongs to. Empty for zones that name no lineage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<String>,
-    /// Clusters that this incarnation has replaced are refused. A global notes only the recoveries of a zone, because the restore of a zone may be a
-    /// test that happened to connect while the zone was away.
+    /// Clusters that this incarnation has replaced are refused. A global notes only the recoveries
+    /// of a zone, because the restore of a zone may be a test that happened to connect while the
+    /// zone was away.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
     /// Of a global: its `kuma-cluster-id`, which a backup keeps.
@@ -62,7 +70,8 @@ pub struct Peer {
     pub confirmed: bool,
 }
 
-/// Whose data this is. A backup takes the record along, and so a restored cluster finds the id of another one in it.
+/// Whose data this is. A backup takes the record along, and so a restored cluster finds the id of
+/// another one in it.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DataOwner {
@@ -78,17 +87,33 @@ pub(crate) fn read_record<T: DeserializeOwned>(world: &World, key: &Key) -> Opti
 
 /// Replaces the record of this very world.
 pub(crate) fn put_record(world: &World, key: Key, record: &impl Serialize) -> Put {
-    Put { expect: world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version)), ..put(key, record) }
+    Put {
+        expect: world
+            .get(&key)
+            .map_or(Expect::Absent, |r| Expect::Version(r.version)),
+        ..put(key, record)
+    }
 }
 
 fn put(key: Key, record: &impl Serialize) -> Put {
-    Put::new(key, Labels::new(), Json::from_value(&serde_json::to_value(record).unwrap_or_default()))
+    Put::new(
+        key,
+        Labels::new(),
+        Json::from_value(&serde_json::to_value(record).unwrap_or_default()),
+    )
 }
 
 impl Peer {
     /// Of a zone on the global; of the global in a zone with `None`.
     pub fn key(zone: Option<&str>) -> Key {
-        Key::new(Kind::Config, "", &zone.map_or_else(|| "ikada-sync-global".to_owned(), |zone| format!("ikada-sync-zone-{zone}")))
+        Key::new(
+            Kind::Config,
+            "",
+            &zone.map_or_else(
+                || "ikada-sync-global".to_owned(),
+                |zone| format!("ikada-sync-zone-{zone}"),
+            ),
+        )
     }
 
     /// As it is stored.
@@ -98,16 +123,21 @@ impl Peer {
 
     /// Replaces the record of this very world. That of a zone goes with the Zone.
     pub fn write(&self, world: &World, zone: Option<&str>) -> Op {
-        Op::Put(Put { owner: zone.map(|zone| Key::new(Kind::Zone, "", zone)), ..put_record(world, Peer::key(zone), self) })
+        Op::Put(Put {
+            owner: zone.map(|zone| Key::new(Kind::Zone, "", zone)),
+            ..put_record(world, Peer::key(zone), self)
+        })
     }
 
-    /// Whether a cluster may use the name of this zone. A Kuma names no cluster, and earlier versions of Ikada name no lineage: they may use
-    /// a name that no lineage has taken.
+    /// Whether a cluster may use the name of this zone. A Kuma names no cluster, and earlier
+    /// versions of Ikada name no lineage: they may use a name that no lineage has taken.
     pub fn allows(&self, cluster: &str, lineage: &[String]) -> bool {
         if self.lineage.is_empty() {
             lineage.is_empty() || self.cluster.is_empty() || lineage.contains(&self.cluster)
         } else {
-            self.lineage.iter().any(|id| id == cluster || lineage.contains(id))
+            self.lineage
+                .iter()
+                .any(|id| id == cluster || lineage.contains(id))
         }
     }
 }
@@ -117,7 +147,8 @@ impl Peer {
 pub enum Superseded {
     /// A later cluster of its lineage has synced with this one.
     #[error(
-        "the cluster {cluster} was replaced by the cluster {successor}. Stop its nodes; to use it again, run `ikadactl cluster recover` on one of them"
+        "the cluster {cluster} was replaced by the cluster {successor}. Stop its nodes; to use it \
+         again, run `ikadactl cluster recover` on one of them"
     )]
     Replaced {
         /// The refused cluster.
@@ -126,34 +157,63 @@ pub enum Superseded {
         successor: String,
     },
     /// It was restored with `--copy`.
-    #[error("this zone is a copy, and its name belongs to the original on this global. Run `ikadactl zone leave` in the copy")]
+    #[error(
+        "this zone is a copy, and its name belongs to the original on this global. Run `ikadactl \
+         zone leave` in the copy"
+    )]
     Copy,
 }
 
 impl Peer {
-    /// Checks the incarnation of a zone, if `own` is that of the global, and otherwise that of the global.
+    /// Checks the incarnation of a zone, if `own` is that of the global, and otherwise that of the
+    /// global.
     ///
     /// # Errors
     /// The other side must not sync.
-    pub fn check_incarnation(&self, offered: &Incarnation, own: Option<&Incarnation>) -> Result<(), Superseded> {
-        // A frozen zone has not accepted the successor's state, so the operator may still undo the restore.
+    pub fn check_incarnation(
+        &self,
+        offered: &Incarnation,
+        own: Option<&Incarnation>,
+    ) -> Result<(), Superseded> {
+        // A frozen zone has not accepted the successor's state, so the operator may still undo the
+        // restore.
         let is_undecided = own.is_none() && self.hold.is_some_and(HoldReason::freezes);
-        if let Some(known) = self.incarnation.as_ref().filter(|known| offered.is_replaced_by(known) && !is_undecided) {
-            return Err(Superseded::Replaced { cluster: offered.cluster.clone(), successor: known.cluster.clone() });
+        if let Some(known) = self
+            .incarnation
+            .as_ref()
+            .filter(|known| offered.is_replaced_by(known) && !is_undecided)
+        {
+            return Err(Superseded::Replaced {
+                cluster: offered.cluster.clone(),
+                successor: known.cluster.clone(),
+            });
         }
-        let is_foreign_copy = offered.copy().is_some_and(|first| !self.lineage.iter().any(|id| id == first));
-        if is_foreign_copy && own.is_some_and(|own| own.copy().is_none()) { Err(Superseded::Copy) } else { Ok(()) }
+        let is_foreign_copy = offered
+            .copy()
+            .is_some_and(|first| !self.lineage.iter().any(|id| id == first));
+        if is_foreign_copy && own.is_some_and(|own| own.copy().is_none()) {
+            Err(Superseded::Copy)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// The token that the global has last given this zone in exchange for an older one.
 pub fn renewed_token(world: &World) -> Option<String> {
-    Some(world.find(Kind::Config, "", RENEWED_TOKEN)?.spec.value()["token"].as_str()?.to_owned())
+    Some(
+        world.find(Kind::Config, "", RENEWED_TOKEN)?.spec.value()["token"]
+            .as_str()?
+            .to_owned(),
+    )
 }
 
 /// Stores the [`renewed_token`].
 pub fn write_renewed_token(token: &str) -> Op {
-    Op::Put(put(Key::new(Kind::Config, "", RENEWED_TOKEN), &serde_json::json!({"token": token})))
+    Op::Put(put(
+        Key::new(Kind::Config, "", RENEWED_TOKEN),
+        &serde_json::json!({"token": token}),
+    ))
 }
 
 impl DataOwner {
@@ -177,7 +237,13 @@ impl DataOwner {
             Some(known) => known.cluster,
             None => holder.to_owned(),
         };
-        Some(DataOwner { cluster, holder: holder.to_owned() }.write(world))
+        Some(
+            DataOwner {
+                cluster,
+                holder: holder.to_owned(),
+            }
+            .write(world),
+        )
     }
 }
 
@@ -185,14 +251,23 @@ impl DataOwner {
 pub fn may_cross(key: &Key) -> bool {
     match key.kind {
         Kind::Config => &*key.name == CLUSTER_ID,
-        Kind::GlobalSecret => !PRIVATE_NAMES.contains(&&*key.name) && !PRIVATE_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix)),
+        Kind::GlobalSecret => {
+            !PRIVATE_NAMES.contains(&&*key.name)
+                && !PRIVATE_PREFIXES
+                    .iter()
+                    .any(|prefix| key.name.starts_with(prefix))
+        }
         _ => true,
     }
 }
 
-/// Whether resources of a kind have the same name on both sides, because others refer to them by it.
+/// Whether resources of a kind have the same name on both sides, because others refer to them by
+/// it.
 pub fn keeps_name(kind: Kind) -> bool {
-    matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::Config)
+    matches!(
+        kind,
+        Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::Config
+    )
 }
 
 /// `None`: nobody has decided, and the configuration counts.
@@ -205,7 +280,9 @@ pub fn membership(world: &World) -> Option<Membership> {
 /// The mode that holds now.
 pub fn mode(configured: Mode, world: &World) -> Mode {
     match (configured, membership(world)) {
-        (Mode::Zone { .. }, Some(decided)) => Mode::Zone { federated: decided != Membership::Left },
+        (Mode::Zone { .. }, Some(decided)) => Mode::Zone {
+            federated: decided != Membership::Left,
+        },
         _ => configured,
     }
 }
@@ -215,7 +292,9 @@ pub fn may_sync(world: &World) -> bool {
     let has_synced = world.get(&Peer::key(None)).is_some();
     match membership(world) {
         Some(decided) => decided != Membership::Left,
-        None => world.list(Kind::Mesh).all(|mesh| has_synced && mesh.label(labels::ORIGIN) == Some("global")),
+        None => world
+            .list(Kind::Mesh)
+            .all(|mesh| has_synced && mesh.label(labels::ORIGIN) == Some("global")),
     }
 }
 
@@ -225,24 +304,49 @@ fn write_membership(membership: &Membership) -> Op {
 
 fn decide(membership: &Membership) -> Vec<Op> {
     // Without the record of the global nothing that an open link still proposes takes effect.
-    vec![write_membership(membership), Op::Delete { key: Peer::key(None), expect: Expect::Any }]
+    vec![
+        write_membership(membership),
+        Op::Delete {
+            key: Peer::key(None),
+            expect: Expect::Any,
+        },
+    ]
 }
 
-/// Makes a zone a member. Its first sync deletes the meshes, and the resources of the other kinds of the global alone, that the global lacks.
+/// Makes a zone a member. Its first sync deletes the meshes, and the resources of the other kinds
+/// of the global alone, that the global lacks.
 pub fn join(access: GlobalAccess) -> Vec<Op> {
     decide(&Membership::Joined(access))
 }
 
-/// [`join`], after which the zone takes nothing of another global than the one with this `kuma-cluster-id`. A member of that very global gets a new
-/// link and keeps its record, by which it notices a restore.
+/// [`join`], after which the zone takes nothing of another global than the one with this
+/// `kuma-cluster-id`. A member of that very global gets a new link and keeps its record, by which
+/// it notices a restore.
 pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) -> Vec<Op> {
-    match Peer::read(world, None).filter(|known| !deployment.is_empty() && known.deployment == deployment) {
+    match Peer::read(world, None)
+        .filter(|known| !deployment.is_empty() && known.deployment == deployment)
+    {
         Some(known) => {
-            let unlinked = Peer { session: String::new(), heard_by: String::new(), incarnation: None, ..known };
-            vec![write_membership(&Membership::Joined(access)), unlinked.write(world, None)]
+            let unlinked = Peer {
+                session: String::new(),
+                heard_by: String::new(),
+                incarnation: None,
+                ..known
+            };
+            vec![
+                write_membership(&Membership::Joined(access)),
+                unlinked.write(world, None),
+            ]
         }
         // The former record is gone by then.
-        None => join(access).into_iter().chain([Peer { deployment, ..Peer::default() }.write(&World::empty(), None)]).collect(),
+        None => join(access)
+            .into_iter()
+            .chain([Peer {
+                deployment,
+                ..Peer::default()
+            }
+            .write(&World::empty(), None)])
+            .collect(),
     }
 }
 
@@ -251,20 +355,41 @@ pub fn leave() -> Vec<Op> {
     decide(&Membership::Left)
 }
 
-/// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits for that.
+/// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits
+/// for that.
 pub fn confirm(world: &World, zone: Option<&str>) -> Option<Op> {
-    let peer = Peer::read(world, zone).filter(|peer| peer.hold.is_some() || !peer.stranger.is_empty())?;
-    Some(Peer { confirmed: true, ..peer }.write(world, zone))
+    let peer =
+        Peer::read(world, zone).filter(|peer| peer.hold.is_some() || !peer.stranger.is_empty())?;
+    Some(
+        Peer {
+            confirmed: true,
+            ..peer
+        }
+        .write(world, zone),
+    )
 }
 
-/// Gives the name of a zone to another cluster (a Kuma: ""). The former one can write nothing more under it.
+/// Gives the name of a zone to another cluster (a Kuma: ""). The former one can write nothing more
+/// under it.
 pub fn move_name(world: &World, zone: &str, cluster: &str) -> Op {
     let lineage = Vec::from_iter((!cluster.is_empty()).then(|| cluster.to_owned()));
-    Peer { cluster: cluster.to_owned(), lineage, ..Peer::default() }.write(world, Some(zone))
+    Peer {
+        cluster: cluster.to_owned(),
+        lineage,
+        ..Peer::default()
+    }
+    .write(world, Some(zone))
 }
 
-/// Says that this side is right after a restore: all Kumas are sent its state, and delete what it lacks. `None`: it was not restored.
+/// Says that this side is right after a restore: all Kumas are sent its state, and delete what it
+/// lacks. `None`: it was not restored.
 pub fn release(world: &World) -> Option<Op> {
     let restored = DataOwner::read(world).filter(|own| own.cluster != own.holder)?;
-    Some(DataOwner { cluster: restored.holder.clone(), ..restored }.write(world))
+    Some(
+        DataOwner {
+            cluster: restored.holder.clone(),
+            ..restored
+        }
+        .write(world),
+    )
 }

@@ -1,4 +1,5 @@
-//! The control plane's own access to AWS. The standard `AWS_*` variables set its credentials, its region and every address.
+//! The control plane's own access to AWS. The standard `AWS_*` variables set its credentials, its
+//! region and every address.
 
 use anyhow::Result;
 use ikada_aws::{Client, Environment, Provider, Url};
@@ -12,7 +13,11 @@ pub struct Aws {
 impl Default for Aws {
     fn default() -> Aws {
         let env = Environment::of_process();
-        Aws { client: Client::new(&env), own: Provider::new(env.clone()), env }
+        Aws {
+            client: Client::new(&env),
+            own: Provider::new(env.clone()),
+            env,
+        }
     }
 }
 
@@ -34,7 +39,10 @@ impl Aws {
 
     /// The address of a service, and the region for which its requests are signed.
     pub fn global(&self, service: Global) -> Result<(Url, &'static str)> {
-        let (is_china, is_government) = (self.region().starts_with("cn-"), self.region().starts_with("us-gov-"));
+        let (is_china, is_government) = (
+            self.region().starts_with("cn-"),
+            self.region().starts_with("us-gov-"),
+        );
         let (host, region) = match service {
             Global::Iam if is_china => ("iam.cn-north-1.amazonaws.com.cn", "cn-north-1"),
             Global::Iam if is_government => ("iam.us-gov.amazonaws.com", "us-gov-west-1"),
@@ -43,8 +51,19 @@ impl Aws {
             Global::Route53 if is_government => ("route53.us-gov.amazonaws.com", "us-gov-west-1"),
             Global::Route53 => ("route53.amazonaws.com", "us-east-1"),
         };
-        let variable = if matches!(service, Global::Iam) { "AWS_ENDPOINT_URL_IAM" } else { "AWS_ENDPOINT_URL_ROUTE_53" };
-        let set = self.env.get(variable).or_else(|| self.env.get("AWS_ENDPOINT_URL"));
-        Ok((set.map_or_else(|| format!("https://{host}/"), str::to_owned).parse()?, region))
+        let variable = if matches!(service, Global::Iam) {
+            "AWS_ENDPOINT_URL_IAM"
+        } else {
+            "AWS_ENDPOINT_URL_ROUTE_53"
+        };
+        let set = self
+            .env
+            .get(variable)
+            .or_else(|| self.env.get("AWS_ENDPOINT_URL"));
+        Ok((
+            set.map_or_else(|| format!("https://{host}/"), str::to_owned)
+                .parse()?,
+            region,
+        ))
     }
 }

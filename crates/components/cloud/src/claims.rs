@@ -9,32 +9,74 @@ use std::collections::BTreeMap;
 const TYPE: &str = "kuma.io/type";
 
 pub fn is_zone_proxy(principal: &Principal) -> bool {
-    principal.tags.get(TYPE).is_some_and(|kind| kind == "ingress" || kind == "egress")
+    principal
+        .tags
+        .get(TYPE)
+        .is_some_and(|kind| kind == "ingress" || kind == "egress")
 }
 
-/// The token binds all labels, because a MeshService may select by any. The proxy chooses the values of `free_labels` only.
+/// The token binds all labels, because a MeshService may select by any. The proxy chooses the
+/// values of `free_labels` only.
 pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<Value, String> {
     // An empty claim would allow any value.
-    let tag = |name: &str| principal.tags.get(name).filter(|value| !value.is_empty() && *value != "*").cloned();
+    let tag = |name: &str| {
+        principal
+            .tags
+            .get(name)
+            .filter(|value| !value.is_empty() && *value != "*")
+            .cloned()
+    };
     if let Some(other) = principal.tags.get(ZONE).filter(|other| *other != zone) {
-        return Err(format!("its tag {ZONE} is {other:?}, and this is zone {zone:?}"));
+        return Err(format!(
+            "its tag {ZONE} is {other:?}, and this is zone {zone:?}"
+        ));
     }
     match tag(TYPE) {
-        Some(kind) if is_zone_proxy(principal) => return Ok(json!(ZoneClaims { zone: zone.to_owned(), scope: vec![kind], renew_for: None })),
+        Some(kind) if is_zone_proxy(principal) => {
+            return Ok(json!(ZoneClaims {
+                zone: zone.to_owned(),
+                scope: vec![kind],
+                renew_for: None
+            }));
+        }
         Some(kind) if kind == "dataplane" => {}
-        _ => return Err(format!("it needs the tag {TYPE} with the value dataplane, ingress or egress")),
+        _ => {
+            return Err(format!(
+                "it needs the tag {TYPE} with the value dataplane, ingress or egress"
+            ));
+        }
     }
     let mesh = tag(MESH).ok_or_else(|| format!("it needs the tag {MESH}"))?;
-    let service = tag(TAG_SERVICE).or_else(|| tag(WORKLOAD)).ok_or_else(|| format!("it needs the tag {TAG_SERVICE} or {WORKLOAD}"))?;
+    let service = tag(TAG_SERVICE)
+        .or_else(|| tag(WORKLOAD))
+        .ok_or_else(|| format!("it needs the tag {TAG_SERVICE} or {WORKLOAD}"))?;
     let workload = tag(WORKLOAD).unwrap_or_default();
-    let mut labels: BTreeMap<_, _> = free_labels.iter().map(|name| (name.clone(), vec!["*".to_owned()])).collect();
-    // `ikada-dp join` gives these labels the name of the service. The empty value makes them optional.
-    for name in ["app"].into_iter().chain(workload.is_empty().then_some(WORKLOAD)) {
+    let mut labels: BTreeMap<_, _> = free_labels
+        .iter()
+        .map(|name| (name.clone(), vec!["*".to_owned()]))
+        .collect();
+    // `ikada-dp join` gives these labels the name of the service. The empty value makes them
+    // optional.
+    for name in ["app"]
+        .into_iter()
+        .chain(workload.is_empty().then_some(WORKLOAD))
+    {
         labels.insert(name.to_owned(), vec![service.clone(), String::new()]);
     }
-    let tags = principal.tags.iter().filter(|(name, _)| name.starts_with("kuma.io/") && ![TYPE, MESH, WORKLOAD, ZONE].contains(&name.as_str()));
-    let tags = tags.map(|(name, value)| (name.clone(), vec![value.clone()])).collect();
-    Ok(json!(DataplaneClaims { name: String::new(), mesh, tags, proxy_type: "dataplane".to_owned(), workload, labels: Some(labels) }))
+    let tags = principal.tags.iter().filter(|(name, _)| {
+        name.starts_with("kuma.io/") && ![TYPE, MESH, WORKLOAD, ZONE].contains(&name.as_str())
+    });
+    let tags = tags
+        .map(|(name, value)| (name.clone(), vec![value.clone()]))
+        .collect();
+    Ok(json!(DataplaneClaims {
+        name: String::new(),
+        mesh,
+        tags,
+        proxy_type: "dataplane".to_owned(),
+        workload,
+        labels: Some(labels)
+    }))
 }
 
 #[cfg(test)]
@@ -42,15 +84,31 @@ mod tests {
     use super::*;
 
     fn claims(tags: &str) -> Result<Value, String> {
-        let tags = tags.split(' ').filter_map(|tag| tag.split_once('=')).map(|(name, value)| (format!("kuma.io/{name}"), value.to_owned()));
-        of(&Principal { name: String::new(), tags: tags.collect() }, "east", &[])
+        let tags = tags
+            .split(' ')
+            .filter_map(|tag| tag.split_once('='))
+            .map(|(name, value)| (format!("kuma.io/{name}"), value.to_owned()));
+        of(
+            &Principal {
+                name: String::new(),
+                tags: tags.collect(),
+            },
+            "east",
+            &[],
+        )
     }
 
     #[test]
     fn a_role_must_name_its_type_mesh_and_service() {
-        assert_eq!(claims("type=egress zone=east").unwrap(), json!({"Zone": "east", "Scope": ["egress"]}));
+        assert_eq!(
+            claims("type=egress zone=east").unwrap(),
+            json!({"Zone": "east", "Scope": ["egress"]})
+        );
         let bound = claims("type=dataplane mesh=m service=web protocol=tcp").unwrap();
-        assert_eq!(bound["Tags"], json!({"kuma.io/protocol": ["tcp"], "kuma.io/service": ["web"]}));
+        assert_eq!(
+            bound["Tags"],
+            json!({"kuma.io/protocol": ["tcp"], "kuma.io/service": ["web"]})
+        );
         for (tags, said) in [
             ("mesh=m service=web", "kuma.io/type"),
             ("type=cp", "kuma.io/type"),

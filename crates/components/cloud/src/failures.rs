@@ -6,7 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A failure that is not repeated is forgotten after this time. Proxies and the writer of Route 53 retry sooner.
+/// A failure that is not repeated is forgotten after this time. Proxies and the writer of Route 53
+/// retry sooner.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
 /// The last failure of each task, until that task succeeds. The settings bound the number of tasks.
@@ -17,7 +18,10 @@ impl Failures {
     /// `task` completes the words "it cannot".
     pub(crate) fn record(&self, task: &str, failure: Option<String>) {
         match failure {
-            Some(reason) => self.0.lock().insert(task.to_owned(), (Instant::now(), reason)),
+            Some(reason) => self
+                .0
+                .lock()
+                .insert(task.to_owned(), (Instant::now(), reason)),
             None => self.0.lock().remove(task),
         };
     }
@@ -25,6 +29,9 @@ impl Failures {
     /// The tasks that fail, each with its reason.
     pub fn current(&self) -> Vec<(String, String)> {
         let all = self.0.lock();
-        all.iter().filter(|(_, (at, _))| at.elapsed() < REMEMBERED).map(|(task, (_, reason))| (task.clone(), reason.clone())).collect()
+        all.iter()
+            .filter(|(_, (at, _))| at.elapsed() < REMEMBERED)
+            .map(|(task, (_, reason))| (task.clone(), reason.clone()))
+            .collect()
     }
 }

@@ -1,4 +1,5 @@
-//! Bounds the calls to STS and the checks of signatures, which anybody can cause. A proof that turns out to be good costs its address nothing.
+//! Bounds the calls to STS and the checks of signatures, which anybody can cause. A proof that
+//! turns out to be good costs its address nothing.
 
 use parking_lot::Mutex;
 use std::{
@@ -19,7 +20,8 @@ const MAX_KNOWN: usize = 100_000;
 pub struct Throttle {
     /// The times at which all calls will be forgiven: by address, and for all under `None`.
     debts: Mutex<HashMap<Option<IpAddr>, Instant>>,
-    /// The addresses that have had a good proof. The limit for all does not apply to them, so strangers cannot lock them out.
+    /// The addresses that have had a good proof. The limit for all does not apply to them, so
+    /// strangers cannot lock them out.
     known: Mutex<HashSet<IpAddr>>,
 }
 
@@ -32,7 +34,10 @@ pub struct Permit<'a> {
 
 /// One machine usually has a whole /64.
 fn source(address: Option<IpAddr>) -> IpAddr {
-    match address.unwrap_or(Ipv6Addr::UNSPECIFIED.into()).to_canonical() {
+    match address
+        .unwrap_or(Ipv6Addr::UNSPECIFIED.into())
+        .to_canonical()
+    {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,
     }
@@ -41,7 +46,11 @@ fn source(address: Option<IpAddr>) -> IpAddr {
 impl Throttle {
     pub fn admit(&self, from: Option<IpAddr>, now: Instant) -> Option<Permit<'_>> {
         let source = source(from);
-        let limits = if self.known.lock().contains(&source) { 1 } else { 2 };
+        let limits = if self.known.lock().contains(&source) {
+            1
+        } else {
+            2
+        };
         let (mut debts, keys) = (self.debts.lock(), [Some(source), None]);
         debts.retain(|_, until| *until > now);
         let next = [0, 1].map(|at| *debts.get(&keys[at]).unwrap_or(&now) + INTERVALS[at]);
@@ -49,14 +58,26 @@ impl Throttle {
             return None;
         }
         debts.extend(keys.into_iter().zip(next).take(limits));
-        Some(Permit { throttle: self, source, limits })
+        Some(Permit {
+            throttle: self,
+            source,
+            limits,
+        })
     }
 }
 
 impl Permit<'_> {
     pub fn refund(self) {
-        for (key, interval) in [Some(self.source), None].into_iter().zip(INTERVALS).take(self.limits) {
-            self.throttle.debts.lock().entry(key).and_modify(|until| *until = until.checked_sub(interval).unwrap_or(*until));
+        for (key, interval) in [Some(self.source), None]
+            .into_iter()
+            .zip(INTERVALS)
+            .take(self.limits)
+        {
+            self.throttle
+                .debts
+                .lock()
+                .entry(key)
+                .and_modify(|until| *until = until.checked_sub(interval).unwrap_or(*until));
         }
         let mut known = self.throttle.known.lock();
         if known.len() >= MAX_KNOWN {
@@ -78,6 +99,11 @@ mod tests {
         assert_eq!((0..1000).filter_map(|_| admit(1, now)).count(), 20);
         assert_eq!((2..=255).filter_map(|host| admit(host, now)).count(), 180);
         assert!(admit(0, now).is_some());
-        assert_eq!((0..1000).filter_map(|_| admit(1, now + Duration::from_secs(3))).count(), 3);
+        assert_eq!(
+            (0..1000)
+                .filter_map(|_| admit(1, now + Duration::from_secs(3)))
+                .count(),
+            3
+        );
     }
 }

@@ -25,20 +25,35 @@ const LOOK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_s
 /// Time between two tries to hand over because of a full disk.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(10);
 
-/// Who votes next: as many of the learners that are ready as leave an odd number of voters, the longest members first.
+/// Who votes next: as many of the learners that are ready as leave an odd number of voters, the
+/// longest members first.
 pub(crate) fn next_voters(voters: &BTreeSet<u64>, ready: &[u64]) -> Option<BTreeSet<u64>> {
     let room = MAX_VOTERS.saturating_sub(voters.len());
     let mut take = ready.len().min(room);
     if (voters.len() + take).is_multiple_of(2) {
         take = take.checked_sub(1)?;
     }
-    (take > 0).then(|| voters.iter().copied().chain(ready.iter().copied().take(take)).collect())
+    (take > 0).then(|| {
+        voters
+            .iter()
+            .copied()
+            .chain(ready.iter().copied().take(take))
+            .collect()
+    })
 }
 
-/// Who can lead in the place of one whose disk is full: a voter that is up to date and has nothing to complain about.
+/// Who can lead in the place of one whose disk is full: a voter that is up to date and has nothing
+/// to complain about.
 fn successor(status: &RaftStatus, answers: &BTreeMap<u64, Answer>, lease: Duration) -> Option<u64> {
-    let well = |id: &u64| answers.get(id).is_some_and(|a| a.as_ref().is_ok_and(|(s, _)| s.alarms.is_empty()));
-    let others = status.members.iter().filter(|m| m.voter && m.member.id != status.node && caught_up(status, m, lease));
+    let well = |id: &u64| {
+        answers
+            .get(id)
+            .is_some_and(|a| a.as_ref().is_ok_and(|(s, _)| s.alarms.is_empty()))
+    };
+    let others = status
+        .members
+        .iter()
+        .filter(|m| m.voter && m.member.id != status.node && caught_up(status, m, lease));
     others.map(|m| m.member.id).find(well)
 }
 
@@ -49,9 +64,23 @@ struct Stability(BTreeMap<u64, u32>);
 impl Stability {
     /// Learners that have been ready for long enough.
     fn look(&mut self, status: &RaftStatus, lease: Duration) -> Vec<u64> {
-        let ready = status.members.iter().filter(|m| !m.voter && m.member.wants_vote && caught_up(status, m, lease));
-        self.0 = ready.map(|m| (m.member.id, self.0.get(&m.member.id).map_or(1, |n| n.saturating_add(1)))).collect();
-        self.0.iter().filter(|(_, n)| **n >= STABLE).map(|(id, _)| *id).collect()
+        let ready = status
+            .members
+            .iter()
+            .filter(|m| !m.voter && m.member.wants_vote && caught_up(status, m, lease));
+        self.0 = ready
+            .map(|m| {
+                (
+                    m.member.id,
+                    self.0.get(&m.member.id).map_or(1, |n| n.saturating_add(1)),
+                )
+            })
+            .collect();
+        self.0
+            .iter()
+            .filter(|(_, n)| **n >= STABLE)
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
@@ -59,7 +88,11 @@ impl NodeContext {
     /// Looks after the cluster for as long as this node leads.
     pub(crate) async fn run_autopilot(self: Arc<Self>, stop: CancellationToken) {
         let mut leads = self.store.leadership();
-        let look = self.settings.heartbeat.saturating_mul(2).clamp(LOOK.0, LOOK.1);
+        let look = self
+            .settings
+            .heartbeat
+            .saturating_mul(2)
+            .clamp(LOOK.0, LOOK.1);
         let failures = LogLimit::default();
         loop {
             tokio::select! {
@@ -91,17 +124,25 @@ impl NodeContext {
                 if status.role != Role::Leader || status.joint {
                     continue;
                 }
-                if self.store.full_disk().is_some() && handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER_AGAIN) {
+                if self.store.full_disk().is_some()
+                    && handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER_AGAIN)
+                {
                     handed_over = Some(Instant::now());
                     self.leave_full_disk(&status).await;
                     continue;
                 }
                 let ready = stability.look(&status, self.settings.election.1);
-                let Some(next) = next_voters(&voters(&status), &ready) else { continue };
+                let Some(next) = next_voters(&voters(&status), &ready) else {
+                    continue;
+                };
                 // Somebody changes the members just now: look again later.
-                let Ok(_turn) = self.turn.try_lock() else { continue };
+                let Ok(_turn) = self.turn.try_lock() else {
+                    continue;
+                };
                 match self.store.set_voters(next.clone(), false).await {
-                    Ok(()) => tracing::info!(voters = ?next, "promoted learners that have caught up"),
+                    Ok(()) => {
+                        tracing::info!(voters = ?next, "promoted learners that have caught up")
+                    }
                     Err(e) => {
                         if let Some(more) = failures.take() {
                             tracing::info!(more, "learners are not promoted yet: {e}");
@@ -114,12 +155,22 @@ impl NodeContext {
 
     /// A leader without space stops the writes of all; a follower without space stops nobody's.
     async fn leave_full_disk(self: &Arc<Self>, status: &RaftStatus) {
-        let Some(to) = successor(status, &ask_all(self, status, false).await, self.settings.election.1) else { return };
+        let Some(to) = successor(
+            status,
+            &ask_all(self, status, false).await,
+            self.settings.election.1,
+        ) else {
+            return;
+        };
         // Somebody changes the members just now: look again later.
-        let Ok(_turn) = self.turn.try_lock() else { return };
+        let Ok(_turn) = self.turn.try_lock() else {
+            return;
+        };
         match self.store.transfer_leader(Some(to)).await {
             Ok(leader) => tracing::warn!("the disk of this node is full: node {leader} leads now"),
-            Err(e) => tracing::warn!("the disk of this node is full, and node {to} did not take over yet: {e}"),
+            Err(e) => tracing::warn!(
+                "the disk of this node is full, and node {to} did not take over yet: {e}"
+            ),
         }
     }
 
@@ -178,7 +229,11 @@ mod tests {
             (&[1, 2, 3], &[], None),
             (&[1, 2], &[], None),
         ] {
-            assert_eq!(next_voters(&set(voters), ready), next.map(set), "{voters:?} {ready:?}");
+            assert_eq!(
+                next_voters(&set(voters), ready),
+                next.map(set),
+                "{voters:?} {ready:?}"
+            );
         }
     }
 
@@ -186,17 +241,43 @@ mod tests {
     fn who_leads_in_the_place_of_a_full_disk() {
         let lease = Duration::from_millis(600);
         let member = |id: u64, voter, matched: u64| MemberStatus {
-            member: Member { id, address: "a:1".into(), name: String::new(), wants_vote: voter, format: 1 },
+            member: Member {
+                id,
+                address: "a:1".into(),
+                name: String::new(),
+                wants_vote: voter,
+                format: 1,
+            },
             voter,
-            progress: Some(Progress { matched: Some(matched), last_ack: Some(Duration::from_millis(10)) }),
+            progress: Some(Progress {
+                matched: Some(matched),
+                last_ack: Some(Duration::from_millis(10)),
+            }),
         };
-        let mut status =
-            status(vec![member(1, true, 1000), member(2, true, 800), member(3, true, 1000), member(4, false, 1000), member(5, true, 990)]);
-        let answer = |alarm: Option<&str>| Ok((NodeStatus { alarms: alarm.into_iter().map(str::to_owned).collect(), ..NodeStatus::default() }, None));
+        let mut status = status(vec![
+            member(1, true, 1000),
+            member(2, true, 800),
+            member(3, true, 1000),
+            member(4, false, 1000),
+            member(5, true, 990),
+        ]);
+        let answer = |alarm: Option<&str>| {
+            Ok((
+                NodeStatus {
+                    alarms: alarm.into_iter().map(str::to_owned).collect(),
+                    ..NodeStatus::default()
+                },
+                None,
+            ))
+        };
         let mut answers: BTreeMap<u64, Answer> = (1..=5).map(|id| (id, answer(None))).collect();
         assert_eq!(successor(&status, &answers, lease), Some(3), "2 lags");
         answers.insert(3, answer(Some("no space left")));
-        assert_eq!(successor(&status, &answers, lease), Some(5), "4 has no vote");
+        assert_eq!(
+            successor(&status, &answers, lease),
+            Some(5),
+            "4 has no vote"
+        );
         answers.insert(5, Err("no answer".to_owned()));
         assert_eq!(successor(&status, &answers, lease), None);
         status.members.truncate(1);
@@ -208,9 +289,18 @@ mod tests {
         let lease = Duration::from_millis(600);
         let status = |lag: u64, ack: Option<u64>, wants_vote: bool| {
             status(vec![MemberStatus {
-                member: Member { id: 2, address: "a:1".into(), name: String::new(), wants_vote, format: 1 },
+                member: Member {
+                    id: 2,
+                    address: "a:1".into(),
+                    name: String::new(),
+                    wants_vote,
+                    format: 1,
+                },
                 voter: false,
-                progress: Some(Progress { matched: Some(1000 - lag), last_ack: ack.map(Duration::from_millis) }),
+                progress: Some(Progress {
+                    matched: Some(1000 - lag),
+                    last_ack: ack.map(Duration::from_millis),
+                }),
             }])
         };
         let mut s = Stability::default();
@@ -222,7 +312,11 @@ mod tests {
             assert!(s.look(&status(0, Some(10), true), lease).is_empty());
         }
         assert_eq!(s.look(&status(0, Some(10), true), lease), [2]);
-        for bad in [status(0, Some(601), true), status(0, None, true), status(0, Some(1), false)] {
+        for bad in [
+            status(0, Some(601), true),
+            status(0, None, true),
+            status(0, Some(1), false),
+        ] {
             assert!(s.look(&bad, lease).is_empty());
         }
     }

@@ -7,7 +7,8 @@ use std::{fmt, str::FromStr};
 /// End of every name.
 const DOMAIN: &str = "peer.ikada";
 
-/// Whom a client calls, as the server name of its greeting says. Who answers is told by the certificate, not by this.
+/// Whom a client calls, as the server name of its greeting says. Who answers is told by the
+/// certificate, not by this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Called {
     /// A node of a cluster, by another one.
@@ -38,12 +39,18 @@ impl FromStr for Called {
         if name == DOMAIN {
             return Ok(Called::Somebody);
         }
-        let rest = name.strip_suffix(DOMAIN).and_then(|n| n.strip_suffix('.')).ok_or(())?;
+        let rest = name
+            .strip_suffix(DOMAIN)
+            .and_then(|n| n.strip_suffix('.'))
+            .ok_or(())?;
         if rest == "join" {
             return Ok(Called::Host);
         }
         match rest.strip_prefix("node-").and_then(|n| n.split_once('.')) {
-            Some((node, cluster)) => Ok(Called::Node(NodeName { cluster: cluster.parse().map_err(|_| ())?, node: node.parse().map_err(|_| ())? })),
+            Some((node, cluster)) => Ok(Called::Node(NodeName {
+                cluster: cluster.parse().map_err(|_| ())?,
+                node: node.parse().map_err(|_| ())?,
+            })),
             None => rest.parse().map(Called::Member).map_err(|_| ()),
         }
     }
@@ -56,12 +63,27 @@ mod tests {
     #[test]
     fn whom_a_greeting_names() {
         let cluster = ClusterId([0xab; 16]);
-        for called in [Called::Node(NodeName { cluster, node: 57 }), Called::Member(cluster), Called::Host, Called::Somebody] {
+        for called in [
+            Called::Node(NodeName { cluster, node: 57 }),
+            Called::Member(cluster),
+            Called::Host,
+            Called::Somebody,
+        ] {
             let name = called.to_string();
-            assert!(tokio_rustls::rustls::pki_types::ServerName::try_from(name.clone()).is_ok(), "{name}");
+            assert!(
+                tokio_rustls::rustls::pki_types::ServerName::try_from(name.clone()).is_ok(),
+                "{name}"
+            );
             assert_eq!(name.parse(), Ok(called));
         }
-        for other in ["", "example.org", "x.peer.ikada", "node-x.peer.ikada", "node-1.x.peer.ikada", "xpeer.ikada"] {
+        for other in [
+            "",
+            "example.org",
+            "x.peer.ikada",
+            "node-x.peer.ikada",
+            "node-1.x.peer.ikada",
+            "xpeer.ikada",
+        ] {
             assert_eq!(other.parse::<Called>(), Err(()), "{other}");
         }
     }

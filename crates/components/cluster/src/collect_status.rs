@@ -19,12 +19,15 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// How long a member may take to say how it is. With a slower profile it gets as long as Raft gives it, up to the maximum.
+/// How long a member may take to say how it is. With a slower profile it gets as long as Raft gives
+/// it, up to the maximum.
 const ANSWER: Duration = Duration::from_secs(1);
 const MAX_ANSWER: Duration = Duration::from_secs(10);
-/// The error of a member that may only be slow contains this, whether the connection or the call has timed out.
+/// The error of a member that may only be slow contains this, whether the connection or the call
+/// has timed out.
 const TIMED_OUT: &str = "no answer within";
-/// Calls of which a round trip is measured, so many that one that was late is not the 99th percentile; and the most time for them.
+/// Calls of which a round trip is measured, so many that one that was late is not the 99th
+/// percentile; and the most time for them.
 const MEASURED_CALLS: usize = 200;
 const MEASURE: Duration = Duration::from_secs(8);
 
@@ -38,7 +41,14 @@ fn shown_role(role: Role) -> NodeRole {
 }
 
 fn role(text: &str) -> Option<NodeRole> {
-    [NodeRole::Leader, NodeRole::Follower, NodeRole::Candidate, NodeRole::Learner].into_iter().find(|r| r.as_str() == text)
+    [
+        NodeRole::Leader,
+        NodeRole::Follower,
+        NodeRole::Candidate,
+        NodeRole::Learner,
+    ]
+    .into_iter()
+    .find(|r| r.as_str() == text)
 }
 
 fn ms(d: Duration) -> u64 {
@@ -50,17 +60,33 @@ fn nanos(d: Duration) -> u64 {
 }
 
 fn percentiles(p: &ikada_raft::Percentiles) -> Percentiles {
-    Percentiles { count: p.count, p50: nanos(p.p50), p99: nanos(p.p99), max: nanos(p.max) }
+    Percentiles {
+        count: p.count,
+        p50: nanos(p.p50),
+        p99: nanos(p.p99),
+        max: nanos(p.max),
+    }
 }
 
 /// What this node knows of itself.
 pub(crate) async fn own_status(shared: &Arc<NodeContext>, measure: bool) -> NodeStatus {
-    let round_trips = if measure { round_trips(shared).await } else { Vec::new() };
+    let round_trips = if measure {
+        round_trips(shared).await
+    } else {
+        Vec::new()
+    };
     let status = shared.store.status();
-    let expires = shared.tls.validity().and_then(|v| v.not_after.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let expires = shared
+        .tls
+        .validity()
+        .and_then(|v| v.not_after.duration_since(SystemTime::UNIX_EPOCH).ok());
     let progress = status.members.iter().filter_map(|m| {
         let p = m.progress?;
-        Some(Progress { node: m.member.id, matched: p.matched, last_ack_ms: p.last_ack.map(ms) })
+        Some(Progress {
+            node: m.member.id,
+            matched: p.matched,
+            last_ack_ms: p.last_ack.map(ms),
+        })
     });
     NodeStatus {
         node: status.node,
@@ -78,17 +104,31 @@ pub(crate) async fn own_status(shared: &Arc<NodeContext>, measure: bool) -> Node
         round_trips,
         unwritable: status.unwritable.unwrap_or_default(),
         alarms: status.alarms,
-        digests: shared.store.digests().into_iter().map(|(index, digest)| Digest { index, digest }).collect(),
+        digests: shared
+            .store
+            .digests()
+            .into_iter()
+            .map(|(index, digest)| Digest { index, digest })
+            .collect(),
     }
 }
 
 /// Measures the round trip to every other member, over a connection that is open already.
 async fn round_trips(shared: &Arc<NodeContext>) -> Vec<RoundTrip> {
-    let others: Vec<Member> = shared.store.status().members.into_iter().map(|m| m.member).filter(|m| m.id != shared.node()).collect();
+    let others: Vec<Member> = shared
+        .store
+        .status()
+        .members
+        .into_iter()
+        .map(|m| m.member)
+        .filter(|m| m.id != shared.node())
+        .collect();
     let measured = others.iter().map(|m| async {
         let mut times = Vec::new();
         let measuring = async {
-            let Ok(mut peer) = shared.call(&m.address, m.id).await else { return };
+            let Ok(mut peer) = shared.call(&m.address, m.id).await else {
+                return;
+            };
             for call in 0..=MEASURED_CALLS {
                 match peer.status(false, ANSWER).await {
                     // The first one also settles the connection.
@@ -100,9 +140,22 @@ async fn round_trips(shared: &Arc<NodeContext>) -> Vec<RoundTrip> {
         };
         timeout(MEASURE, measuring).await.ok();
         times.sort_unstable();
-        let at = |percent: usize| times.get((times.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0);
+        let at = |percent: usize| {
+            times
+                .get((times.len() * percent).div_ceil(100).saturating_sub(1))
+                .copied()
+                .unwrap_or(0)
+        };
         let count = u64::try_from(times.len()).unwrap_or(u64::MAX);
-        RoundTrip { node: m.id, time: Some(Percentiles { count, p50: at(50), p99: at(99), max: at(100) }) }
+        RoundTrip {
+            node: m.id,
+            time: Some(Percentiles {
+                count,
+                p50: at(50),
+                p99: at(99),
+                max: at(100),
+            }),
+        }
     });
     join_all(measured).await
 }
@@ -118,51 +171,100 @@ impl NodeContext {
 }
 
 /// Asks every member, all at once.
-pub(crate) async fn ask_all(shared: &Arc<NodeContext>, status: &RaftStatus, measure: bool) -> BTreeMap<u64, Answer> {
-    let within = if measure { MEASURE + ANSWER } else { shared.answer_timeout() };
-    let asked = status.members.iter().map(|m| &m.member).map(|m| async move {
-        if m.id == shared.node() {
-            return (m.id, Ok((own_status(shared, measure).await, None)));
-        }
-        let call = async {
-            let mut peer = shared.call(&m.address, m.id).await.map_err(|e| e.to_string())?;
-            // Twice: the first call also settles the connection.
-            peer.status(false, 2 * within).await.map_err(|e| e.message().to_owned())?;
-            let (status, took) = peer.status(measure, 2 * within).await.map_err(|e| e.message().to_owned())?;
-            Ok((status, Some(took)))
-        };
-        let answer = timeout(within, call).await.unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())));
-        (m.id, answer)
-    });
+pub(crate) async fn ask_all(
+    shared: &Arc<NodeContext>,
+    status: &RaftStatus,
+    measure: bool,
+) -> BTreeMap<u64, Answer> {
+    let within = if measure {
+        MEASURE + ANSWER
+    } else {
+        shared.answer_timeout()
+    };
+    let asked = status
+        .members
+        .iter()
+        .map(|m| &m.member)
+        .map(|m| async move {
+            if m.id == shared.node() {
+                return (m.id, Ok((own_status(shared, measure).await, None)));
+            }
+            let call = async {
+                let mut peer = shared
+                    .call(&m.address, m.id)
+                    .await
+                    .map_err(|e| e.to_string())?;
+                // Twice: the first call also settles the connection.
+                peer.status(false, 2 * within)
+                    .await
+                    .map_err(|e| e.message().to_owned())?;
+                let (status, took) = peer
+                    .status(measure, 2 * within)
+                    .await
+                    .map_err(|e| e.message().to_owned())?;
+                Ok((status, Some(took)))
+            };
+            let answer = timeout(within, call)
+                .await
+                .unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())));
+            (m.id, answer)
+        });
     join_all(asked).await.into_iter().collect()
 }
 
 /// The whole status.
-pub(crate) async fn cluster_status(shared: &Arc<NodeContext>, warnings: Vec<String>) -> ClusterStatus {
+pub(crate) async fn cluster_status(
+    shared: &Arc<NodeContext>,
+    warnings: Vec<String>,
+) -> ClusterStatus {
     let status = shared.store.status();
     let answers = ask_all(shared, &status, false).await;
     // Where nobody tells this node who leads, a member that answered may know better.
-    let claims = |a: &Answer| a.as_ref().ok().filter(|(s, _)| s.role == NodeRole::Leader.as_str()).map(|(s, _)| (s.term, s.node));
+    let claims = |a: &Answer| {
+        a.as_ref()
+            .ok()
+            .filter(|(s, _)| s.role == NodeRole::Leader.as_str())
+            .map(|(s, _)| (s.term, s.node))
+    };
     let claimed = answers.values().filter_map(claims).max();
     let lease = shared.settings.election.1;
-    let leader = match claimed.map(|(_, node)| node).or(cluster::leader(&shared.store.contact())) {
+    let leader = match claimed
+        .map(|(_, node)| node)
+        .or(cluster::leader(&shared.store.contact()))
+    {
         Some(node) if has_quorum(&status, node, &answers, lease) => Some(node),
-        // The leader or its followers may only be slow. A linearizable read succeeds only if a quorum follows the leader.
+        // The leader or its followers may only be slow. A linearizable read succeeds only if a
+        // quorum follows the leader.
         Some(node) if may_have_quorum(&status, node, &answers) => {
-            let is_confirmed = timeout(2 * shared.answer_timeout(), shared.store.linearizable()).await.is_ok_and(|read| read.is_ok());
+            let is_confirmed = timeout(2 * shared.answer_timeout(), shared.store.linearizable())
+                .await
+                .is_ok_and(|read| read.is_ok());
             shared.store.contact().leader.filter(|_| is_confirmed)
         }
         _ => None,
     };
     let abandoned = shared.succession.abandoned.lock().clone();
-    let warnings = [abandoned.iter().map(ToString::to_string).collect(), shared.capability_warnings(), warnings].concat();
-    ClusterStatus { abandoned, ..summarize(&status, (leader, lease), &answers, shared.now(), warnings) }
+    let warnings = [
+        abandoned.iter().map(ToString::to_string).collect(),
+        shared.capability_warnings(),
+        warnings,
+    ]
+    .concat();
+    ClusterStatus {
+        abandoned,
+        ..summarize(&status, (leader, lease), &answers, shared.now(), warnings)
+    }
 }
 
 /// How long ago a member answered the Raft messages of a leader, as that leader has told.
 fn last_ack(answers: &BTreeMap<u64, Answer>, leader: u64, member: u64) -> Option<Duration> {
     let (of_leader, _) = answers.get(&leader)?.as_ref().ok()?;
-    of_leader.progress.iter().find(|progress| progress.node == member)?.last_ack_ms.map(Duration::from_millis)
+    of_leader
+        .progress
+        .iter()
+        .find(|progress| progress.node == member)?
+        .last_ack_ms
+        .map(Duration::from_millis)
 }
 
 fn is_quorum(status: &RaftStatus, counts: impl Fn(u64) -> bool) -> bool {
@@ -172,7 +274,8 @@ fn is_quorum(status: &RaftStatus, counts: impl Fn(u64) -> bool) -> bool {
 
 /// Whether the leader has just failed to connect to a member, which is newer than any ACK.
 fn is_lost(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, member: u64) -> bool {
-    leader == status.node && matches!(answers.get(&member), Some(Err(error)) if !error.contains(TIMED_OUT))
+    leader == status.node
+        && matches!(answers.get(&member), Some(Err(error)) if !error.contains(TIMED_OUT))
 }
 
 fn may_have_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>) -> bool {
@@ -180,15 +283,30 @@ fn may_have_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Ans
 }
 
 /// Whether a quorum has acknowledged a leader within the lease.
-fn has_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, lease: Duration) -> bool {
-    is_quorum(status, |id| !is_lost(status, leader, answers, id) && last_ack(answers, leader, id).is_some_and(|ago| ago <= lease))
+fn has_quorum(
+    status: &RaftStatus,
+    leader: u64,
+    answers: &BTreeMap<u64, Answer>,
+    lease: Duration,
+) -> bool {
+    is_quorum(status, |id| {
+        !is_lost(status, leader, answers, id)
+            && last_ack(answers, leader, id).is_some_and(|ago| ago <= lease)
+    })
 }
 
-/// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their alarm.
+/// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their
+/// alarm.
 fn unwritable(answer: &Answer) -> Option<&str> {
     let (s, _) = answer.as_ref().ok()?;
-    let full = || s.alarms.iter().find(|alarm| alarm.starts_with("no space left on the disk"));
-    Some(s.unwritable.as_str()).filter(|why| !why.is_empty()).or_else(|| full().map(String::as_str))
+    let full = || {
+        s.alarms
+            .iter()
+            .find(|alarm| alarm.starts_with("no space left on the disk"))
+    };
+    Some(s.unwritable.as_str())
+        .filter(|why| !why.is_empty())
+        .or_else(|| full().map(String::as_str))
 }
 
 /// Puts together what the members said. The leader is one that has a quorum.
@@ -199,16 +317,24 @@ fn summarize(
     now: Timestamp,
     further_warnings: Vec<String>,
 ) -> ClusterStatus {
-    let of_leader = leader.and_then(|l| answers.get(&l)?.as_ref().ok()).map(|(s, _)| s);
+    let of_leader = leader
+        .and_then(|l| answers.get(&l)?.as_ref().ok())
+        .map(|(s, _)| s);
     let members: Vec<MemberInfo> = status
         .members
         .iter()
         .map(|m| {
             let id = m.member.id;
             let answer = answers.get(&id).and_then(|a| a.as_ref().ok());
-            let is_heard = leader.is_some_and(|leader| leader == id || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease));
+            let is_heard = leader.is_some_and(|leader| {
+                leader == id || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease)
+            });
             let is_slow = |error: &&String| is_heard && error.contains(TIMED_OUT);
-            let error = answers.get(&id).and_then(|a| a.as_ref().err()).filter(|error| !is_slow(error)).cloned();
+            let error = answers
+                .get(&id)
+                .and_then(|a| a.as_ref().err())
+                .filter(|error| !is_slow(error))
+                .cloned();
             let progress = of_leader.and_then(|l| l.progress.iter().find(|p| p.node == id));
             let said = answer.and_then(|(s, _)| role(&s.role));
             let assumed = if leader == Some(id) {
@@ -227,78 +353,149 @@ fn summarize(
                 wants_vote: m.member.wants_vote,
                 reachable: error.is_none(),
                 error,
-                round_trip_ms: answer.and_then(|(_, took)| *took).map(|took| took.as_secs_f64() * 1000.0),
+                round_trip_ms: answer
+                    .and_then(|(_, took)| *took)
+                    .map(|took| took.as_secs_f64() * 1000.0),
                 lag: of_leader.and_then(|l| Some(l.last_log.saturating_sub(progress?.matched?))),
-                last_contact_ms: progress.filter(|_| leader != Some(id)).and_then(|p| p.last_ack_ms),
+                last_contact_ms: progress
+                    .filter(|_| leader != Some(id))
+                    .and_then(|p| p.last_ack_ms),
                 applied: answer.map(|(s, _)| s.applied),
                 version: answer.map(|(s, _)| s.version.clone()),
-                format: answer.and_then(|(s, _)| u16::try_from(s.format).ok()).unwrap_or(m.member.format),
+                format: answer
+                    .and_then(|(s, _)| u16::try_from(s.format).ok())
+                    .unwrap_or(m.member.format),
                 alarms: answer.map(|(s, _)| s.alarms.clone()).unwrap_or_default(),
-                certificate_expires: answer
-                    .filter(|(s, _)| s.certificate_expires > 0)
-                    .map(|(s, _)| Timestamp(s.certificate_expires.saturating_mul(1_000_000_000)).to_string()),
+                certificate_expires: answer.filter(|(s, _)| s.certificate_expires > 0).map(
+                    |(s, _)| {
+                        Timestamp(s.certificate_expires.saturating_mul(1_000_000_000)).to_string()
+                    },
+                ),
             }
         })
         .collect();
     let expired = |id: u64| {
-        let at = answers.get(&id).and_then(|a| a.as_ref().ok()).map_or(0, |(s, _)| s.certificate_expires);
+        let at = answers
+            .get(&id)
+            .and_then(|a| a.as_ref().ok())
+            .map_or(0, |(s, _)| s.certificate_expires);
         at > 0 && at <= now.seconds()
     };
     let mut warnings = Vec::new();
     if members.is_empty() {
         warnings.push(
-            "this node has joined, and no leader has reached it yet: check that the other members can connect to the address it advertises"
+            "this node has joined, and no leader has reached it yet: check that the other members \
+             can connect to the address it advertises"
                 .to_owned(),
         );
     } else if leader.is_none() {
         warnings.push(no_majority(status));
     }
     let voters = members.iter().filter(|m| m.voter).map(|m| m.id).collect();
-    let waiting: Vec<u64> = members.iter().filter(|m| !m.voter && m.wants_vote && m.reachable).map(|m| m.id).collect();
+    let waiting: Vec<u64> = members
+        .iter()
+        .filter(|m| !m.voter && m.wants_vote && m.reachable)
+        .map(|m| m.id)
+        .collect();
     let (next, ready) = (next_voters(&voters, &waiting), voters.len());
     let label = |m: &MemberInfo| match m.name.as_str() {
         "" => format!("node {} ({})", m.id, m.address),
         name => format!("node {} ({name}, {})", m.id, m.address),
     };
     for m in &members {
-        let never = of_leader.is_some_and(|l| l.progress.iter().any(|p| p.node == m.id && p.matched.is_none()));
-        if let Some(twin) = members.iter().find(|o| o.id > m.id && o.address == m.address && !m.reachable) {
-            warnings.push(format!("{} was replaced by node {} at the same address: `ikadactl cluster remove {}`", label(m), twin.id, m.id));
+        let never = of_leader.is_some_and(|l| {
+            l.progress
+                .iter()
+                .any(|p| p.node == m.id && p.matched.is_none())
+        });
+        if let Some(twin) = members
+            .iter()
+            .find(|o| o.id > m.id && o.address == m.address && !m.reachable)
+        {
+            warnings.push(format!(
+                "{} was replaced by node {} at the same address: `ikadactl cluster remove {}`",
+                label(m),
+                twin.id,
+                m.id
+            ));
         } else if !m.reachable && never && !m.voter {
-            warnings.push(format!("{} has joined but never came up: start it again, or `ikadactl cluster remove {}`", label(m), m.id));
+            warnings.push(format!(
+                "{} has joined but never came up: start it again, or `ikadactl cluster remove {}`",
+                label(m),
+                m.id
+            ));
         } else if let Some(e) = m.error.as_ref().filter(|_| !m.reachable) {
             warnings.push(format!("{} does not answer: {e}", label(m)));
         }
         if m.reachable && m.version.is_none() {
-            warnings.push(format!("{} follows Raft, but was too slow to report its status", label(m)));
+            warnings.push(format!(
+                "{} follows Raft, but was too slow to report its status",
+                label(m)
+            ));
         }
-        warnings.extend(m.alarms.iter().map(|alarm| format!("{}: {alarm}", label(m))));
+        warnings.extend(
+            m.alarms
+                .iter()
+                .map(|alarm| format!("{}: {alarm}", label(m))),
+        );
         if expired(m.id) {
-            warnings.push(format!("the certificate of {} has expired: check its clock and its disk", label(m)));
+            warnings.push(format!(
+                "the certificate of {} has expired: check its clock and its disk",
+                label(m)
+            ));
         }
         if m.reachable && m.lag.is_some_and(|lag| lag > MAX_PROMOTION_LAG) {
-            warnings.push(format!("{} is {} entries behind", label(m), m.lag.unwrap_or_default()));
+            warnings.push(format!(
+                "{} is {} entries behind",
+                label(m),
+                m.lag.unwrap_or_default()
+            ));
         }
         if waiting.contains(&m.id) {
             warnings.push(match next.as_ref().unwrap_or(&voters) {
                 next if next.contains(&m.id) => format!("{} will be promoted to voter", label(m)),
-                next if next.len() >= MAX_VOTERS => format!("{} stays a learner: {} voters are enough", label(m), next.len()),
-                _ => format!("{} will be promoted when one more node joins, to keep the number of voters odd", label(m)),
+                next if next.len() >= MAX_VOTERS => format!(
+                    "{} stays a learner: {} voters are enough",
+                    label(m),
+                    next.len()
+                ),
+                _ => format!(
+                    "{} will be promoted when one more node joins, to keep the number of voters \
+                     odd",
+                    label(m)
+                ),
             });
         }
     }
     if ready > 0 && ready.is_multiple_of(2) {
-        warnings.push(format!("{ready} voters tolerate no more failures than {}: let one more node join, or remove one", ready - 1));
+        warnings.push(format!(
+            "{ready} voters tolerate no more failures than {}: let one more node join, or remove \
+             one",
+            ready - 1
+        ));
     }
     let mut versions: Vec<&String> = members.iter().filter_map(|m| m.version.as_ref()).collect();
     versions.sort();
     versions.dedup();
     if versions.len() > 1 {
-        warnings.push(format!("the nodes run different versions: {versions:?}; finish the upgrade"));
+        warnings.push(format!(
+            "the nodes run different versions: {versions:?}; finish the upgrade"
+        ));
     }
     warnings.extend(further_warnings);
-    let unwritable = answers.iter().filter_map(|(id, answer)| Some((*id, unwritable(answer)?))).collect();
-    let health = cluster::health(&members, &Commits { leader, unwritable, max_lag: MAX_PROMOTION_LAG }, warnings.len());
+    let unwritable = answers
+        .iter()
+        .filter_map(|(id, answer)| Some((*id, unwritable(answer)?)))
+        .collect();
+    let health = cluster::health(
+        &members,
+        &Commits {
+            leader,
+            unwritable,
+            max_lag: MAX_PROMOTION_LAG,
+        },
+        warnings.len(),
+    );
     ClusterStatus {
         cluster: status.cluster.to_string(),
         node: status.node,
@@ -318,7 +515,13 @@ mod tests {
 
     fn status(voters: &[u64], learners: &[u64]) -> RaftStatus {
         let member = |id: &u64, voter| MemberStatus {
-            member: Member { id: *id, address: format!("h{id}:1"), name: format!("n{id}"), wants_vote: true, format: 1 },
+            member: Member {
+                id: *id,
+                address: format!("h{id}:1"),
+                name: format!("n{id}"),
+                wants_vote: true,
+                format: 1,
+            },
             voter,
             progress: None,
         };
@@ -332,7 +535,11 @@ mod tests {
             committed: 50,
             applied: 50,
             snapshot: None,
-            members: voters.iter().map(|id| member(id, true)).chain(learners.iter().map(|id| member(id, false))).collect(),
+            members: voters
+                .iter()
+                .map(|id| member(id, true))
+                .chain(learners.iter().map(|id| member(id, false)))
+                .collect(),
             membership_at: 0,
             joint: false,
             last_quorum_ack: None,
@@ -342,8 +549,20 @@ mod tests {
     }
 
     fn answer(node: u64, leader: bool) -> Answer {
-        let progress = |node, matched| Progress { node, matched, last_ack_ms: Some(5) };
-        let progress = if leader { vec![progress(1, Some(50)), progress(2, Some(48)), progress(3, None)] } else { Vec::new() };
+        let progress = |node, matched| Progress {
+            node,
+            matched,
+            last_ack_ms: Some(5),
+        };
+        let progress = if leader {
+            vec![
+                progress(1, Some(50)),
+                progress(2, Some(48)),
+                progress(3, None),
+            ]
+        } else {
+            Vec::new()
+        };
         let role = if leader { "leader" } else { "follower" };
         Ok((
             NodeStatus {
@@ -362,23 +581,79 @@ mod tests {
 
     #[test]
     fn a_dead_voter_is_seen_and_counted() {
-        let answers = BTreeMap::from([(1, answer(1, true)), (2, answer(2, false)), (3, Err("refused".to_owned()))]);
-        let s = summarize(&status(&[1, 2, 3], &[]), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new());
+        let answers = BTreeMap::from([
+            (1, answer(1, true)),
+            (2, answer(2, false)),
+            (3, Err("refused".to_owned())),
+        ]);
+        let s = summarize(
+            &status(&[1, 2, 3], &[]),
+            (Some(1), ANSWER),
+            &answers,
+            Timestamp(0),
+            Vec::new(),
+        );
         let h = &s.health;
-        assert_eq!((h.healthy, h.writable, h.voters, h.reachable_voters, h.tolerates), (false, true, 3, 2, 0));
-        assert_eq!((s.members[1].lag, s.members[1].last_contact_ms, s.members[0].last_contact_ms), (Some(2), Some(5), None));
+        assert_eq!(
+            (
+                h.healthy,
+                h.writable,
+                h.voters,
+                h.reachable_voters,
+                h.tolerates
+            ),
+            (false, true, 3, 2, 0)
+        );
+        assert_eq!(
+            (
+                s.members[1].lag,
+                s.members[1].last_contact_ms,
+                s.members[0].last_contact_ms
+            ),
+            (Some(2), Some(5), None)
+        );
         assert_eq!(s.warnings, ["node 3 (n3, h3:1) does not answer: refused"]);
-        let answers = BTreeMap::from([(1, answer(1, false)), (2, Err(String::new())), (3, Err(String::new()))]);
-        let s = summarize(&status(&[1, 2, 3], &[]), (None, ANSWER), &answers, Timestamp(0), Vec::new());
-        assert!(!s.health.writable && s.warnings[0].contains("recover") && s.health.summary.contains("1 of 3"), "{s:?}");
+        let answers = BTreeMap::from([
+            (1, answer(1, false)),
+            (2, Err(String::new())),
+            (3, Err(String::new())),
+        ]);
+        let s = summarize(
+            &status(&[1, 2, 3], &[]),
+            (None, ANSWER),
+            &answers,
+            Timestamp(0),
+            Vec::new(),
+        );
+        assert!(
+            !s.health.writable
+                && s.warnings[0].contains("recover")
+                && s.health.summary.contains("1 of 3"),
+            "{s:?}"
+        );
     }
 
     #[test]
     fn only_a_learner_that_would_make_the_voters_even_waits_for_another_node() {
         let waits = |voters: &[u64], learners: &[u64]| {
-            let answers = voters.iter().chain(learners).map(|id| (*id, answer(*id, *id == 1))).collect();
-            let warnings = summarize(&status(voters, learners), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new()).warnings;
-            warnings.iter().filter(|text| text.contains("will be promoted")).map(|text| text.contains("one more node")).collect::<Vec<_>>()
+            let answers = voters
+                .iter()
+                .chain(learners)
+                .map(|id| (*id, answer(*id, *id == 1)))
+                .collect();
+            let warnings = summarize(
+                &status(voters, learners),
+                (Some(1), ANSWER),
+                &answers,
+                Timestamp(0),
+                Vec::new(),
+            )
+            .warnings;
+            warnings
+                .iter()
+                .filter(|text| text.contains("will be promoted"))
+                .map(|text| text.contains("one more node"))
+                .collect::<Vec<_>>()
         };
         assert_eq!(waits(&[1], &[2]), [true]);
         assert_eq!(waits(&[1], &[2, 3]), [false, false]);
@@ -391,15 +666,36 @@ mod tests {
     fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
         let of = |error: &str, last_ack_ms| {
             let (mut leader, _) = answer(1, true).unwrap();
-            leader.progress.iter_mut().filter(|progress| progress.node != 1).for_each(|progress| progress.last_ack_ms = Some(last_ack_ms));
-            let (status, answers) =
-                (status(&[1, 2, 3], &[]), BTreeMap::from([(1, Ok((leader, None))), (2, Err(error.into())), (3, Err(error.into()))]));
+            leader
+                .progress
+                .iter_mut()
+                .filter(|progress| progress.node != 1)
+                .for_each(|progress| progress.last_ack_ms = Some(last_ack_ms));
+            let (status, answers) = (
+                status(&[1, 2, 3], &[]),
+                BTreeMap::from([
+                    (1, Ok((leader, None))),
+                    (2, Err(error.into())),
+                    (3, Err(error.into())),
+                ]),
+            );
             let leader = has_quorum(&status, 1, &answers, ANSWER).then_some(1);
-            let health = summarize(&status, (leader, ANSWER), &answers, Timestamp(0), Vec::new()).health;
+            let health = summarize(
+                &status,
+                (leader, ANSWER),
+                &answers,
+                Timestamp(0),
+                Vec::new(),
+            )
+            .health;
             (health.writable, health.healthy)
         };
         assert_eq!(
-            [of(&format!("node 2: {TIMED_OUT} 5 s"), 900), of(TIMED_OUT, 1100), of("refused", 900)],
+            [
+                of(&format!("node 2: {TIMED_OUT} 5 s"), 900),
+                of(TIMED_OUT, 1100),
+                of("refused", 900)
+            ],
             [(true, true), (false, false), (false, false)]
         );
     }
@@ -415,31 +711,92 @@ mod tests {
         };
         let health = |answers: [Answer; 3]| {
             let answers = (1..).zip(answers).collect();
-            summarize(&status(&[1, 2, 3], &[]), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new()).health
+            summarize(
+                &status(&[1, 2, 3], &[]),
+                (Some(1), ANSWER),
+                &answers,
+                Timestamp(0),
+                Vec::new(),
+            )
+            .health
         };
         for new in [true, false] {
             let full_leader = health([unable(1, true, new), answer(2, false), answer(3, false)]);
-            assert!(!full_leader.writable && full_leader.summary.contains("the leader: no space left"), "{full_leader:?}");
+            assert!(
+                !full_leader.writable && full_leader.summary.contains("the leader: no space left"),
+                "{full_leader:?}"
+            );
             let full_follower = health([answer(1, true), unable(2, false, new), answer(3, false)]);
-            assert!(full_follower.writable && !full_follower.healthy && full_follower.tolerates == 0, "{full_follower:?}");
-            let two = health([answer(1, true), unable(2, false, new), unable(3, false, new)]);
-            assert!(!two.writable && two.summary.contains("only 1 of 3 voters can take them"), "{two:?}");
+            assert!(
+                full_follower.writable && !full_follower.healthy && full_follower.tolerates == 0,
+                "{full_follower:?}"
+            );
+            let two = health([
+                answer(1, true),
+                unable(2, false, new),
+                unable(3, false, new),
+            ]);
+            assert!(
+                !two.writable && two.summary.contains("only 1 of 3 voters can take them"),
+                "{two:?}"
+            );
         }
     }
 
     #[test]
     fn what_to_do_is_said() {
-        let s = summarize(&status(&[], &[]), (None, ANSWER), &BTreeMap::new(), Timestamp(0), Vec::new());
-        assert!(!s.health.writable && s.warnings.len() == 1 && s.warnings[0].contains("advertises"), "{s:?}");
-        let answers = BTreeMap::from([(1, answer(1, true)), (2, answer(2, false)), (3, Err("x".to_owned()))]);
-        let s = summarize(&status(&[1], &[2, 3]), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new());
-        assert!(s.warnings.iter().any(|w| w.contains("node 2") && w.contains("one more node")), "{:?}", s.warnings);
-        assert!(s.warnings.iter().any(|w| w.contains("node 3") && w.contains("remove 3")), "{:?}", s.warnings);
+        let s = summarize(
+            &status(&[], &[]),
+            (None, ANSWER),
+            &BTreeMap::new(),
+            Timestamp(0),
+            Vec::new(),
+        );
+        assert!(
+            !s.health.writable && s.warnings.len() == 1 && s.warnings[0].contains("advertises"),
+            "{s:?}"
+        );
+        let answers = BTreeMap::from([
+            (1, answer(1, true)),
+            (2, answer(2, false)),
+            (3, Err("x".to_owned())),
+        ]);
+        let s = summarize(
+            &status(&[1], &[2, 3]),
+            (Some(1), ANSWER),
+            &answers,
+            Timestamp(0),
+            Vec::new(),
+        );
+        assert!(
+            s.warnings
+                .iter()
+                .any(|w| w.contains("node 2") && w.contains("one more node")),
+            "{:?}",
+            s.warnings
+        );
+        assert!(
+            s.warnings
+                .iter()
+                .any(|w| w.contains("node 3") && w.contains("remove 3")),
+            "{:?}",
+            s.warnings
+        );
         let mut two = status(&[1, 2], &[]);
         two.members[0].member.address = "h2:1".to_owned();
         let answers = BTreeMap::from([(1, Err("x".to_owned())), (2, answer(2, true))]);
         let s = summarize(&two, (Some(2), ANSWER), &answers, Timestamp(0), Vec::new());
-        assert!(s.warnings.iter().any(|w| w.contains("replaced by node 2")), "{:?}", s.warnings);
-        assert!(s.warnings.iter().any(|w| w.contains("2 voters tolerate no more")), "{:?}", s.warnings);
+        assert!(
+            s.warnings.iter().any(|w| w.contains("replaced by node 2")),
+            "{:?}",
+            s.warnings
+        );
+        assert!(
+            s.warnings
+                .iter()
+                .any(|w| w.contains("2 voters tolerate no more")),
+            "{:?}",
+            s.warnings
+        );
     }
 }

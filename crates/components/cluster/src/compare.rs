@@ -1,4 +1,5 @@
-//! On the leader: whether all members have the same state. They do unless a program is wrong or a disk lied, and nothing else would tell.
+//! On the leader: whether all members have the same state. They do unless a program is wrong or a
+//! disk lied, and nothing else would tell.
 
 use crate::{
     collect_status::{Answer, ask_all},
@@ -28,14 +29,27 @@ fn difference(answers: &BTreeMap<u64, Answer>) -> Option<Difference> {
     let mut by_index: BTreeMap<u64, BTreeMap<u64, BTreeSet<u64>>> = BTreeMap::new();
     for (id, answer) in answers {
         for mark in answer.iter().flat_map(|(s, _)| &s.digests) {
-            by_index.entry(mark.index).or_default().entry(mark.digest).or_default().insert(*id);
+            by_index
+                .entry(mark.index)
+                .or_default()
+                .entry(mark.digest)
+                .or_default()
+                .insert(*id);
         }
     }
-    let (index, states) = by_index.into_iter().rev().find(|(_, states)| states.len() > 1)?;
+    let (index, states) = by_index
+        .into_iter()
+        .rev()
+        .find(|(_, states)| states.len() > 1)?;
     let most = states.values().map(BTreeSet::len).max()?;
     let mut leading = states.values().filter(|nodes| nodes.len() == most);
     let right = leading.next().filter(|_| leading.next().is_none());
-    let nodes = states.values().filter(|nodes| right != Some(nodes)).flatten().copied().collect();
+    let nodes = states
+        .values()
+        .filter(|nodes| right != Some(nodes))
+        .flatten()
+        .copied()
+        .collect();
     Some(Difference { index, nodes })
 }
 
@@ -53,7 +67,9 @@ impl NodeContext {
                     let nodes: Vec<String> = d.nodes.iter().map(u64::to_string).collect();
                     let who = if nodes.len() == 1 { "node" } else { "nodes" };
                     format!(
-                        "{who} {} had a different state than the other members after entry {}: save a backup, check versions and disks, and rejoin it with an empty data directory",
+                        "{who} {} had a different state than the other members after entry {}: \
+                         save a backup, check versions and disks, and rejoin it with an empty \
+                         data directory",
                         nodes.join(", "),
                         d.index
                     )
@@ -74,18 +90,63 @@ mod tests {
     use crate::proto::{Digest, NodeStatus};
 
     fn answers(all: &[(u64, &[(u64, u64)])]) -> BTreeMap<u64, Answer> {
-        let digests = |marks: &[(u64, u64)]| marks.iter().map(|(index, digest)| Digest { index: *index, digest: *digest }).collect();
-        all.iter().map(|(id, marks)| (*id, Ok((NodeStatus { digests: digests(marks), ..Default::default() }, None)))).collect()
+        let digests = |marks: &[(u64, u64)]| {
+            marks
+                .iter()
+                .map(|(index, digest)| Digest {
+                    index: *index,
+                    digest: *digest,
+                })
+                .collect()
+        };
+        all.iter()
+            .map(|(id, marks)| {
+                (
+                    *id,
+                    Ok((
+                        NodeStatus {
+                            digests: digests(marks),
+                            ..Default::default()
+                        },
+                        None,
+                    )),
+                )
+            })
+            .collect()
     }
 
     #[test]
     fn the_one_that_differs_is_named() {
         let same = &[(256, 1), (512, 2)][..];
-        assert_eq!(difference(&answers(&[(1, same), (2, same), (3, &[(512, 2), (768, 3)])])), None);
-        let found = difference(&answers(&[(1, same), (2, &[(256, 1), (512, 9)]), (3, same)]));
-        assert_eq!(found, Some(Difference { index: 512, nodes: vec![2] }));
+        assert_eq!(
+            difference(&answers(&[
+                (1, same),
+                (2, same),
+                (3, &[(512, 2), (768, 3)])
+            ])),
+            None
+        );
+        let found = difference(&answers(&[
+            (1, same),
+            (2, &[(256, 1), (512, 9)]),
+            (3, same),
+        ]));
+        assert_eq!(
+            found,
+            Some(Difference {
+                index: 512,
+                nodes: vec![2]
+            })
+        );
         let found = difference(&answers(&[(1, &[(256, 1), (768, 5)]), (2, &[(256, 7)])]));
-        assert_eq!(found, Some(Difference { index: 256, nodes: vec![1, 2] }), "nobody knows who is right");
+        assert_eq!(
+            found,
+            Some(Difference {
+                index: 256,
+                nodes: vec![1, 2]
+            }),
+            "nobody knows who is right"
+        );
         // Programs without digests, and members that do not answer.
         let mut silent = answers(&[(1, same), (2, &[])]);
         silent.insert(3, Err("no answer".to_owned()));

@@ -11,7 +11,9 @@ use crate::{
     tls::{Tls, TlsNet, system_time},
 };
 use ikada_model::Timestamp;
-use ikada_raft::{Clock, ClusterId, MembershipError, RaftStatus, RaftStore, Randomness, Role, Settings};
+use ikada_raft::{
+    Clock, ClusterId, MembershipError, RaftStatus, RaftStore, Randomness, Role, Settings,
+};
 use ikada_world::{Applied, Command, Op, ProposeError, Replicator};
 use std::{
     collections::BTreeMap,
@@ -30,8 +32,8 @@ pub(crate) const ADMIN_DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const FORWARD_DEADLINE: Duration = Duration::from_secs(15);
 /// Joins at a time: who has no token cannot keep the leader busy.
 pub(crate) const MAX_JOINS: usize = 8;
-/// Calls to another node at a time, each on a connection of its own: together with the three of Raft fewer than a node takes from one
-/// member, which ends the oldest beyond that.
+/// Calls to another node at a time, each on a connection of its own: together with the three of
+/// Raft fewer than a node takes from one member, which ends the oldest beyond that.
 const MAX_CALLS: usize = 8;
 /// How long to wait for another leader before the next try.
 const LEADER_WAIT: Duration = Duration::from_millis(200);
@@ -90,7 +92,10 @@ impl NodeContext {
     }
     /// As certificates name this node.
     pub(crate) fn identity(&self) -> NodeName {
-        NodeName { cluster: self.cluster(), node: self.node() }
+        NodeName {
+            cluster: self.cluster(),
+            node: self.node(),
+        }
     }
     pub(crate) fn now(&self) -> Timestamp {
         self.clock.now()
@@ -102,23 +107,45 @@ impl NodeContext {
     /// The status, on the leader.
     pub(crate) fn leading(&self) -> Result<RaftStatus, CallError> {
         let status = self.store.status();
-        if status.role == Role::Leader { Ok(status) } else { Err(CallError::NotLeader) }
+        if status.role == Role::Leader {
+            Ok(status)
+        } else {
+            Err(CallError::NotLeader)
+        }
     }
 
     pub(crate) async fn propose(&self, ops: Vec<Op>) -> Result<Applied, ProposeError> {
-        self.store.propose(Command { id: self.store.new_id(), ops }).await
+        self.store
+            .propose(Command {
+                id: self.store.new_id(),
+                ops,
+            })
+            .await
     }
 
-    /// A connection to another node for calls, where it is now if it has moved. Waits while many are open.
+    /// A connection to another node for calls, where it is now if it has moved. Waits while many
+    /// are open.
     pub(crate) async fn call(&self, address: &str, node: u64) -> io::Result<Peer> {
-        let places = self.calls.lock().entry(node).or_insert_with(|| Arc::new(Semaphore::new(MAX_CALLS))).clone();
+        let places = self
+            .calls
+            .lock()
+            .entry(node)
+            .or_insert_with(|| Arc::new(Semaphore::new(MAX_CALLS)))
+            .clone();
         let place = places.acquire_owned().await.map_err(io::Error::other)?;
         let found = self.store.address_of(node);
-        Ok(Peer::connect(&*self.net, found.as_deref().unwrap_or(address), node).await?.in_place(place))
+        Ok(
+            Peer::connect(&*self.net, found.as_deref().unwrap_or(address), node)
+                .await?
+                .in_place(place),
+        )
     }
 
     /// Carries a call out on the leader, wherever that is; waits through an election.
-    pub(crate) async fn administer(self: &Arc<Self>, request: AdminRequest) -> Result<AdminResponse, ClusterError> {
+    pub(crate) async fn administer(
+        self: &Arc<Self>,
+        request: AdminRequest,
+    ) -> Result<AdminResponse, ClusterError> {
         let until = Instant::now() + ADMIN_DEADLINE;
         let mut changed = self.store.watch_status();
         loop {
@@ -127,7 +154,10 @@ impl NodeContext {
             let result = match status.leader {
                 Some(leader) if leader == self.node() => self.lead(request.clone()).await,
                 Some(leader) => match status.members.iter().find(|m| m.member.id == leader) {
-                    Some(m) => self.forward(leader, &m.member.address, request.clone()).await,
+                    Some(m) => {
+                        self.forward(leader, &m.member.address, request.clone())
+                            .await
+                    }
                     None => Err(CallError::NotLeader),
                 },
                 None => Err(CallError::NotLeader),
@@ -147,9 +177,16 @@ impl NodeContext {
         }
     }
 
-    async fn forward(&self, leader: u64, address: &str, request: AdminRequest) -> Result<AdminResponse, CallError> {
+    async fn forward(
+        &self,
+        leader: u64,
+        address: &str,
+        request: AdminRequest,
+    ) -> Result<AdminResponse, CallError> {
         // Who does not answer may have lost the lead: ask again who has it.
-        let Ok(mut peer) = self.call(address, leader).await else { return Err(CallError::NotLeader) };
+        let Ok(mut peer) = self.call(address, leader).await else {
+            return Err(CallError::NotLeader);
+        };
         match peer.administer(request, FORWARD_DEADLINE).await {
             Ok(done) => Ok(done),
             Err(status) => Err(from_status(&status, leader)),
@@ -169,8 +206,9 @@ pub(crate) fn no_leader(status: &RaftStatus) -> String {
 pub(crate) fn no_majority(status: &RaftStatus) -> String {
     let voters = status.members.iter().filter(|m| m.voter).count();
     format!(
-        "there is no leader: fewer than {} of the {voters} voters reach each other. Start the others (with `--join HOST:PORT`, \
-         the new address of another, if they have moved), or see `ikadactl cluster recover --help`",
+        "there is no leader: fewer than {} of the {voters} voters reach each other. Start the \
+         others (with `--join HOST:PORT`, the new address of another, if they have moved), or see \
+         `ikadactl cluster recover --help`",
         voters / 2 + 1
     )
 }
@@ -180,7 +218,9 @@ impl From<ProposeError> for CallError {
         CallError::Failed(match e {
             ProposeError::Unavailable(text) => ClusterError::Unavailable(text),
             ProposeError::Unknown => ClusterError::Unknown(e.to_string()),
-            ProposeError::Rejected(_) => ClusterError::refused("another request made a conflicting change; try again"),
+            ProposeError::Rejected(_) => {
+                ClusterError::refused("another request made a conflicting change; try again")
+            }
             ProposeError::Unreadable(_) => ClusterError::refused(e.to_string()),
             ProposeError::TooLarge { .. } => ClusterError::Invalid(e.to_string()),
         })
@@ -196,7 +236,9 @@ impl From<MembershipError> for CallError {
             MembershipError::EvenVoters { .. } => ClusterError::forcible(text),
             MembershipError::Invalid(_) => ClusterError::Invalid(text),
             MembershipError::Unknown => ClusterError::Unknown(text),
-            MembershipError::Busy | MembershipError::Unavailable(_) => ClusterError::Unavailable(text),
+            MembershipError::Busy | MembershipError::Unavailable(_) => {
+                ClusterError::Unavailable(text)
+            }
             _ => ClusterError::refused(text),
         })
     }

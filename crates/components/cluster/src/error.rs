@@ -27,10 +27,16 @@ pub enum ClusterError {
 
 impl ClusterError {
     pub(crate) fn refused(message: impl Into<String>) -> Self {
-        ClusterError::Refused { message: message.into(), forcible: false }
+        ClusterError::Refused {
+            message: message.into(),
+            forcible: false,
+        }
     }
     pub(crate) fn forcible(message: impl Into<String>) -> Self {
-        ClusterError::Refused { message: message.into(), forcible: true }
+        ClusterError::Refused {
+            message: message.into(),
+            forcible: true,
+        }
     }
 }
 

@@ -7,8 +7,8 @@
 //! <data>/peer/removed      which node of which cluster is not a member any more, and why
 //! ```
 //!
-//! With keys for encryption at rest the first two are encrypted (`ikada_store::seal`), and encrypted anew when they are read and are not
-//! under the first key.
+//! With keys for encryption at rest the first two are encrypted (`ikada_store::seal`), and
+//! encrypted anew when they are read and are not under the first key.
 
 use crate::StartError;
 use ikada_pki::{CertInfo, certificates_der, parse_certificate, private_key_der, sha256};
@@ -54,10 +54,20 @@ impl FromStr for NodeName {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let (cluster, node) = text.strip_prefix("ikada://").and_then(|t| t.split_once("/node/")).ok_or(())?;
-        let name = NodeName { cluster: cluster.parse().map_err(|_| ())?, node: node.parse().map_err(|_| ())? };
+        let (cluster, node) = text
+            .strip_prefix("ikada://")
+            .and_then(|t| t.split_once("/node/"))
+            .ok_or(())?;
+        let name = NodeName {
+            cluster: cluster.parse().map_err(|_| ())?,
+            node: node.parse().map_err(|_| ())?,
+        };
         // One text per name: no leading zeros or signs, no upper case.
-        if name.to_string() == text { Ok(name) } else { Err(()) }
+        if name.to_string() == text {
+            Ok(name)
+        } else {
+            Err(())
+        }
     }
 }
 
@@ -66,7 +76,9 @@ impl NodeName {
     pub(crate) fn of_certificate(der: &[u8]) -> Result<NodeName, String> {
         let info = parse_certificate(der).map_err(|e| e.to_string())?;
         match info.uris.as_slice() {
-            [uri] => uri.parse().map_err(|()| format!("its certificate names {uri:?}, which is not a node")),
+            [uri] => uri
+                .parse()
+                .map_err(|()| format!("its certificate names {uri:?}, which is not a node")),
             _ => Err("its certificate names no node".to_owned()),
         }
     }
@@ -90,7 +102,9 @@ impl Credentials {
 
     fn read(text: String) -> Result<Credentials, String> {
         let certs = certificates_der(&text).map_err(|e| e.to_string())?;
-        let [certificate, ca] = certs.as_slice() else { return Err(format!("{} certificates instead of two", certs.len())) };
+        let [certificate, ca] = certs.as_slice() else {
+            return Err(format!("{} certificates instead of two", certs.len()));
+        };
         if !ikada_pki::key_matches(&text, &text).map_err(|e| e.to_string())? {
             return Err("key and certificate do not belong together".to_owned());
         }
@@ -119,15 +133,26 @@ pub(crate) struct PeerDir {
 }
 
 /// Whose sealed files are: a joiner has no identity yet, and keys are a node's own.
-const OWNER: Identity = Identity { cluster: ClusterId([0; 16]), node: 0 };
+const OWNER: Identity = Identity {
+    cluster: ClusterId([0; 16]),
+    node: 0,
+};
 
 fn purpose(name: &str) -> String {
     format!("{PEER_DIR}/{name}")
 }
 
 impl PeerDir {
-    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path, keyring: Option<Arc<Keyring>>) -> PeerDir {
-        PeerDir { disk, path: data_dir.join(PEER_DIR), keyring }
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        data_dir: &Path,
+        keyring: Option<Arc<Keyring>>,
+    ) -> PeerDir {
+        PeerDir {
+            disk,
+            path: data_dir.join(PEER_DIR),
+            keyring,
+        }
     }
 
     fn read(&self, name: &str) -> Result<Option<String>, StartError> {
@@ -135,12 +160,25 @@ impl PeerDir {
         let bytes = match read_all(&*self.disk, &path, MAX_FILE) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(StartError::Identity(format!("cannot read {}: {e}", path.display()))),
+            Err(e) => {
+                return Err(StartError::Identity(format!(
+                    "cannot read {}: {e}",
+                    path.display()
+                )));
+            }
         };
         let (key, bytes) = if is_sealed_file(&bytes) {
-            match open_file(self.keyring.as_deref(), OWNER, &purpose(name), &path, &bytes) {
+            match open_file(
+                self.keyring.as_deref(),
+                OWNER,
+                &purpose(name),
+                &path,
+                &bytes,
+            ) {
                 Ok((key, text)) => (Some(key), text),
-                Err(e @ (StoreError::Locked { .. } | StoreError::NewerFormat { .. })) => return Err(OpenError::Store(e).into()),
+                Err(e @ (StoreError::Locked { .. } | StoreError::NewerFormat { .. })) => {
+                    return Err(OpenError::Store(e).into());
+                }
                 Err(e) => {
                     tracing::warn!("{e}");
                     return Ok(Some(String::new()));
@@ -159,20 +197,29 @@ impl PeerDir {
 
     fn write(&self, name: &str, text: &str) -> Result<(), StartError> {
         let path = self.path.join(name);
-        let failed = |e: io::Error| StartError::Identity(format!("cannot write {}: {e}", path.display()));
+        let failed =
+            |e: io::Error| StartError::Identity(format!("cannot write {}: {e}", path.display()));
         self.disk.create_dir_all(&self.path).map_err(failed)?;
         let sealed = match &self.keyring {
-            Some(keyring) if SECRET_FILES.contains(&name) => {
-                Some(seal_file(keyring, OWNER, &purpose(name), text.as_bytes()).map_err(OpenError::Store)?)
-            }
+            Some(keyring) if SECRET_FILES.contains(&name) => Some(
+                seal_file(keyring, OWNER, &purpose(name), text.as_bytes())
+                    .map_err(OpenError::Store)?,
+            ),
             _ => None,
         };
-        replace_file(&*self.disk, &self.path, name, sealed.as_deref().unwrap_or(text.as_bytes())).map_err(failed)
+        replace_file(
+            &*self.disk,
+            &self.path,
+            name,
+            sealed.as_deref().unwrap_or(text.as_bytes()),
+        )
+        .map_err(failed)
     }
 
     fn remove(&self, name: &str) -> Result<(), StartError> {
         let path = self.path.join(name);
-        let failed = |e: io::Error| StartError::Identity(format!("cannot remove {}: {e}", path.display()));
+        let failed =
+            |e: io::Error| StartError::Identity(format!("cannot remove {}: {e}", path.display()));
         match self.disk.remove_file(&path) {
             Ok(()) => self.disk.sync_dir(&self.path).map_err(failed),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -183,19 +230,30 @@ impl PeerDir {
     /// Whether there is the key of a member, or of a join that has begun.
     pub(crate) fn has_keys(&self) -> Result<bool, StartError> {
         match self.disk.list(&self.path) {
-            Ok(names) => Ok(names.iter().any(|name| SECRET_FILES.contains(&name.as_str()))),
+            Ok(names) => Ok(names
+                .iter()
+                .any(|name| SECRET_FILES.contains(&name.as_str()))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(e) => Err(StartError::Identity(format!("cannot read {}: {e}", self.path.display()))),
+            Err(e) => Err(StartError::Identity(format!(
+                "cannot read {}: {e}",
+                self.path.display()
+            ))),
         }
     }
 
-    /// What is stored. Damage is no error: a node makes itself a new certificate from the CA in its world.
+    /// What is stored. Damage is no error: a node makes itself a new certificate from the CA in its
+    /// world.
     pub(crate) fn credentials(&self) -> Result<Option<Credentials>, StartError> {
-        let Some(text) = self.read(NODE_FILE)? else { return Ok(None) };
+        let Some(text) = self.read(NODE_FILE)? else {
+            return Ok(None);
+        };
         match Credentials::read(text) {
             Ok(found) => Ok(Some(found)),
             Err(e) => {
-                tracing::warn!("{} cannot be used: {e}", self.path.join(NODE_FILE).display());
+                tracing::warn!(
+                    "{} cannot be used: {e}",
+                    self.path.join(NODE_FILE).display()
+                );
                 Ok(None)
             }
         }
@@ -205,7 +263,8 @@ impl PeerDir {
         self.write(NODE_FILE, &credentials.text)
     }
 
-    /// Key of a join that has begun: the same after a crash, so that the cluster knows who asks again.
+    /// Key of a join that has begun: the same after a crash, so that the cluster knows who asks
+    /// again.
     pub(crate) fn joining_key(&self) -> Result<String, StartError> {
         if let Some(key) = self.read(JOINING_FILE)?
             && ikada_pki::certificate_request(&key).is_ok()
@@ -233,10 +292,15 @@ impl PeerDir {
         }
     }
 
-    /// Why this node was removed, if it is this one that was: after a recovery the directory is that of another cluster.
+    /// Why this node was removed, if it is this one that was: after a recovery the directory is
+    /// that of another cluster.
     pub(crate) fn removed(&self, me: NodeName) -> Result<Option<String>, StartError> {
         let text = self.read(REMOVED_FILE)?;
-        Ok(text.and_then(|t| t.split_once('\n').filter(|(who, _)| *who == me.to_string()).map(|(_, why)| why.to_owned())))
+        Ok(text.and_then(|t| {
+            t.split_once('\n')
+                .filter(|(who, _)| *who == me.to_string())
+                .map(|(_, why)| why.to_owned())
+        }))
     }
 
     pub(crate) fn set_removed(&self, me: NodeName, why: &str) -> Result<(), StartError> {
@@ -248,7 +312,10 @@ impl PeerDir {
         match self.disk.open(&data_dir.join("IDENTITY"), OpenMode::Read) {
             Ok(_) => Ok(true),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(e) => Err(StartError::Identity(format!("cannot read {}: {e}", data_dir.display()))),
+            Err(e) => Err(StartError::Identity(format!(
+                "cannot read {}: {e}",
+                data_dir.display()
+            ))),
         }
     }
 }
@@ -260,9 +327,16 @@ mod tests {
     use ikada_store::disk::ScriptedDisk;
 
     fn dir(disk: &ScriptedDisk, ids: &[u8]) -> PeerDir {
-        let line = |n: &u8| Keys::line(&format!("k{n}"), std::array::from_fn(|i| n.wrapping_add((i as u8).wrapping_mul(73)))).unwrap();
+        let line = |n: &u8| {
+            Keys::line(
+                &format!("k{n}"),
+                std::array::from_fn(|i| n.wrapping_add((i as u8).wrapping_mul(73))),
+            )
+            .unwrap()
+        };
         let keys = ids.iter().map(line).collect::<Vec<_>>().join("\n");
-        let keyring = (!ids.is_empty()).then(|| Keyring::new(Keys::parse(&keys).unwrap(), Arc::new(|| [9; 16])));
+        let keyring = (!ids.is_empty())
+            .then(|| Keyring::new(Keys::parse(&keys).unwrap(), Arc::new(|| [9; 16])));
         PeerDir::new(Arc::new(disk.clone()), Path::new("/d"), keyring)
     }
 
@@ -276,8 +350,15 @@ mod tests {
         let mut before = stored();
         for ids in [&[1][..], &[2, 1], &[2]] {
             assert_eq!(dir(&disk, ids).joining_key().unwrap(), key, "{ids:?}");
-            assert!(is_sealed_file(&stored()) && (stored() != before) == (ids != [2]), "{ids:?}");
-            assert!(!stored().windows(20).any(|w| key.as_bytes().windows(20).any(|k| k == w)));
+            assert!(
+                is_sealed_file(&stored()) && (stored() != before) == (ids != [2]),
+                "{ids:?}"
+            );
+            assert!(
+                !stored()
+                    .windows(20)
+                    .any(|w| key.as_bytes().windows(20).any(|k| k == w))
+            );
             before = stored();
         }
         for ids in [&[][..], &[3]] {

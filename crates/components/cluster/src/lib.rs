@@ -1,4 +1,5 @@
-//! Turns Raft nodes into a cluster that operators can run: node certificates, joining, peer connections and automatic promotion of voters.
+//! Turns Raft nodes into a cluster that operators can run: node certificates, joining, peer
+//! connections and automatic promotion of voters.
 //!
 //! | module | job |
 //! |---|---|
@@ -56,7 +57,8 @@ mod proto;
 pub use context::Relay;
 pub use error::{ClusterError, StartError};
 pub use ikada_api_types::cluster_status::{
-    AbandonedNode, ClusterStatus, Health, Measured, MemberInfo, NewToken, NodeRole, TokenInfo, TuneReport, TunedSetting,
+    AbandonedNode, ClusterStatus, Health, Measured, MemberInfo, NewToken, NodeRole, TokenInfo,
+    TuneReport, TunedSetting,
 };
 pub use node::{ClusterNode, start};
 pub use options::{CERTIFICATE_LIFE, DEFAULT_PEER_PORT, Join, Options};

@@ -36,7 +36,8 @@ const MAX_ANONYMOUS_PER_ADDRESS: usize = 8;
 const ANONYMOUS_LIFE: Duration = Duration::from_secs(60);
 const REMOVED_LIFE: Duration = Duration::from_secs(10);
 const MAX_OF_MEMBER: usize = 16;
-/// How often connections of removed nodes are looked for, besides on every change of the membership.
+/// How often connections of removed nodes are looked for, besides on every change of the
+/// membership.
 const REMOVAL_LOOK: Duration = Duration::from_secs(5);
 /// Pause after a failed accept: the process has no descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -107,11 +108,19 @@ impl Listener {
                 Ok((io, from)) => {
                     let Some(handshake) = self.handshakes.try_admit(from) else {
                         if let Some(more) = self.crowd.take() {
-                            tracing::warn!(peer = %from, more, "the peer port has too many pending TLS handshakes; closing new connections");
+                            tracing::warn!(
+                                peer = %from,
+                                more,
+                                "the peer port has too many pending TLS handshakes; closing new \
+                                 connections"
+                            );
                         }
                         continue;
                     };
-                    tasks.spawn(self.clone().connection(io, from, handshake, stop.child_token()));
+                    tasks.spawn(
+                        self.clone()
+                            .connection(io, from, handshake, stop.child_token()),
+                    );
                 }
                 Err(e) => {
                     if let Some(more) = self.failures.take() {
@@ -136,11 +145,18 @@ impl Listener {
                 // The membership can be known before the note of the removal is applied.
                 () = sleep(REMOVAL_LOOK) => {}
             }
-            self.open.close_where(|node| self.shared.knows_removed(node));
+            self.open
+                .close_where(|node| self.shared.knows_removed(node));
         }
     }
 
-    async fn connection(self: Arc<Self>, io: Io, from: SocketAddr, handshake: Permit, stop: CancellationToken) {
+    async fn connection(
+        self: Arc<Self>,
+        io: Io,
+        from: SocketAddr,
+        handshake: Permit,
+        stop: CancellationToken,
+    ) {
         let shaken = tokio::select! {
             () = stop.cancelled() => return,
             shaken = timeout(HANDSHAKE, self.shared.tls.accept(io)) => shaken,
@@ -149,7 +165,11 @@ impl Listener {
             Ok(Ok(shaken)) => shaken,
             Ok(Err(e)) => {
                 if let Some(more) = self.refusals.take() {
-                    tracing::warn!(peer = %from, more, "a connection to the peer port was refused: {e}");
+                    tracing::warn!(
+                        peer = %from,
+                        more,
+                        "a connection to the peer port was refused: {e}"
+                    );
                 }
                 return;
             }
@@ -159,7 +179,11 @@ impl Listener {
             None => {
                 let Some(_permit) = self.anonymous.try_admit(from) else {
                     if let Some(more) = self.crowd.take() {
-                        tracing::warn!(peer = %from, more, "too many nodes are joining at once; closing new connections");
+                        tracing::warn!(
+                            peer = %from,
+                            more,
+                            "too many nodes are joining at once; closing new connections"
+                        );
                     }
                     return;
                 };
@@ -169,21 +193,35 @@ impl Listener {
             }
             Some(node) if self.shared.knows_removed(node) => {
                 if let Some(more) = self.refusals.take() {
-                    tracing::warn!(peer = %from, more, "node {node} was removed from the cluster and still connects: stop it");
+                    tracing::warn!(
+                        peer = %from,
+                        more,
+                        "node {node} was removed from the cluster and still connects: stop it"
+                    );
                 }
-                let (parts, _) = Status::permission_denied(self.shared.removed_text(node)).into_http::<Body>().into_parts();
-                let refusal = Router::new().fallback(move || {
-                    let parts = parts.clone();
-                    async move { axum::response::Response::from_parts(parts, axum::body::Body::empty()) }
-                });
-                let routes = Routes::from(refusal).add_service(Service::server(self.shared.clone(), Caller::Removed(node)));
+                let (parts, _) = Status::permission_denied(self.shared.removed_text(node))
+                    .into_http::<Body>()
+                    .into_parts();
+                let refusal =
+                    Router::new().fallback(move || {
+                        let parts = parts.clone();
+                        async move {
+                            axum::response::Response::from_parts(parts, axum::body::Body::empty())
+                        }
+                    });
+                let routes = Routes::from(refusal)
+                    .add_service(Service::server(self.shared.clone(), Caller::Removed(node)));
                 self.serve_for(REMOVED_LIFE, io, None, routes, stop).await;
                 drop(handshake);
             }
             Some(node) => {
                 drop(handshake);
                 self.open.enter(node, &stop);
-                let routes = self.shared.store.peer_routes().add_service(Service::server(self.shared.clone(), Caller::Member(node)));
+                let routes = self
+                    .shared
+                    .store
+                    .peer_routes()
+                    .add_service(Service::server(self.shared.clone(), Caller::Member(node)));
                 serve_connection(io, Some(PeerIdentity { node }), routes, stop.clone()).await;
                 // Marks the entry as ended.
                 stop.cancel();
@@ -191,10 +229,20 @@ impl Listener {
         }
     }
 
-    async fn serve_for(&self, life: Duration, io: Io, peer: Option<PeerIdentity>, routes: Routes, stop: CancellationToken) {
+    async fn serve_for(
+        &self,
+        life: Duration,
+        io: Io,
+        peer: Option<PeerIdentity>,
+        routes: Routes,
+        stop: CancellationToken,
+    ) {
         let serve = serve_connection(io, peer, routes, stop);
         if timeout(life, serve).await.is_err() {
-            tracing::debug!("a connection to the peer port has ended after {} s", life.as_secs());
+            tracing::debug!(
+                "a connection to the peer port has ended after {} s",
+                life.as_secs()
+            );
         }
     }
 }

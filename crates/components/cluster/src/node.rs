@@ -1,7 +1,8 @@
 //! [`ClusterNode`]: one member of a cluster.
 
 use crate::{
-    AbandonedNode, ClusterError, ClusterStatus, NewToken, Options, StartError, TokenInfo, TuneReport, applied_settings, collect_status,
+    AbandonedNode, ClusterError, ClusterStatus, NewToken, Options, StartError, TokenInfo,
+    TuneReport, applied_settings, collect_status,
     context::{MAX_JOINS, NodeContext},
     expected::refuse_second_cluster,
     identity::PeerDir,
@@ -10,7 +11,10 @@ use crate::{
     listen::Listener,
     moved::Moved,
     options::{address_fault, name_fault},
-    proto::{AdminRequest, CreateToken, ListTokens, Promote, Remove, RevokeToken, Token, TransferLeader, admin_request::Call},
+    proto::{
+        AdminRequest, CreateToken, ListTokens, Promote, Remove, RevokeToken, Token, TransferLeader,
+        admin_request::Call,
+    },
     succession::{FIRST_CALL, Succession},
     tls::{Tls, TlsNet},
     tune,
@@ -27,8 +31,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// How long connections and tasks may take to end.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
-/// A node that takes part in a cluster: its store, its peer listener, and what keeps it a member. All calls work on any node; those that
-/// change the cluster are carried out by the leader.
+/// A node that takes part in a cluster: its store, its peer listener, and what keeps it a member.
+/// All calls work on any node; those that change the cluster are carried out by the leader.
 pub struct ClusterNode {
     pub(crate) shared: Arc<NodeContext>,
     listening: SocketAddr,
@@ -39,9 +43,15 @@ pub struct ClusterNode {
 fn listen_error(address: SocketAddr, e: &io::Error) -> StartError {
     StartError::Listen(match e.kind() {
         io::ErrorKind::AddrInUse => {
-            format!("cannot listen on {address} (peers): another process uses this port; stop it, or choose another one with raft.listen")
+            format!(
+                "cannot listen on {address} (peers): another process uses this port; stop it, or \
+                 choose another one with raft.listen"
+            )
         }
-        io::ErrorKind::PermissionDenied => format!("cannot listen on {address} (peers): no permission; choose a port above 1023 with raft.listen"),
+        io::ErrorKind::PermissionDenied => format!(
+            "cannot listen on {address} (peers): no permission; choose a port above 1023 with \
+             raft.listen"
+        ),
         _ => format!("cannot listen on {address} (peers): {e}; see raft.listen"),
     })
 }
@@ -56,18 +66,26 @@ fn own_address(o: &Options, bound: SocketAddr) -> Result<String, StartError> {
     }
     let (host, port) = o.advertise.rsplit_once(':').unwrap_or_default();
     let port: u16 = port.parse().unwrap_or_default();
-    Ok(format!("{host}:{}", if port == 0 { bound.port() } else { port }))
+    Ok(format!(
+        "{host}:{}",
+        if port == 0 { bound.port() } else { port }
+    ))
 }
 
-/// Starts a node: creates a cluster, joins one, or goes on, as options and data directory say. Returns when this node is a member and has
-/// recovered what its own disk holds; [`RaftStore::ready`] says when it has caught up.
+/// Starts a node: creates a cluster, joins one, or goes on, as options and data directory say.
+/// Returns when this node is a member and has recovered what its own disk holds;
+/// [`RaftStore::ready`] says when it has caught up.
 ///
 /// # Errors
 /// One line that says what to do.
 pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
     let dir = PeerDir::new(o.raft.disk.clone(), &o.raft.data_dir, o.raft.keyring());
     let existing = dir.has_identity(&o.raft.data_dir)?;
-    let socket = o.wire.bind(o.listen).await.map_err(|e| listen_error(o.listen, &e))?;
+    let socket = o
+        .wire
+        .bind(o.listen)
+        .await
+        .map_err(|e| listen_error(o.listen, &e))?;
     let listening = socket.address().map_err(|e| listen_error(o.listen, &e))?;
     let advertise = own_address(&o, listening)?;
     let tls = Arc::new(Tls::new(o.raft.clock.clone()));
@@ -79,29 +97,59 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         if let Some(join) = &o.join {
             let (dir, told) = (o.raft.data_dir.display(), join.addresses.join(", "));
             tracing::info!(
-                "{dir} already belongs to a cluster member, so this node does not join again; it uses {told} only if it cannot find its peers"
+                "{dir} already belongs to a cluster member, so this node does not join again; it \
+                 uses {told} only if it cannot find its peers"
             );
         }
     } else if let Some(j) = &o.join {
-        let welcome = join::join(&*o.wire, &o.raft.clock, &dir, j, &advertise, &o.name, &o.raft.capabilities).await?;
-        tls.set(&welcome.credentials).map_err(StartError::Identity)?;
-        // Before the directory is this node's: a crash in between means to join again, with the same key.
+        let welcome = join::join(
+            &*o.wire,
+            &o.raft.clock,
+            &dir,
+            j,
+            &advertise,
+            &o.name,
+            &o.raft.capabilities,
+        )
+        .await?;
+        tls.set(&welcome.credentials)
+            .map_err(StartError::Identity)?;
+        // Before the directory is this node's: a crash in between means to join again, with the
+        // same key.
         dir.store(&welcome.credentials)?;
         dir.set_tuned(welcome.tuned.as_deref())?;
-        o.raft.start = Start::Join { cluster: welcome.cluster, node: welcome.node };
+        o.raft.start = Start::Join {
+            cluster: welcome.cluster,
+            node: welcome.node,
+        };
         joined = true;
     } else {
-        refuse_second_cluster(&o.raft.data_dir, &dir, &Settings::of(&o.raft.profile), &*socket, o.new_cluster).await?;
-        o.raft.start = Start::Create { address: advertise.clone(), name: o.name.clone() };
+        refuse_second_cluster(
+            &o.raft.data_dir,
+            &dir,
+            &Settings::of(&o.raft.profile),
+            &*socket,
+            o.new_cluster,
+        )
+        .await?;
+        o.raft.start = Start::Create {
+            address: advertise.clone(),
+            name: o.name.clone(),
+        };
     }
-    let net = Arc::new(TlsNet { tls: tls.clone(), wire: o.wire.clone() });
+    let net = Arc::new(TlsNet {
+        tls: tls.clone(),
+        wire: o.wire.clone(),
+    });
     o.raft.net = net.clone();
     let mut settings = Settings::of(&o.raft.profile);
     if let Some(profile) = &o.profile
         && let Some(cluster) = cluster_of(&o.raft)
         && let Some(tuned) = applied_settings::tuned(&dir, cluster, &settings, profile)?
     {
-        tracing::info!("settings that were applied with `ikadactl cluster tune` override those of the profile");
+        tracing::info!(
+            "settings that were applied with `ikadactl cluster tune` override those of the profile"
+        );
         settings = tuned;
         o.raft.profile = Profile::Custom(settings.clone());
     }
@@ -131,7 +179,12 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         join_log: LogLimit::default(),
         ended: watch::channel(None).0,
     });
-    let node = ClusterNode { shared: shared.clone(), listening, tasks: TaskTracker::new(), stop: CancellationToken::new() };
+    let node = ClusterNode {
+        shared: shared.clone(),
+        listening,
+        tasks: TaskTracker::new(),
+        stop: CancellationToken::new(),
+    };
     let mut settled = shared.settle_in(joined).await;
     if settled.is_ok() && existing {
         settled = shared.refuse_older_copy(&data_dir, &*socket).await;
@@ -147,15 +200,26 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         node.shutdown().await.ok();
         return Err(StartError::Removed(why));
     }
-    tracing::info!(cluster = %shared.cluster(), node = shared.node(), listen = %listening, advertise = shared.advertise, "serving peers");
+    tracing::info!(
+        cluster = %shared.cluster(),
+        node = shared.node(),
+        listen = %listening,
+        advertise = shared.advertise,
+        "serving peers"
+    );
     Ok(Arc::new(node))
 }
 
-/// The cluster that the node belongs to, once it is opened. `None`: to a new one, or the directory cannot be read, which will be said then.
+/// The cluster that the node belongs to, once it is opened. `None`: to a new one, or the directory
+/// cannot be read, which will be said then.
 fn cluster_of(raft: &ikada_raft::Options) -> Option<ClusterId> {
     match &raft.start {
         Start::Join { cluster, .. } => Some(*cluster),
-        Start::Create { .. } => DataDir::look(&*raft.disk, &raft.data_dir, raft.keyring().as_deref()).ok().map(|(identity, _)| identity.cluster),
+        Start::Create { .. } => {
+            DataDir::look(&*raft.disk, &raft.data_dir, raft.keyring().as_deref())
+                .ok()
+                .map(|(identity, _)| identity.cluster)
+        }
     }
 }
 
@@ -167,11 +231,13 @@ impl ClusterNode {
 
     fn run(&self, socket: Box<dyn Accept>) {
         let (shared, stop) = (&self.shared, || self.stop.clone());
-        self.tasks.spawn(Listener::new(shared.clone()).run(socket, stop()));
+        self.tasks
+            .spawn(Listener::new(shared.clone()).run(socket, stop()));
         self.tasks.spawn(shared.clone().run_certificates(stop()));
         self.tasks.spawn(shared.clone().run_autopilot(stop()));
         self.tasks.spawn(shared.clone().run_tuned(stop()));
-        self.tasks.spawn(shared.clone().run_standing(stop(), stop()));
+        self.tasks
+            .spawn(shared.clone().run_standing(stop(), stop()));
         self.tasks.spawn(shared.clone().run_succession(stop()));
         self.tasks.spawn(shared.clone().run_places(stop()));
         self.tasks.spawn(shared.clone().run_compare(stop()));
@@ -188,7 +254,8 @@ impl ClusterNode {
         self.listening
     }
 
-    /// The place of this cluster among those that have had its data. It is `None` until the node has a certificate.
+    /// The place of this cluster among those that have had its data. It is `None` until the node
+    /// has a certificate.
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.shared.incarnation()
     }
@@ -198,17 +265,20 @@ impl ClusterNode {
         self.shared.succession.abandoned.lock().clone()
     }
 
-    /// Becomes `Some` when this node was removed, or its cluster replaced: one line with the way out. The store is closed then; the process should
-    /// say so and end.
+    /// Becomes `Some` when this node was removed, or its cluster replaced: one line with the way
+    /// out. The store is closed then; the process should say so and end.
     pub fn ended(&self) -> watch::Receiver<Option<String>> {
         self.shared.ended.subscribe()
     }
 
     async fn call(&self, call: Call) -> Result<crate::proto::AdminResponse, ClusterError> {
-        self.shared.administer(AdminRequest { call: Some(call) }).await
+        self.shared
+            .administer(AdminRequest { call: Some(call) })
+            .await
     }
 
-    /// The state of the cluster. Asks every member, each for at most a second; those that do not answer are in it as unreachable.
+    /// The state of the cluster. Asks every member, each for at most a second; those that do not
+    /// answer are in it as unreachable.
     ///
     /// # Errors
     /// None at the moment; a cluster without a leader has a status too.
@@ -216,7 +286,8 @@ impl ClusterNode {
         self.status_with(Vec::new()).await
     }
 
-    /// [`ClusterNode::status`] with further warnings of the process around the node. They do not make the cluster unhealthy.
+    /// [`ClusterNode::status`] with further warnings of the process around the node. They do not
+    /// make the cluster unhealthy.
     ///
     /// # Errors
     /// As of [`ClusterNode::status`].
@@ -228,11 +299,28 @@ impl ClusterNode {
     ///
     /// # Errors
     /// A value out of range; no leader.
-    pub async fn create_join_token(&self, valid_for: Duration, voter: bool, uses: u32) -> Result<NewToken, ClusterError> {
-        let made = self.call(Call::CreateToken(CreateToken { valid_seconds: valid_for.as_secs(), voter, uses })).await?;
+    pub async fn create_join_token(
+        &self,
+        valid_for: Duration,
+        voter: bool,
+        uses: u32,
+    ) -> Result<NewToken, ClusterError> {
+        let made = self
+            .call(Call::CreateToken(CreateToken {
+                valid_seconds: valid_for.as_secs(),
+                voter,
+                uses,
+            }))
+            .await?;
         match made.tokens.into_iter().next() {
-            Some(info) => Ok(NewToken { token: made.token, info: token_info(info), addresses: made.addresses }),
-            None => Err(ClusterError::Unknown("the leader answered without a token; try again".to_owned())),
+            Some(info) => Ok(NewToken {
+                token: made.token,
+                info: token_info(info),
+                addresses: made.addresses,
+            }),
+            None => Err(ClusterError::Unknown(
+                "the leader answered without a token; try again".to_owned(),
+            )),
         }
     }
 
@@ -241,7 +329,13 @@ impl ClusterNode {
     /// # Errors
     /// No leader.
     pub async fn join_tokens(&self) -> Result<Vec<TokenInfo>, ClusterError> {
-        Ok(self.call(Call::ListTokens(ListTokens {})).await?.tokens.into_iter().map(token_info).collect())
+        Ok(self
+            .call(Call::ListTokens(ListTokens {}))
+            .await?
+            .tokens
+            .into_iter()
+            .map(token_info)
+            .collect())
     }
 
     /// Takes a join token back.
@@ -249,7 +343,9 @@ impl ClusterNode {
     /// # Errors
     /// There is no such token; no leader.
     pub async fn revoke_join_token(&self, id: &str) -> Result<(), ClusterError> {
-        self.call(Call::RevokeToken(RevokeToken { id: id.to_owned() })).await.map(|_| ())
+        self.call(Call::RevokeToken(RevokeToken { id: id.to_owned() }))
+            .await
+            .map(|_| ())
     }
 
     /// Gives a member a vote. `force`: even if the number of voters becomes even.
@@ -257,16 +353,21 @@ impl ClusterNode {
     /// # Errors
     /// No such member, it has not caught up, or the number of voters would be even; no leader.
     pub async fn promote(&self, id: u64, force: bool) -> Result<(), ClusterError> {
-        self.call(Call::Promote(Promote { node: id, force })).await.map(|_| ())
+        self.call(Call::Promote(Promote { node: id, force }))
+            .await
+            .map(|_| ())
     }
 
-    /// Removes a member. A learner that has caught up takes over its vote if the number of voters would become even otherwise; a leader
-    /// hands over first. `force`: even if the number of voters becomes even, or too few of the rest are known to live.
+    /// Removes a member. A learner that has caught up takes over its vote if the number of voters
+    /// would become even otherwise; a leader hands over first. `force`: even if the number of
+    /// voters becomes even, or too few of the rest are known to live.
     ///
     /// # Errors
     /// No such member, or the cluster would be worse off; no leader.
     pub async fn remove(&self, id: u64, force: bool) -> Result<(), ClusterError> {
-        self.call(Call::Remove(Remove { node: id, force })).await.map(|_| ())
+        self.call(Call::Remove(Remove { node: id, force }))
+            .await
+            .map(|_| ())
     }
 
     /// Hands leadership to a voter, or to the most suitable one; returns the new leader.
@@ -274,10 +375,16 @@ impl ClusterNode {
     /// # Errors
     /// No such voter, or it did not take over; no leader.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, ClusterError> {
-        Ok(self.call(Call::TransferLeader(TransferLeader { to: to.unwrap_or(0) })).await?.node)
+        Ok(self
+            .call(Call::TransferLeader(TransferLeader {
+                to: to.unwrap_or(0),
+            }))
+            .await?
+            .node)
     }
 
-    /// Measures round trips and disks of all members, and proposes settings of replication. `apply`: every node takes them from its next start on.
+    /// Measures round trips and disks of all members, and proposes settings of replication.
+    /// `apply`: every node takes them from its next start on.
     ///
     /// # Errors
     /// No leader, or no disk could be measured.
@@ -285,7 +392,8 @@ impl ClusterNode {
         tune::tune(&self.shared, apply).await
     }
 
-    /// Takes back what [`tune`](Self::tune) applied: from its next start on every node has the settings of its configuration.
+    /// Takes back what [`tune`](Self::tune) applied: from its next start on every node has the
+    /// settings of its configuration.
     ///
     /// # Errors
     /// No leader.
@@ -293,15 +401,22 @@ impl ClusterNode {
         tune::untune(&self.shared).await
     }
 
-    /// Ends the listener and the store; what was accepted is durable afterwards. A second call does nothing.
+    /// Ends the listener and the store; what was accepted is durable afterwards. A second call does
+    /// nothing.
     ///
     /// # Errors
     /// The store had left service before.
     pub async fn shutdown(&self) -> Result<(), ikada_raft::Fatal> {
         self.stop.cancel();
         self.tasks.close();
-        if tokio::time::timeout(STOP_GRACE, self.tasks.wait()).await.is_err() {
-            tracing::info!(tasks = self.tasks.len(), "peer connections did not close in time");
+        if tokio::time::timeout(STOP_GRACE, self.tasks.wait())
+            .await
+            .is_err()
+        {
+            tracing::info!(
+                tasks = self.tasks.len(),
+                "peer connections did not close in time"
+            );
         }
         self.shared.store.shutdown().await
     }
@@ -309,5 +424,13 @@ impl ClusterNode {
 
 fn token_info(t: Token) -> TokenInfo {
     let time = |seconds: i64| Timestamp(seconds.saturating_mul(1_000_000_000)).to_string();
-    TokenInfo { id: t.id, voter: t.voter, uses: t.uses, joined: t.joined, created: time(t.created), expires: time(t.expires), spent: t.spent }
+    TokenInfo {
+        id: t.id,
+        voter: t.voter,
+        uses: t.uses,
+        joined: t.joined,
+        created: time(t.created),
+        expires: time(t.expires),
+        spent: t.spent,
+    }
 }

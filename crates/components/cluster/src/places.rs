@@ -1,12 +1,15 @@
 //! Finding members that have moved.
 //!
-//! The membership says where everybody is, and it takes a majority to change that. When so many have moved that no majority finds each other,
-//! a node without a leader calls every address it knows of: those of the membership, those it was told when it started (`--join`), and those it
-//! has heard of since. Whoever of the cluster answers, and whoever calls, says where it is and what it has heard; both go by that from then on.
-//! As soon as there is a leader, everybody has its address written into the membership (`whereabouts`).
+//! The membership says where everybody is, and it takes a majority to change that. When so many
+//! have moved that no majority finds each other, a node without a leader calls every address it
+//! knows of: those of the membership, those it was told when it started (`--join`), and those it
+//! has heard of since. Whoever of the cluster answers, and whoever calls, says where it is and what
+//! it has heard; both go by that from then on. As soon as there is a leader, everybody has its
+//! address written into the membership (`whereabouts`).
 //!
-//! A quorum can form before the last member has started, and that member may know none of the new addresses. So a node that was started with
-//! `--join` goes on calling while it hears a leader, at growing intervals, until each member has answered once.
+//! A quorum can form before the last member has started, and that member may know none of the new
+//! addresses. So a node that was started with `--join` goes on calling while it hears a leader, at
+//! growing intervals, until each member has answered once.
 
 use crate::{
     client::Peer,
@@ -44,55 +47,108 @@ impl NodeContext {
     /// Addresses of the others as the membership has them, and the index that it came with.
     fn others(&self) -> (BTreeMap<u64, String>, u64) {
         let status = self.store.status();
-        let members = status.members.into_iter().map(|m| (m.member.id, m.member.address));
-        (members.filter(|(id, _)| *id != self.node()).collect(), status.membership_at)
+        let members = status
+            .members
+            .into_iter()
+            .map(|m| (m.member.id, m.member.address));
+        (
+            members.filter(|(id, _)| *id != self.node()).collect(),
+            status.membership_at,
+        )
     }
 
     /// What this node can tell: whoever asks may have missed what the membership says by now.
     pub(crate) fn places(&self) -> Places {
         let (others, membership) = self.others();
         let moved = self.moved.0.lock();
-        let known = others.into_iter().map(|(node, address)| match moved.get(&node) {
-            Some(found) if found.instead_of == address || found.address == address => {
-                Place { node, address: found.address.clone(), since: found.since }
-            }
-            _ => Place { node, address, since: 0 },
-        });
-        let me = Place { node: self.node(), address: self.advertise.clone(), since: self.started.0 };
-        Places { places: std::iter::once(me).chain(known).collect(), membership }
+        let known = others
+            .into_iter()
+            .map(|(node, address)| match moved.get(&node) {
+                Some(found) if found.instead_of == address || found.address == address => Place {
+                    node,
+                    address: found.address.clone(),
+                    since: found.since,
+                },
+                _ => Place {
+                    node,
+                    address,
+                    since: 0,
+                },
+            });
+        let me = Place {
+            node: self.node(),
+            address: self.advertise.clone(),
+            since: self.started.0,
+        };
+        Places {
+            places: std::iter::once(me).chain(known).collect(),
+            membership,
+        }
     }
 
     /// Goes by what node `from` said. Nobody knows better where it is.
     pub(crate) fn hear(&self, from: u64, said: Places) {
         let (others, membership) = self.others();
-        for Place { node, address, since } in said.places.into_iter().take(MAX) {
-            // While a leader is heard the membership is right, and only who has moved since knows better. The others may say what was true long ago.
+        for Place {
+            node,
+            address,
+            since,
+        } in said.places.into_iter().take(MAX)
+        {
+            // While a leader is heard the membership is right, and only who has moved since knows
+            // better. The others may say what was true long ago.
             if node != from && self.store.contact().is_recent() {
                 continue;
             }
-            let Some(instead_of) = others.get(&node).filter(|_| address_fault(&address).is_none()) else { continue };
+            let Some(instead_of) = others
+                .get(&node)
+                .filter(|_| address_fault(&address).is_none())
+            else {
+                continue;
+            };
             let mut moved = self.moved.0.lock();
-            let known = moved.get(&node).filter(|known| known.instead_of == *instead_of);
+            let known = moved
+                .get(&node)
+                .filter(|known| known.instead_of == *instead_of);
             let news = match known {
                 // From a membership, which counts when it is newer than the one here.
-                _ if since == 0 && node != from => known.is_none() && said.membership > membership && address != *instead_of,
-                Some(known) => known.since < since || (node == from && known.since != since && known.address != address),
+                _ if since == 0 && node != from => {
+                    known.is_none() && said.membership > membership && address != *instead_of
+                }
+                Some(known) => {
+                    known.since < since
+                        || (node == from && known.since != since && known.address != address)
+                }
                 None => address != *instead_of,
             };
             if news {
                 if self.store.found(node, &address) {
-                    tracing::info!("node {node} was found at {address}, the membership has {instead_of}");
+                    tracing::info!(
+                        "node {node} was found at {address}, the membership has {instead_of}"
+                    );
                 }
-                moved.insert(node, Found { address, since, instead_of: instead_of.clone() });
+                moved.insert(
+                    node,
+                    Found {
+                        address,
+                        since,
+                        instead_of: instead_of.clone(),
+                    },
+                );
             }
         }
     }
 
-    /// Looks for the others while no leader is heard, and while a member has not answered since this node was started with `--join`.
+    /// Looks for the others while no leader is heard, and while a member has not answered since
+    /// this node was started with `--join`.
     pub(crate) async fn run_places(self: Arc<Self>, stop: CancellationToken) {
         let lines = LogLimit::default();
         let (mut lonely, mut changes) = (None::<Instant>, self.store.watch_status());
-        let mut missing: BTreeSet<u64> = if self.told.is_empty() { BTreeSet::new() } else { self.others().0.into_keys().collect() };
+        let mut missing: BTreeSet<u64> = if self.told.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.others().0.into_keys().collect()
+        };
         let (mut backoff, mut due) = (PAUSE, Instant::now());
         loop {
             tokio::select! {
@@ -110,21 +166,29 @@ impl NodeContext {
                         _ = timeout(PAUSE_WITHOUT_PEERS, changes.changed()) => {}
                     }
                 } else if !missing.is_empty() && Instant::now() >= due {
-                    let Some(met) = stop.run_until_cancelled(self.seek()).await else { return };
+                    let Some(met) = stop.run_until_cancelled(self.seek()).await else {
+                        return;
+                    };
                     missing.retain(|node| !met.contains(node));
-                    (due, backoff) = (Instant::now() + backoff, (backoff * 2).min(PAUSE_WITH_LEADER));
+                    (due, backoff) = (
+                        Instant::now() + backoff,
+                        (backoff * 2).min(PAUSE_WITH_LEADER),
+                    );
                 }
                 continue;
             }
-            let Some(met) = stop.run_until_cancelled(self.seek()).await else { return };
+            let Some(met) = stop.run_until_cancelled(self.seek()).await else {
+                return;
+            };
             if !met.is_empty() {
                 lonely = None;
             } else if lonely.get_or_insert_with(Instant::now).elapsed() >= LONELY
                 && let Some(_more) = lines.take()
             {
                 tracing::warn!(
-                    "no other member answers at any address that this node knows: start them, or, if they have moved, start this node or them with \
-                     `--join HOST:PORT`, the new address of another member; no token is needed"
+                    "no other member answers at any address that this node knows: start them, or, \
+                     if they have moved, start this node or them with `--join HOST:PORT`, the new \
+                     address of another member; no token is needed"
                 );
             }
         }
@@ -132,11 +196,30 @@ impl NodeContext {
 
     /// Calls every address once. Returns the other nodes that answered.
     async fn seek(&self) -> BTreeSet<u64> {
-        let heard = self.moved.0.lock().values().map(|found| found.address.clone()).collect::<Vec<_>>();
-        let mut all: BTreeSet<String> = self.others().0.into_values().chain(heard).chain(self.told.iter().cloned()).collect();
+        let heard = self
+            .moved
+            .0
+            .lock()
+            .values()
+            .map(|found| found.address.clone())
+            .collect::<Vec<_>>();
+        let mut all: BTreeSet<String> = self
+            .others()
+            .0
+            .into_values()
+            .chain(heard)
+            .chain(self.told.iter().cloned())
+            .collect();
         all.retain(|address| !address.is_empty() && *address != self.advertise);
-        let calls = all.iter().take(MAX).map(|address| timeout(CALL, self.meet(address)));
-        join_all(calls).await.into_iter().filter_map(|met| met.ok().flatten()).collect()
+        let calls = all
+            .iter()
+            .take(MAX)
+            .map(|address| timeout(CALL, self.meet(address)));
+        join_all(calls)
+            .await
+            .into_iter()
+            .filter_map(|met| met.ok().flatten())
+            .collect()
     }
 
     async fn meet(&self, address: &str) -> Option<u64> {
@@ -145,13 +228,28 @@ impl NodeContext {
         if node == self.node() {
             return None;
         }
-        let said = match Peer::over(shown.io).await.ok()?.meet(self.places(), CALL).await {
+        let said = match Peer::over(shown.io)
+            .await
+            .ok()?
+            .meet(self.places(), CALL)
+            .await
+        {
             Ok(said) => said,
-            // A `--join` address may be that of a load balancer, so it must not replace a member's address while the cluster works.
-            Err(status) if self.store.contact().is_recent() => return (status.code() == Code::Unimplemented).then_some(node),
+            // A `--join` address may be that of a load balancer, so it must not replace a member's
+            // address while the cluster works.
+            Err(status) if self.store.contact().is_recent() => {
+                return (status.code() == Code::Unimplemented).then_some(node);
+            }
             // Its program may not know the call; this is where it answers.
             Err(_) if self.moved.0.lock().contains_key(&node) => return Some(node),
-            Err(_) => Places { places: vec![Place { node, address: address.to_owned(), since: 0 }], membership: 0 },
+            Err(_) => Places {
+                places: vec![Place {
+                    node,
+                    address: address.to_owned(),
+                    since: 0,
+                }],
+                membership: 0,
+            },
         };
         self.hear(node, said);
         Some(node)

@@ -1,11 +1,13 @@
-//! Questions of the process around a node to the processes around the others. The cluster carries them and does not read them.
+//! Questions of the process around a node to the processes around the others. The cluster carries
+//! them and does not read them.
 
 use crate::{ClusterNode, context::Relay};
 use ikada_model::Timestamp;
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 
-/// Questions on their way at a time: half of the calls that a node takes, so that the cluster's own get through.
+/// Questions on their way at a time: half of the calls that a node takes, so that the cluster's own
+/// get through.
 static QUESTIONS: Semaphore = Semaphore::const_new(4);
 
 /// A member's answer to a relayed question.
@@ -19,7 +21,8 @@ pub struct RelayedAnswer {
 }
 
 impl ClusterNode {
-    /// Adds a handler for the questions of other nodes. The first handler that has an answer gives it.
+    /// Adds a handler for the questions of other nodes. The first handler that has an answer gives
+    /// it.
     pub fn answer_with(&self, relay: Weak<dyn Relay>) {
         self.shared.relays.send_modify(|relays| relays.push(relay));
     }
@@ -30,18 +33,40 @@ impl ClusterNode {
     }
 
     /// Asks all other members at once, and returns the answers that come in time, by node id.
-    pub async fn ask_each(&self, question: &[u8], within: Duration) -> BTreeMap<u64, RelayedAnswer> {
-        let others = self.shared.store.status().members.into_iter().map(|m| m.member).filter(|m| m.id != self.shared.node());
+    pub async fn ask_each(
+        &self,
+        question: &[u8],
+        within: Duration,
+    ) -> BTreeMap<u64, RelayedAnswer> {
+        let others = self
+            .shared
+            .store
+            .status()
+            .members
+            .into_iter()
+            .map(|m| m.member)
+            .filter(|m| m.id != self.shared.node());
         let calls = others.map(|member| async move {
             let call = async {
                 let mut peer = self.shared.call(&member.address, member.id).await.ok()?;
                 let asked = self.shared.now();
                 let content = peer.relay(question.to_vec(), within).await.ok()?;
-                Some((member.id, RelayedAnswer { content, asked, answered: self.shared.now() }))
+                Some((
+                    member.id,
+                    RelayedAnswer {
+                        content,
+                        asked,
+                        answered: self.shared.now(),
+                    },
+                ))
             };
             tokio::time::timeout(within, call).await.ok()?
         });
-        futures::future::join_all(calls).await.into_iter().flatten().collect()
+        futures::future::join_all(calls)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Asks all other members at once; the answer of the first that has one in time.
@@ -49,9 +74,25 @@ impl ClusterNode {
         let first = async {
             let _turn = QUESTIONS.acquire().await.ok()?;
             let mut calls = JoinSet::new();
-            for member in self.shared.store.status().members.into_iter().map(|m| m.member).filter(|m| m.id != self.shared.node()) {
+            for member in self
+                .shared
+                .store
+                .status()
+                .members
+                .into_iter()
+                .map(|m| m.member)
+                .filter(|m| m.id != self.shared.node())
+            {
                 let (shared, question) = (self.shared.clone(), question.to_vec());
-                calls.spawn(async move { shared.call(&member.address, member.id).await.ok()?.relay(question, within).await.ok() });
+                calls.spawn(async move {
+                    shared
+                        .call(&member.address, member.id)
+                        .await
+                        .ok()?
+                        .relay(question, within)
+                        .await
+                        .ok()
+                });
             }
             loop {
                 if let Ok(Some(answer)) = calls.join_next().await? {

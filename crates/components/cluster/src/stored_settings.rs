@@ -42,20 +42,41 @@ impl Tuned {
         self.cluster == cluster.to_string()
     }
 
-    /// In the place of the values of a profile; what a node has of its own stays, as far as it goes with the rest.
+    /// In the place of the values of a profile; what a node has of its own stays, as far as it goes
+    /// with the rest.
     pub(crate) fn over(&self, own: &Settings, profile: &Settings) -> Settings {
         fn pick<T: PartialEq + Clone>(own: &T, profile: &T, tuned: T) -> T {
             if own == profile { tuned } else { own.clone() }
         }
         let time = Duration::from_millis;
-        let election = pick(&own.election, &profile.election, (time(self.election_min), time(self.election_max)));
-        let deadline = pick(&own.proposal_deadline, &profile.proposal_deadline, time(self.proposal_deadline));
+        let election = pick(
+            &own.election,
+            &profile.election,
+            (time(self.election_min), time(self.election_max)),
+        );
+        let deadline = pick(
+            &own.proposal_deadline,
+            &profile.proposal_deadline,
+            time(self.proposal_deadline),
+        );
         Settings {
             heartbeat: pick(&own.heartbeat, &profile.heartbeat, time(self.heartbeat)),
-            proposal_deadline: if deadline > election.1 { deadline } else { time(self.proposal_deadline) },
+            proposal_deadline: if deadline > election.1 {
+                deadline
+            } else {
+                time(self.proposal_deadline)
+            },
             election,
-            snapshot_deadline: pick(&own.snapshot_deadline, &profile.snapshot_deadline, time(self.snapshot_deadline)),
-            batch_linger: pick(&own.batch_linger, &profile.batch_linger, time(self.batch_linger)),
+            snapshot_deadline: pick(
+                &own.snapshot_deadline,
+                &profile.snapshot_deadline,
+                time(self.snapshot_deadline),
+            ),
+            batch_linger: pick(
+                &own.batch_linger,
+                &profile.batch_linger,
+                time(self.batch_linger),
+            ),
             keep_entries: pick(&own.keep_entries, &profile.keep_entries, self.keep_entries),
             keep_bytes: pick(&own.keep_bytes, &profile.keep_bytes, self.keep_bytes),
             ..own.clone()

@@ -41,7 +41,8 @@ struct MovedClock(AtomicI64);
 
 impl MovedClock {
     fn forward(&self, d: Duration) {
-        self.0.fetch_add(i64::try_from(d.as_nanos()).unwrap(), Ordering::Relaxed);
+        self.0
+            .fetch_add(i64::try_from(d.as_nanos()).unwrap(), Ordering::Relaxed);
     }
 }
 
@@ -86,7 +87,10 @@ impl Lab {
         raft.clock = self.clock.clone();
         if let Some(disk) = self.disks.get(name) {
             (raft.disk, raft.simulated) = (Arc::new(disk.clone()), true);
-            raft.profile = Profile::Custom(Settings { segment_bytes: 64 << 10, ..Settings::lan() });
+            raft.profile = Profile::Custom(Settings {
+                segment_bytes: 64 << 10,
+                ..Settings::lan()
+            });
         }
         let mut o = Options::new(raft, format!("127.0.0.1:{port}"), name);
         o.listen = ([127, 0, 0, 1], port).into();
@@ -99,14 +103,25 @@ impl Lab {
         start(options).await.unwrap()
     }
 
-    async fn try_join(&mut self, name: &str, addresses: Vec<String>, token: &str) -> Result<Arc<ClusterNode>, StartError> {
+    async fn try_join(
+        &mut self,
+        name: &str,
+        addresses: Vec<String>,
+        token: &str,
+    ) -> Result<Arc<ClusterNode>, StartError> {
         let mut options = self.options(name);
-        options.join = Some(Join { addresses, token: token.to_owned(), learner: false });
+        options.join = Some(Join {
+            addresses,
+            token: token.to_owned(),
+            learner: false,
+        });
         start(options).await
     }
 
     async fn join(&mut self, name: &str, token: &NewToken) -> Arc<ClusterNode> {
-        self.try_join(name, token.addresses.clone(), &token.token).await.unwrap()
+        self.try_join(name, token.addresses.clone(), &token.token)
+            .await
+            .unwrap()
     }
 
     fn peer_dir(&self, name: &str) -> PeerDir {
@@ -124,10 +139,17 @@ async fn eventually<F: Future<Output = bool>>(what: &str, mut check: impl FnMut(
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert!(tokio::time::timeout(WAIT_LIMIT, waited).await.is_ok(), "{what} did not happen");
+    assert!(
+        tokio::time::timeout(WAIT_LIMIT, waited).await.is_ok(),
+        "{what} did not happen"
+    );
 }
 
-async fn status_is(node: &ClusterNode, what: &str, check: impl Fn(&ClusterStatus) -> bool) -> ClusterStatus {
+async fn status_is(
+    node: &ClusterNode,
+    what: &str,
+    check: impl Fn(&ClusterStatus) -> bool,
+) -> ClusterStatus {
     let found = parking_lot::Mutex::new(None);
     let waited = async {
         loop {
@@ -152,7 +174,10 @@ fn key(name: &str) -> Key {
 
 async fn write(node: &ClusterNode, name: &str) {
     let store = node.store();
-    let command = Command { id: store.new_id(), ops: vec![Op::Put(Put::new(key(name), Labels::new(), Json::default()))] };
+    let command = Command {
+        id: store.new_id(),
+        ops: vec![Op::Put(Put::new(key(name), Labels::new(), Json::default()))],
+    };
     store.propose(command).await.unwrap();
 }
 
@@ -161,7 +186,10 @@ fn credentials(ca: &PemPair, cluster: ClusterId, node: u64) -> Credentials {
     let key = generate_key().unwrap();
     let request = CertificateRequest::parse(&certificate_request(&key).unwrap()).unwrap();
     let uri = NodeName { cluster, node }.to_string();
-    let pem = Ca::from_pair(ca).unwrap().node_certificate(&request, &uri, HOUR, SystemTime::now()).unwrap();
+    let pem = Ca::from_pair(ca)
+        .unwrap()
+        .node_certificate(&request, &uri, HOUR, SystemTime::now())
+        .unwrap();
     Credentials::new(&pem, &ca.cert_pem, &key).unwrap()
 }
 

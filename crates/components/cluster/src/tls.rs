@@ -1,4 +1,5 @@
-//! Mutual TLS 1.3 between nodes. Certificates are exchanged without a restart: every new connection takes the newest.
+//! Mutual TLS 1.3 between nodes. Certificates are exchanged without a restart: every new connection
+//! takes the newest.
 
 use crate::{
     called::Called,
@@ -20,7 +21,8 @@ use std::{
 use tokio_rustls::{
     TlsAcceptor, TlsConnector,
     rustls::{
-        self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
+        self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
+        SignatureScheme,
         client::{
             Resumption,
             danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -42,7 +44,9 @@ const MAX_CHAIN: usize = 2;
 /// The wall clock as [`SystemTime`].
 pub(crate) fn system_time(clock: &dyn Clock) -> SystemTime {
     let nanos = u64::try_from(clock.now().0).unwrap_or(0);
-    SystemTime::UNIX_EPOCH.checked_add(Duration::from_nanos(nanos)).unwrap_or(SystemTime::UNIX_EPOCH)
+    SystemTime::UNIX_EPOCH
+        .checked_add(Duration::from_nanos(nanos))
+        .unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
 struct Time(Arc<dyn Clock>);
@@ -55,7 +59,10 @@ impl fmt::Debug for Time {
 
 impl TimeProvider for Time {
     fn current_time(&self) -> Option<UnixTime> {
-        system_time(&*self.0).duration_since(SystemTime::UNIX_EPOCH).ok().map(UnixTime::since_unix_epoch)
+        system_time(&*self.0)
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .ok()
+            .map(UnixTime::since_unix_epoch)
     }
 }
 
@@ -90,7 +97,10 @@ fn provider() -> Arc<CryptoProvider> {
 
 impl Tls {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Tls {
-        Tls { clock, current: ArcSwapOption::empty() }
+        Tls {
+            clock,
+            current: ArcSwapOption::empty(),
+        }
     }
 
     /// Uses these credentials for every connection from now on.
@@ -115,8 +125,14 @@ impl Tls {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.alpn_protocols = vec![b"h2".to_vec()];
-        let verifier = Arc::new(Verifier { provider: provider.clone(), trust: Trust::Ca(roots), cluster: Some(c.name.cluster) });
-        let client = client_config(provider, time, verifier)?.with_client_auth_cert(chain, c.key.clone_key()).map_err(|e| e.to_string())?;
+        let verifier = Arc::new(Verifier {
+            provider: provider.clone(),
+            trust: Trust::Ca(roots),
+            cluster: Some(c.name.cluster),
+        });
+        let client = client_config(provider, time, verifier)?
+            .with_client_auth_cert(chain, c.key.clone_key())
+            .map_err(|e| e.to_string())?;
         self.current.store(Some(Arc::new(Material {
             name: c.name,
             not_before: c.info.not_before,
@@ -139,21 +155,37 @@ impl Tls {
     }
 
     pub(crate) fn validity(&self) -> Option<Validity> {
-        self.current.load().as_ref().map(|m| Validity { not_before: m.not_before, not_after: m.not_after })
+        self.current.load().as_ref().map(|m| Validity {
+            not_before: m.not_before,
+            not_after: m.not_after,
+        })
     }
 
     /// Shakes hands with who connected. The node that it proved to be, if it showed a certificate.
     pub(crate) async fn accept(&self, io: Io) -> io::Result<(Io, Option<u64>)> {
         let Some(material) = self.current.load_full() else {
-            return Err(io::Error::new(io::ErrorKind::NotConnected, "this node has no certificate yet"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotConnected,
+                "this node has no certificate yet",
+            ));
         };
-        let stream = TlsAcceptor::from(material.server.clone()).accept(io).await?;
-        let node = match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
+        let stream = TlsAcceptor::from(material.server.clone())
+            .accept(io)
+            .await?;
+        let node = match stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first)
+        {
             None => None,
             Some(certificate) => {
                 let name = NodeName::of_certificate(certificate).map_err(invalid)?;
                 if name.cluster != material.name.cluster {
-                    return Err(invalid(format!("node {} of another cluster ({}) called", name.node, name.cluster)));
+                    return Err(invalid(format!(
+                        "node {} of another cluster ({}) called",
+                        name.node, name.cluster
+                    )));
                 }
                 Some(name.node)
             }
@@ -164,9 +196,17 @@ impl Tls {
 
 type Builder = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
 
-fn client_config(provider: Arc<CryptoProvider>, time: Arc<Time>, verifier: Arc<Verifier>) -> Result<Builder, String> {
-    let builder = ClientConfig::builder_with_details(provider, time).with_protocol_versions(&[&TLS13]).map_err(|e| e.to_string())?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(verifier))
+fn client_config(
+    provider: Arc<CryptoProvider>,
+    time: Arc<Time>,
+    verifier: Arc<Verifier>,
+) -> Result<Builder, String> {
+    let builder = ClientConfig::builder_with_details(provider, time)
+        .with_protocol_versions(&[&TLS13])
+        .map_err(|e| e.to_string())?;
+    Ok(builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier))
 }
 
 fn finished(mut client: ClientConfig) -> ClientConfig {
@@ -220,19 +260,30 @@ impl ServerCertVerifier for Verifier {
         };
         let algorithms = &self.provider.signature_verification_algorithms;
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], now, algorithms.all).map_err(|e| match e {
-            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => other("it is a node of another cluster, or none"),
-            rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. } | CertificateError::Expired) => {
-                other("its certificate has expired; if it runs, compare the clocks of the two machines")
-            }
-            rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. } | CertificateError::NotValidYet) => {
-                other("its certificate is not valid yet; compare the clocks of the two machines")
-            }
-            e => e,
-        })?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], now, algorithms.all)
+            .map_err(|e| match e {
+                rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+                    other("it is a node of another cluster, or none")
+                }
+                rustls::Error::InvalidCertificate(
+                    CertificateError::ExpiredContext { .. } | CertificateError::Expired,
+                ) => other(
+                    "its certificate has expired; if it runs, compare the clocks of the two \
+                     machines",
+                ),
+                rustls::Error::InvalidCertificate(
+                    CertificateError::NotValidYetContext { .. } | CertificateError::NotValidYet,
+                ) => other(
+                    "its certificate is not valid yet; compare the clocks of the two machines",
+                ),
+                e => e,
+            })?;
         let name = NodeName::of_certificate(end_entity).map_err(other)?;
         if self.cluster.is_some_and(|cluster| name.cluster != cluster) {
-            return Err(other(format!("it is a node of another cluster ({})", name.cluster)));
+            return Err(other(format!(
+                "it is a node of another cluster ({})",
+                name.cluster
+            )));
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -252,11 +303,18 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -268,31 +326,52 @@ pub(crate) struct Shown {
     pub ca: CertificateDer<'static>,
 }
 
-async fn handshake(wire: &dyn Wire, client: Arc<ClientConfig>, address: &str, called: Called) -> io::Result<Shown> {
+async fn handshake(
+    wire: &dyn Wire,
+    client: Arc<ClientConfig>,
+    address: &str,
+    called: Called,
+) -> io::Result<Shown> {
     let connect = async {
         let io = wire.connect(address).await?;
         let name = ServerName::try_from(called.to_string()).map_err(invalid)?;
-        let stream = TlsConnector::from(client).connect(name, io).await.map_err(|e| match e.get_ref() {
-            Some(inner) if inner.is::<rustls::Error>() => match inner.downcast_ref() {
-                Some(rustls::Error::General(text)) => invalid(text),
+        let stream = TlsConnector::from(client)
+            .connect(name, io)
+            .await
+            .map_err(|e| match e.get_ref() {
+                Some(inner) if inner.is::<rustls::Error>() => match inner.downcast_ref() {
+                    Some(rustls::Error::General(text)) => invalid(text),
+                    _ => e,
+                },
                 _ => e,
-            },
-            _ => e,
-        })?;
+            })?;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let leaf = shown.first().ok_or_else(|| invalid("it presents no certificate"))?;
+        let leaf = shown
+            .first()
+            .ok_or_else(|| invalid("it presents no certificate"))?;
         let name = NodeName::of_certificate(leaf).map_err(invalid)?;
-        let ca = shown.get(1).ok_or_else(|| invalid("it does not present its CA certificate"))?.clone().into_owned();
-        Ok(Shown { name, ca, io: Box::new(stream) })
+        let ca = shown
+            .get(1)
+            .ok_or_else(|| invalid("it does not present its CA certificate"))?
+            .clone()
+            .into_owned();
+        Ok(Shown {
+            name,
+            ca,
+            io: Box::new(stream),
+        })
     };
     match tokio::time::timeout(CONNECT, connect).await {
         Ok(done) => done,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", CONNECT.as_secs()))),
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("no answer within {} s", CONNECT.as_secs()),
+        )),
     }
 }
 
-/// Connects without a certificate of its own to a node of the cluster whose CA has this hash. Without `cluster`, its predecessors and
-/// successors count too.
+/// Connects without a certificate of its own to a node of the cluster whose CA has this hash.
+/// Without `cluster`, its predecessors and successors count too.
 pub(crate) async fn connect_pinned(
     wire: &dyn Wire,
     clock: Arc<dyn Clock>,
@@ -301,8 +380,14 @@ pub(crate) async fn connect_pinned(
     address: &str,
 ) -> io::Result<Shown> {
     let provider = provider();
-    let verifier = Arc::new(Verifier { provider: provider.clone(), trust: Trust::Pinned(ca_hash), cluster: cluster.into() });
-    let client = client_config(provider, Arc::new(Time(clock)), verifier).map_err(invalid)?.with_no_client_auth();
+    let verifier = Arc::new(Verifier {
+        provider: provider.clone(),
+        trust: Trust::Pinned(ca_hash),
+        cluster: cluster.into(),
+    });
+    let client = client_config(provider, Arc::new(Time(clock)), verifier)
+        .map_err(invalid)?
+        .with_no_client_auth();
     handshake(wire, Arc::new(finished(client)), address, Called::Host).await
 }
 
@@ -314,25 +399,45 @@ pub(crate) struct TlsNet {
 
 impl TlsNet {
     fn material(&self) -> io::Result<Arc<Material>> {
-        self.tls.current.load_full().ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, "this node has no certificate yet"))
+        self.tls.current.load_full().ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::NotConnected,
+                "this node has no certificate yet",
+            )
+        })
     }
 
     /// Connects to whichever node of this cluster answers there.
     pub(crate) async fn connect_any(&self, address: &str) -> io::Result<Shown> {
         let material = self.material()?;
-        handshake(&*self.wire, material.client.clone(), address, Called::Member(material.name.cluster)).await
+        handshake(
+            &*self.wire,
+            material.client.clone(),
+            address,
+            Called::Member(material.name.cluster),
+        )
+        .await
     }
 }
 
 #[async_trait]
 impl Net for TlsNet {
     async fn connect(&self, address: &str, node: u64) -> io::Result<Io> {
-        let failed = |e: io::Error| io::Error::new(e.kind(), format!("node {node} at {address}: {e}"));
+        let failed =
+            |e: io::Error| io::Error::new(e.kind(), format!("node {node} at {address}: {e}"));
         let material = self.material().map_err(failed)?;
-        let called = Called::Node(NodeName { cluster: material.name.cluster, node });
-        let shown = handshake(&*self.wire, material.client.clone(), address, called).await.map_err(failed)?;
+        let called = Called::Node(NodeName {
+            cluster: material.name.cluster,
+            node,
+        });
+        let shown = handshake(&*self.wire, material.client.clone(), address, called)
+            .await
+            .map_err(failed)?;
         if shown.name.node != node {
-            return Err(failed(invalid(format!("node {} answers there", shown.name.node))));
+            return Err(failed(invalid(format!(
+                "node {} answers there",
+                shown.name.node
+            ))));
         }
         Ok(shown.io)
     }

@@ -1,8 +1,8 @@
 //! Join tokens: what a node needs to get into a cluster, in one printable line.
 //!
-//! `ikada-join-` and, in base64url without padding: version (1), cluster id (16 bytes), SHA-256 of the CA's certificate (32), token id (8),
-//! secret (32), and the first 4 bytes of the SHA-256 of all that, against copies that lost something. The cluster keeps a hash of the
-//! secret only.
+//! `ikada-join-` and, in base64url without padding: version (1), cluster id (16 bytes), SHA-256 of
+//! the CA's certificate (32), token id (8), secret (32), and the first 4 bytes of the SHA-256 of
+//! all that, against copies that lost something. The cluster keeps a hash of the secret only.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ikada_pki::sha256;
@@ -35,7 +35,11 @@ impl FromStr for TokenId {
 /// Lower-case hexadecimal digits of exactly `N` bytes.
 pub(crate) fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut out = [0; N];
-    if text.len() != 2 * N || !text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
+    if text.len() != 2 * N
+        || !text
+            .bytes()
+            .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
+    {
         return None;
     }
     for (slot, pair) in out.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
@@ -55,7 +59,10 @@ pub(crate) struct JoinToken {
 
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken").field("cluster", &self.cluster).field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("JoinToken")
+            .field("cluster", &self.cluster)
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -83,12 +90,21 @@ impl JoinToken {
         if text.is_empty() {
             return Err(format!("the join token is empty: {again}"));
         }
-        let Some(body) = text.strip_prefix(PREFIX) else { return Err(format!("the join token does not begin with {PREFIX:?}: {again}")) };
-        let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| format!("the join token is incomplete or changed: {again}"))?;
+        let Some(body) = text.strip_prefix(PREFIX) else {
+            return Err(format!(
+                "the join token does not begin with {PREFIX:?}: {again}"
+            ));
+        };
+        let bytes = URL_SAFE_NO_PAD
+            .decode(body)
+            .map_err(|_| format!("the join token is incomplete or changed: {again}"))?;
         match bytes.first() {
             Some(&VERSION) => {}
             Some(version) => {
-                return Err(format!("the join token has version {version}, this program reads {VERSION}: use the version of the cluster"));
+                return Err(format!(
+                    "the join token has version {version}, this program reads {VERSION}: use the \
+                     version of the cluster"
+                ));
             }
             None => return Err(format!("the join token is incomplete or changed: {again}")),
         }
@@ -101,7 +117,12 @@ impl JoinToken {
             let (ca_hash, rest) = rest.split_first_chunk()?;
             let (id, rest) = rest.split_first_chunk()?;
             let (secret, _) = rest.split_first_chunk()?;
-            Some(JoinToken { cluster: ClusterId(*cluster), ca_hash: *ca_hash, id: TokenId(*id), secret: *secret })
+            Some(JoinToken {
+                cluster: ClusterId(*cluster),
+                ca_hash: *ca_hash,
+                id: TokenId(*id),
+                secret: *secret,
+            })
         };
         parts().ok_or_else(|| format!("the join token is incomplete or changed: {again}"))
     }
@@ -118,13 +139,25 @@ mod tests {
     use proptest::prelude::*;
 
     fn token() -> JoinToken {
-        JoinToken { cluster: ClusterId([7; 16]), ca_hash: [1; 32], id: TokenId([2; 8]), secret: [3; 32] }
+        JoinToken {
+            cluster: ClusterId([7; 16]),
+            ca_hash: [1; 32],
+            id: TokenId([2; 8]),
+            secret: [3; 32],
+        }
     }
 
     #[test]
     fn a_token_is_one_line_and_comes_back() {
         let text = token().text();
-        assert!(text.starts_with(PREFIX) && text.len() == 135 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'), "{text}");
+        assert!(
+            text.starts_with(PREFIX)
+                && text.len() == 135
+                && text
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'),
+            "{text}"
+        );
         assert_eq!(JoinToken::parse(&format!(" {text}\n")).unwrap(), token());
         assert!(!format!("{:?}", token()).contains("3, 3"));
         assert_eq!(token().id.to_string().parse(), Ok(token().id));
@@ -136,22 +169,34 @@ mod tests {
         let text = token().text();
         for end in 0..text.len() {
             let e = JoinToken::parse(&text[..end]).unwrap_err();
-            assert!(e.contains("ikadactl cluster join-token") && !e.contains('\n'), "{e}");
+            assert!(
+                e.contains("ikadactl cluster join-token") && !e.contains('\n'),
+                "{e}"
+            );
         }
         for at in PREFIX.len()..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] = if bytes[at] == b'x' { b'y' } else { b'x' };
-            assert!(JoinToken::parse(std::str::from_utf8(&bytes).unwrap()).is_err(), "byte {at}");
+            assert!(
+                JoinToken::parse(std::str::from_utf8(&bytes).unwrap()).is_err(),
+                "byte {at}"
+            );
         }
         let mut newer = vec![9];
         newer.extend([0; 92]);
-        assert!(JoinToken::parse(&format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(newer))).unwrap_err().contains("version 9"));
+        assert!(
+            JoinToken::parse(&format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(newer)))
+                .unwrap_err()
+                .contains("version 9")
+        );
     }
 
     #[test]
     fn secrets_are_compared_by_hash() {
         assert!(secret_matches(&[3; 32], &sha256(&[3; 32])));
-        assert!(!secret_matches(&[4; 32], &sha256(&[3; 32])) && !secret_matches(&[], &sha256(&[3; 32])));
+        assert!(
+            !secret_matches(&[4; 32], &sha256(&[3; 32])) && !secret_matches(&[], &sha256(&[3; 32]))
+        );
     }
 
     proptest! {

@@ -4,7 +4,9 @@ use crate::{
     StartError,
     context::NodeContext,
     limit::LogLimit,
-    proto::{AdminRequest, Announce, StandingResponse, admin_request::Call, standing_response::Standing},
+    proto::{
+        AdminRequest, Announce, StandingResponse, admin_request::Call, standing_response::Standing,
+    },
 };
 use ikada_raft::{Member, RaftStatus};
 use ikada_store::FORMAT_VERSION;
@@ -22,10 +24,15 @@ const ANSWER: Duration = Duration::from_secs(3);
 
 impl NodeContext {
     fn own_member<'a>(&self, status: &'a RaftStatus) -> Option<&'a Member> {
-        status.members.iter().map(|m| &m.member).find(|m| m.id == self.node())
+        status
+            .members
+            .iter()
+            .map(|m| &m.member)
+            .find(|m| m.id == self.node())
     }
 
-    /// What a start has to do once the store is open. `joined`: the cluster took this node in just now.
+    /// What a start has to do once the store is open. `joined`: the cluster took this node in just
+    /// now.
     pub(crate) async fn settle_in(&self, joined: bool) -> Result<(), StartError> {
         if let Some(why) = self.dir.removed(self.identity())? {
             return Err(StartError::Removed(why));
@@ -43,12 +50,19 @@ impl NodeContext {
             && self.own_member(&status).is_some_and(|me| self.differs(me))
             && let Err(e) = self.announce().await
         {
-            tracing::warn!("the cluster does not know yet that this node is at {}: {e}", self.advertise);
+            tracing::warn!(
+                "the cluster does not know yet that this node is at {}: {e}",
+                self.advertise
+            );
         }
     }
 
     /// Runs until this node ends; `closing` is cancelled when it was removed.
-    pub(crate) async fn run_standing(self: Arc<Self>, stop: CancellationToken, closing: CancellationToken) {
+    pub(crate) async fn run_standing(
+        self: Arc<Self>,
+        stop: CancellationToken,
+        closing: CancellationToken,
+    ) {
         let mut changed = self.store.watch_status();
         let mut leaderless = None::<Instant>;
         let mut asked = None::<Instant>;
@@ -56,13 +70,19 @@ impl NodeContext {
         loop {
             let status = self.store.status();
             let now = Instant::now();
-            leaderless = if self.store.contact().is_recent() { None } else { leaderless.or(Some(now)) };
-            let lost = leaderless.is_some_and(|since| now.saturating_duration_since(since) >= LEADERLESS_TIMEOUT);
+            leaderless = if self.store.contact().is_recent() {
+                None
+            } else {
+                leaderless.or(Some(now))
+            };
+            let lost = leaderless
+                .is_some_and(|since| now.saturating_duration_since(since) >= LEADERLESS_TIMEOUT);
             match self.own_member(&status) {
                 _ if status.members.is_empty() => {
                     if lost && let Some(_more) = silence.take() {
                         tracing::warn!(
-                            "no leader has reached this node yet: check that the other members can connect to {}, or set another address to advertise",
+                            "no leader has reached this node yet: check that the other members \
+                             can connect to {}, or set another address to advertise",
                             self.advertise
                         );
                     }
@@ -72,12 +92,18 @@ impl NodeContext {
                         && let Err(e) = self.announce().await
                         && let Some(_more) = failures.take()
                     {
-                        tracing::warn!("the cluster does not know yet that this node is at {}: {e}", self.advertise);
+                        tracing::warn!(
+                            "the cluster does not know yet that this node is at {}: {e}",
+                            self.advertise
+                        );
                     }
                 }
                 me => {
-                    // No leader is heard, or this node is not in its own list: perhaps the others have gone on without it, or cannot find it.
-                    if asked.is_none_or(|at| now.saturating_duration_since(at) >= LEADERLESS_TIMEOUT) {
+                    // No leader is heard, or this node is not in its own list: perhaps the others
+                    // have gone on without it, or cannot find it.
+                    if asked
+                        .is_none_or(|at| now.saturating_duration_since(at) >= LEADERLESS_TIMEOUT)
+                    {
                         asked = Some(now);
                         if let Some(why) = self.ask_standing(&status).await {
                             return self.end(&why, &closing).await;
@@ -101,21 +127,38 @@ impl NodeContext {
     }
 
     fn announcement(&self) -> AdminRequest {
-        let announce = Announce { node: self.node(), address: self.advertise.clone(), name: self.name.clone(), format: FORMAT_VERSION.into() };
-        AdminRequest { call: Some(Call::Announce(announce)) }
+        let announce = Announce {
+            node: self.node(),
+            address: self.advertise.clone(),
+            name: self.name.clone(),
+            format: FORMAT_VERSION.into(),
+        };
+        AdminRequest {
+            call: Some(Call::Announce(announce)),
+        }
     }
 
     async fn announce(self: &Arc<Self>) -> Result<(), crate::ClusterError> {
         self.administer(self.announcement()).await.map(|_| ())
     }
 
-    /// A follower at a new address hears of no leader, since none can reach it: it calls all members, and the leader is one of them.
+    /// A follower at a new address hears of no leader, since none can reach it: it calls all
+    /// members, and the leader is one of them.
     async fn announce_to_all(&self, status: &RaftStatus) {
-        for m in status.members.iter().map(|m| &m.member).filter(|m| m.id != self.node()) {
+        for m in status
+            .members
+            .iter()
+            .map(|m| &m.member)
+            .filter(|m| m.id != self.node())
+        {
             if let Ok(mut peer) = self.call(&m.address, m.id).await
                 && peer.administer(self.announcement(), ANSWER).await.is_ok()
             {
-                tracing::info!("told the leader, node {}, that this node is at {}", m.id, self.advertise);
+                tracing::info!(
+                    "told the leader, node {}, that this node is at {}",
+                    m.id,
+                    self.advertise
+                );
                 return;
             }
         }
@@ -123,11 +166,22 @@ impl NodeContext {
 
     /// Why this node is not a member any more, if another one knows.
     async fn ask_standing(&self, status: &RaftStatus) -> Option<String> {
-        for m in status.members.iter().map(|m| &m.member).filter(|m| m.id != self.node()) {
-            let Ok(mut peer) = self.call(&m.address, m.id).await else { continue };
+        for m in status
+            .members
+            .iter()
+            .map(|m| &m.member)
+            .filter(|m| m.id != self.node())
+        {
+            let Ok(mut peer) = self.call(&m.address, m.id).await else {
+                continue;
+            };
             match peer.standing(ANSWER).await {
-                Ok(StandingResponse { standing: Some(Standing::Removed(why)) }) => return Some(why),
-                Ok(StandingResponse { standing: Some(Standing::Member(_)) }) => return None,
+                Ok(StandingResponse {
+                    standing: Some(Standing::Removed(why)),
+                }) => return Some(why),
+                Ok(StandingResponse {
+                    standing: Some(Standing::Member(_)),
+                }) => return None,
                 _ => {}
             }
         }

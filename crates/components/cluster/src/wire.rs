@@ -41,7 +41,11 @@ impl Wire for Tcp {
     }
 
     async fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>> {
-        let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
+        let socket = if address.is_ipv6() {
+            TcpSocket::new_v6()
+        } else {
+            TcpSocket::new_v4()
+        }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         Ok(Box::new(TcpAccept(socket.listen(BACKLOG)?)))

@@ -1,4 +1,5 @@
-//! Names in the log the certificates that make requests fail, however that came about: by a write, a deletion, the sync, or time.
+//! Names in the log the certificates that make requests fail, however that came about: by a write,
+//! a deletion, the sync, or time.
 
 use ikada_admission::{SERVICES, WarningKind, stored_warnings};
 use ikada_ca::Issuer;
@@ -19,7 +20,8 @@ const REMINDER: i64 = 3600;
 
 #[derive(Default)]
 struct Watch {
-    /// Of the last look: which period of reminders, the revision, and the versions of what was read.
+    /// Of the last look: which period of reminders, the revision, and the versions of what was
+    /// read.
     period: i64,
     revision: u64,
     versions: Vec<u64>,
@@ -35,8 +37,18 @@ impl Watch {
     /// What is to be said now.
     fn look(&mut self, world: &World, mode: Mode, now: Timestamp) -> Vec<String> {
         // A global has no egress, and not the Secrets of its zones.
-        let services = || SERVICES.into_iter().filter(|_| mode != Mode::Global).flat_map(|kind| world.list(kind));
-        let versions: Vec<u64> = world.list(Kind::Mesh).chain(world.list(Kind::Secret)).chain(services()).map(|r| r.version).collect();
+        let services = || {
+            SERVICES
+                .into_iter()
+                .filter(|_| mode != Mode::Global)
+                .flat_map(|kind| world.list(kind))
+        };
+        let versions: Vec<u64> = world
+            .list(Kind::Mesh)
+            .chain(world.list(Kind::Secret))
+            .chain(services())
+            .map(|r| r.version)
+            .collect();
         let period = now.seconds() / REMINDER;
         self.revision = world.revision();
         if period != self.period {
@@ -44,10 +56,19 @@ impl Watch {
         } else if versions == self.versions {
             return Vec::new();
         }
-        let issuers: BTreeMap<_, _> = world.list(Kind::Mesh).filter_map(|m| Some((m.name().to_owned(), Issuer::of(world, m.name())?))).collect();
-        let of_cas = issuers.iter().flat_map(|(mesh, issuer)| issuer.warnings(self.issuers.get(mesh), now));
-        let of_services = services().flat_map(|r| stored_warnings(world, mode, r)).filter(|warning| warning.kind == WarningKind::Certificate);
-        let all: BTreeSet<String> = of_cas.chain(of_services.map(|warning| warning.message)).collect();
+        let issuers: BTreeMap<_, _> = world
+            .list(Kind::Mesh)
+            .filter_map(|m| Some((m.name().to_owned(), Issuer::of(world, m.name())?)))
+            .collect();
+        let of_cas = issuers
+            .iter()
+            .flat_map(|(mesh, issuer)| issuer.warnings(self.issuers.get(mesh), now));
+        let of_services = services()
+            .flat_map(|r| stored_warnings(world, mode, r))
+            .filter(|warning| warning.kind == WarningKind::Certificate);
+        let all: BTreeSet<String> = of_cas
+            .chain(of_services.map(|warning| warning.message))
+            .collect();
         let news = all.difference(&self.said).cloned().collect();
         (self.period, self.versions, self.issuers, self.said) = (period, versions, issuers, all);
         news
@@ -57,7 +78,11 @@ impl Watch {
 /// Watches while this node leads.
 pub async fn run(store: Arc<dyn Replicator>, mode: Mode, stop: CancellationToken) {
     let mut watch = Watch::default();
-    while stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
+    while stop
+        .run_until_cancelled(tokio::time::sleep(PAUSE))
+        .await
+        .is_some()
+    {
         let (world, leads) = (store.world(), *store.leadership().borrow());
         if !leads {
             watch = Watch::default();
@@ -84,19 +109,40 @@ mod tests {
         let (mut watch, mut world, began) = (Watch::default(), World::empty(), now());
         let mut said_after = |ops, hours: i64| {
             world = apply(&world, ops);
-            watch.look(&world, Mode::Zone { federated: false }, Timestamp(began.0 + hours * 3_600_000_000_000)).join("; ")
+            watch
+                .look(
+                    &world,
+                    Mode::Zone { federated: false },
+                    Timestamp(began.0 + hours * 3_600_000_000_000),
+                )
+                .join("; ")
         };
         let mesh = || {
             let ca = ikada_pki::identity_ca("m", began.system_time()).unwrap();
-            let conf = json!({"cert": {"inlineString": ca.cert_pem}, "key": {"inlineString": ca.key_pem}});
-            put(Kind::Mesh, "", "m", json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "provided", "conf": conf}]}}))
+            let conf =
+                json!({"cert": {"inlineString": ca.cert_pem}, "key": {"inlineString": ca.key_pem}});
+            put(
+                Kind::Mesh,
+                "",
+                "m",
+                json!({
+                    "mtls": {
+                        "enabledBackend": "ca",
+                        "backends": [{"name": "ca", "type": "provided", "conf": conf}],
+                    },
+                }),
+            )
         };
         assert_eq!(said_after(vec![mesh()], 0), "");
         assert!(said_after(vec![mesh()], 0).contains("without overlap"));
-        let service = json!({"tls": {"enabled": true, "verification": {"caCert": {"secret": "gone"}}}});
+        let service =
+            json!({"tls": {"enabled": true, "verification": {"caCert": {"secret": "gone"}}}});
         let missing = said_after(vec![put(Kind::MeshExternalService, "m", "db", service)], 0);
         assert!(missing.contains("there is no Secret"), "{missing}");
-        assert_eq!(said_after(vec![put(Kind::Secret, "m", "other", json!({}))], 0), "");
+        assert_eq!(
+            said_after(vec![put(Kind::Secret, "m", "other", json!({}))], 0),
+            ""
+        );
         assert_eq!(said_after(Vec::new(), 1), missing);
         assert!(said_after(Vec::new(), 11 * 365 * 24).contains("has expired"));
     }

@@ -17,19 +17,28 @@ impl Effort {
     }
 
     fn add_duration(&mut self, component: Component, took: Duration) {
-        match self.durations.iter_mut().find(|(known, _)| *known == component) {
+        match self
+            .durations
+            .iter_mut()
+            .find(|(known, _)| *known == component)
+        {
             Some((_, total)) => *total += took,
             None => self.durations.push((component, took)),
         }
     }
 
     pub fn merge(&mut self, other: Effort) {
-        other.durations.into_iter().for_each(|(component, took)| self.add_duration(component, took));
+        other
+            .durations
+            .into_iter()
+            .for_each(|(component, took)| self.add_duration(component, took));
         self.exhaustions += other.exhaustions;
     }
 
     pub fn report(&self, mesh: &str, metrics: &Metrics) {
-        self.durations.iter().for_each(|(component, took)| metrics.components.ran(*component, *took));
+        self.durations
+            .iter()
+            .for_each(|(component, took)| metrics.components.ran(*component, *took));
         metrics.vips_exhausted(mesh, self.exhaustions);
     }
 }

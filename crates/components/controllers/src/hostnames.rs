@@ -14,10 +14,17 @@ use std::{
     sync::Arc,
 };
 
-/// The generators in the order in which they are applied: those of the zone first, then by age, then by name.
+/// The generators in the order in which they are applied: those of the zone first, then by age,
+/// then by name.
 pub fn generators(world: &World) -> Vec<&Arc<Resource>> {
     let mut all: Vec<_> = world.list(Kind::HostnameGenerator).collect();
-    all.sort_by_key(|g| (g.label(labels::ORIGIN) != Some("zone"), g.creation_time, g.key.name.clone()));
+    all.sort_by_key(|g| {
+        (
+            g.label(labels::ORIGIN) != Some("zone"),
+            g.creation_time,
+            g.key.name.clone(),
+        )
+    });
     all
 }
 
@@ -45,19 +52,35 @@ fn weight((generator, name): &(String, Result<String, String>)) -> usize {
 
 impl NameRequest {
     /// `since`: when the service was made, which decides who gets a name that several want.
-    pub fn new(generators: &[&Arc<Resource>], service: &Resource, labels: &Labels, since: Timestamp) -> Self {
+    pub fn new(
+        generators: &[&Arc<Resource>],
+        service: &Resource,
+        labels: &Labels,
+        since: Timestamp,
+    ) -> Self {
         let selecting = generators.iter().filter(|g| {
             budget::steps(16 + g.spec.text().len() / 64);
             selects(g, selector_field(service.kind()), labels)
         });
         let name_by = |generator: &&Arc<Resource>| {
-            let template = generator.spec.value().get("template").and_then(Value::as_str).unwrap_or("");
+            let template = generator
+                .spec
+                .value()
+                .get("template")
+                .and_then(Value::as_str)
+                .unwrap_or("");
             budget::steps(64 + template.len());
-            let name = (generator.name().to_owned(), expand(template, service, labels));
+            let name = (
+                generator.name().to_owned(),
+                expand(template, service, labels),
+            );
             budget::bytes(weight(&name));
             name
         };
-        NameRequest { since, names: budget::for_kind(Kind::HostnameGenerator, || selecting.map(name_by).collect()) }
+        NameRequest {
+            since,
+            names: budget::for_kind(Kind::HostnameGenerator, || selecting.map(name_by).collect()),
+        }
     }
 
     fn weight(&self) -> usize {
@@ -79,7 +102,8 @@ pub struct Names {
 }
 
 impl Names {
-    /// What a service wants from now on; `None` when it is gone. Gives whose status may be another by it.
+    /// What a service wants from now on; `None` when it is gone. Gives whose status may be another
+    /// by it.
     pub fn set(&mut self, service: &Arc<str>, request: Option<NameRequest>) -> BTreeSet<Arc<str>> {
         let mut concerned = BTreeSet::new();
         if self.requests.get(service) == request.as_ref() {
@@ -87,9 +111,14 @@ impl Names {
         }
         concerned.insert(service.clone());
         let before = self.requests.remove(service);
-        let hosts: BTreeSet<&String> = before.iter().chain(&request).flat_map(NameRequest::hosts).collect();
+        let hosts: BTreeSet<&String> = before
+            .iter()
+            .chain(&request)
+            .flat_map(NameRequest::hosts)
+            .collect();
         let wanted: BTreeSet<&String> = request.iter().flat_map(NameRequest::hosts).collect();
-        self.weight = self.weight + request.as_ref().map_or(0, NameRequest::weight) - before.as_ref().map_or(0, NameRequest::weight);
+        self.weight = self.weight + request.as_ref().map_or(0, NameRequest::weight)
+            - before.as_ref().map_or(0, NameRequest::weight);
         for host in hosts {
             let claims = self.by_host.entry(host.clone()).or_default();
             let owner = claims.first().cloned();
@@ -116,22 +145,45 @@ impl Names {
     pub fn status(&self, kind: Kind, service: &str) -> (Vec<Address>, Vec<GeneratorStatus>) {
         let (mut addresses, mut conditions) = (Vec::new(), Vec::new());
         for (generator, name) in self.requests.get(service).iter().flat_map(|w| &w.names) {
-            let reference = GeneratorRef { core_name: generator.clone() };
-            let owner = |host: &String| self.by_host.get(host).and_then(BTreeSet::first).map(|(_, name)| name);
+            let reference = GeneratorRef {
+                core_name: generator.clone(),
+            };
+            let owner = |host: &String| {
+                self.by_host
+                    .get(host)
+                    .and_then(BTreeSet::first)
+                    .map(|(_, name)| name)
+            };
             let (status, reason, message) = match name {
                 Err(e) => (Truth::False, "TemplateError", e.clone()),
                 Ok(host) => match owner(host).filter(|o| &***o != service) {
                     // Kuma names the one that lost.
-                    Some(_) => (Truth::False, "Collision", format!("Hostname collision with {kind}List: {service}")),
+                    Some(_) => (
+                        Truth::False,
+                        "Collision",
+                        format!("Hostname collision with {kind}List: {service}"),
+                    ),
                     None => {
                         let origin = AddressOrigin::HostnameGenerator;
-                        addresses.push(Address { hostname: host.clone(), origin, hostname_generator_ref: Some(reference.clone()) });
+                        addresses.push(Address {
+                            hostname: host.clone(),
+                            origin,
+                            hostname_generator_ref: Some(reference.clone()),
+                        });
                         (Truth::True, "Generated", String::new())
                     }
                 },
             };
-            let condition = Condition { kind: "Generated".into(), status, reason: reason.into(), message };
-            conditions.push(GeneratorStatus { hostname_generator_ref: reference, conditions: vec![condition] });
+            let condition = Condition {
+                kind: "Generated".into(),
+                status,
+                reason: reason.into(),
+                message,
+            };
+            conditions.push(GeneratorStatus {
+                hostname_generator_ref: reference,
+                conditions: vec![condition],
+            });
         }
         (addresses, conditions)
     }
@@ -144,41 +196,88 @@ mod tests {
     use serde_json::json;
 
     fn generator(name: &str, template: &str, wanted: Value) -> Arc<Resource> {
-        let spec = json!({"selector": {"meshService": {"matchLabels": wanted}}, "template": template});
-        Arc::new(Resource::new(Key::new(Kind::HostnameGenerator, "", name), Json::from_value(&spec)))
+        let spec =
+            json!({"selector": {"meshService": {"matchLabels": wanted}}, "template": template});
+        Arc::new(Resource::new(
+            Key::new(Kind::HostnameGenerator, "", name),
+            Json::from_value(&spec),
+        ))
     }
 
     #[test]
     fn template_selector_and_collision() {
-        let l: Labels = [(labels::ORIGIN.to_owned(), "zone".to_owned()), (labels::ZONE.to_owned(), "east".to_owned())].into();
-        let g1 = generator("g1", "{{ .DisplayName }}.svc.{{ .Zone }}.local", json!({"kuma.io/origin": "zone"}));
+        let l: Labels = [
+            (labels::ORIGIN.to_owned(), "zone".to_owned()),
+            (labels::ZONE.to_owned(), "east".to_owned()),
+        ]
+        .into();
+        let g1 = generator(
+            "g1",
+            "{{ .DisplayName }}.svc.{{ .Zone }}.local",
+            json!({"kuma.io/origin": "zone"}),
+        );
         let g2 = generator("g2", "fixed", json!({}));
         let g3 = generator("g3", "{{ label \"nope\" }}", json!({}));
         let g4 = generator("g4", "never", json!({"kuma.io/origin": "global"}));
         let all = [&g1, &g2, &g3, &g4];
         let request = |name: &str, since: u64| {
             let service = Resource::new(Key::new(Kind::MeshService, "m", name), Json::default());
-            Some(NameRequest::new(&all, &service, &l, Timestamp::from_millis(since)))
+            Some(NameRequest::new(
+                &all,
+                &service,
+                &l,
+                Timestamp::from_millis(since),
+            ))
         };
         let mut names = Names::default();
         let named = |names: &Names, of: &str| {
             let (addresses, conditions) = names.status(Kind::MeshService, of);
-            let reasons: Vec<_> = conditions.into_iter().flat_map(|c| c.conditions).map(|c| c.reason).collect();
-            (addresses.into_iter().map(|a| a.hostname).collect::<Vec<_>>(), reasons)
+            let reasons: Vec<_> = conditions
+                .into_iter()
+                .flat_map(|c| c.conditions)
+                .map(|c| c.reason)
+                .collect();
+            (
+                addresses
+                    .into_iter()
+                    .map(|a| a.hostname)
+                    .collect::<Vec<_>>(),
+                reasons,
+            )
         };
         let (web, other): (Arc<str>, Arc<str>) = ("web".into(), "other".into());
-        assert_eq!(names.set(&other, request("other", 2)), [other.clone()].into());
+        assert_eq!(
+            names.set(&other, request("other", 2)),
+            [other.clone()].into()
+        );
         assert_eq!(
             named(&names, "other"),
-            (vec!["other.svc.east.local".into(), "fixed".into()], ["Generated", "Generated", "TemplateError"].map(String::from).into())
+            (
+                vec!["other.svc.east.local".into(), "fixed".into()],
+                ["Generated", "Generated", "TemplateError"]
+                    .map(String::from)
+                    .into()
+            )
         );
-        assert_eq!(names.set(&web, request("web", 1)), [web.clone(), other.clone()].into(), "the older one takes a name");
+        assert_eq!(
+            names.set(&web, request("web", 1)),
+            [web.clone(), other.clone()].into(),
+            "the older one takes a name"
+        );
         assert_eq!(named(&names, "web").0, ["web.svc.east.local", "fixed"]);
         assert_eq!(
             named(&names, "other"),
-            (vec!["other.svc.east.local".into()], ["Generated", "Collision", "TemplateError"].map(String::from).into())
+            (
+                vec!["other.svc.east.local".into()],
+                ["Generated", "Collision", "TemplateError"]
+                    .map(String::from)
+                    .into()
+            )
         );
-        assert!(names.set(&web, request("web", 1)).is_empty(), "nothing is new");
+        assert!(
+            names.set(&web, request("web", 1)).is_empty(),
+            "nothing is new"
+        );
         assert_eq!(names.set(&web, None), [web, other].into());
         assert_eq!(named(&names, "other").0, ["other.svc.east.local", "fixed"]);
         assert!(named(&names, "web").0.is_empty());

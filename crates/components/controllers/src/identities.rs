@@ -1,8 +1,10 @@
 //! MeshIdentities: their CAs, the MeshTrusts that are made for them, and their status.
 //!
-//! Whatever changes of an identity (whom it is for, what it calls them, who vouches) goes one way. It is published first: names with the MeshServices,
-//! CAs with the MeshTrust and in the status as `next`. When everybody who has a certificate has acknowledged that, it comes into use. Until then
-//! proxies keep what they have. So a live mesh changes who vouches for it, and back, without a refused connection.
+//! Whatever changes of an identity (whom it is for, what it calls them, who vouches) goes one way.
+//! It is published first: names with the MeshServices, CAs with the MeshTrust and in the status as
+//! `next`. When everybody who has a certificate has acknowledged that, it comes into use. Until
+//! then proxies keep what they have. So a live mesh changes who vouches for it, and back, without a
+//! refused connection.
 
 use super::mesh_services::Plan;
 use ikada_ca::{external::External, identity_ca};
@@ -10,7 +12,8 @@ use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Kri, Labels, Mesh, Resource, Timestamp,
     kinds::{
         mesh_identity::{
-            Bundled, FAILURE, MeshIdentity, MeshIdentityStatus, MeshTrustCreation, ProviderType, READY, SPIFFE_ID_PROVIDER, Terms, in_use,
+            Bundled, FAILURE, MeshIdentity, MeshIdentityStatus, MeshTrustCreation, ProviderType,
+            READY, SPIFFE_ID_PROVIDER, Terms, in_use,
         },
         mesh_trust::{CaBundle, CaBundleType, MeshTrust, MeshTrustStatus, Origin, Pem},
         status::{Condition, Truth},
@@ -31,7 +34,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Between what proxies are told of an identity and its first use lies at least so long: they have the new names and CAs when they need them.
+/// Between what proxies are told of an identity and its first use lies at least so long: they have
+/// the new names and CAs when they need them.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The same where the mesh has other zones, whose proxies acknowledge nothing here.
 const HEAD_START_OF_ZONES: Duration = Duration::from_secs(5);
@@ -43,7 +47,8 @@ const TRIAL: Duration = Duration::from_secs(3600);
 /// Why an identity is not ready: a word for programs and a text for people.
 type Failure = (&'static str, String);
 
-/// What the leader remembers of identities. A new leader begins anew: clocks of two nodes are not compared.
+/// What the leader remembers of identities. A new leader begins anew: clocks of two nodes are not
+/// compared.
 #[derive(Default)]
 pub struct Memory {
     /// Since when everybody can know the next terms of an identity.
@@ -68,7 +73,12 @@ fn condition(kind: &str, found: Result<&str, &Failure>, message: &str) -> Condit
         Ok(reason) => (Truth::True, reason, message),
         Err((reason, message)) => (Truth::False, *reason, message.as_str()),
     };
-    Condition { kind: kind.to_owned(), status, reason: reason.to_owned(), message: message.to_owned() }
+    Condition {
+        kind: kind.to_owned(),
+        status,
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+    }
 }
 
 fn is_of_global(resource: &Resource) -> bool {
@@ -81,27 +91,70 @@ pub fn later(at: Timestamp, by: Duration) -> Timestamp {
 
 /// A Secret is, or was, part of the CA of an identity.
 pub fn has_ca(world: &World, secret: &Key) -> bool {
-    let mut identities = world.list_in(Kind::MeshIdentity, &secret.mesh).filter_map(|r| Some((r, r.view::<MeshIdentity>()?)));
-    identities.any(|(r, spec)| spec.ca_secrets(r.name()).iter().any(|name| **name == *secret.name))
+    let mut identities = world
+        .list_in(Kind::MeshIdentity, &secret.mesh)
+        .filter_map(|r| Some((r, r.view::<MeshIdentity>()?)));
+    identities.any(|(r, spec)| {
+        spec.ca_secrets(r.name())
+            .iter()
+            .any(|name| **name == *secret.name)
+    })
 }
 
-/// Adds what has to be written for the identities of a mesh. It comes after the MeshServices: a proxy that knows the next terms of an identity knows
-/// the new names of its destinations. `now`: for people, and for measuring.
-pub fn plan(world: &World, (resource, mesh): (&Arc<Resource>, &Mesh), zone: &str, now: (Timestamp, Instant), memory: &mut Memory, plan: &mut Plan) {
-    memory.told.retain(|identity, _| world.get(identity).is_some());
-    memory.verified.retain(|identity, _| world.get(identity).is_some());
+/// Adds what has to be written for the identities of a mesh. It comes after the MeshServices: a
+/// proxy that knows the next terms of an identity knows the new names of its destinations. `now`:
+/// for people, and for measuring.
+pub fn plan(
+    world: &World,
+    (resource, mesh): (&Arc<Resource>, &Mesh),
+    zone: &str,
+    now: (Timestamp, Instant),
+    memory: &mut Memory,
+    plan: &mut Plan,
+) {
+    memory
+        .told
+        .retain(|identity, _| world.get(identity).is_some());
+    memory
+        .verified
+        .retain(|identity, _| world.get(identity).is_some());
     for identity in world.list_in(Kind::MeshIdentity, resource.name()) {
-        let Some(spec) = identity.view::<MeshIdentity>() else { continue };
-        let status = if has_identities(mesh) {
-            let before = MeshIdentityStatus { in_use: in_use(identity), conditions: Vec::new(), ..MeshIdentityStatus::of(identity) };
-            examine(world, (resource, mesh), (identity, spec), zone, now, memory, before, plan)
-        } else {
-            let disabled = ("MeshServicesDisabled", "identities need meshServices.mode Exclusive of the mesh".to_owned());
-            let conditions =
-                vec![condition("DependenciesReady", Err(&disabled), ""), condition(READY, Err(&("PartiallyReady", disabled.1.clone())), "")];
-            MeshIdentityStatus { conditions, ..MeshIdentityStatus::default() }
+        let Some(spec) = identity.view::<MeshIdentity>() else {
+            continue;
         };
-        let Ok(status) = serde_json::to_value(status) else { continue };
+        let status = if has_identities(mesh) {
+            let before = MeshIdentityStatus {
+                in_use: in_use(identity),
+                conditions: Vec::new(),
+                ..MeshIdentityStatus::of(identity)
+            };
+            examine(
+                world,
+                (resource, mesh),
+                (identity, spec),
+                zone,
+                now,
+                memory,
+                before,
+                plan,
+            )
+        } else {
+            let disabled = (
+                "MeshServicesDisabled",
+                "identities need meshServices.mode Exclusive of the mesh".to_owned(),
+            );
+            let conditions = vec![
+                condition("DependenciesReady", Err(&disabled), ""),
+                condition(READY, Err(&("PartiallyReady", disabled.1.clone())), ""),
+            ];
+            MeshIdentityStatus {
+                conditions,
+                ..MeshIdentityStatus::default()
+            }
+        };
+        let Ok(status) = serde_json::to_value(status) else {
+            continue;
+        };
         let status = Json::from_value(&status);
         if identity.status != status {
             plan.ops.push(Op::Put(Put {
@@ -109,7 +162,11 @@ pub fn plan(world: &World, (resource, mesh): (&Arc<Resource>, &Mesh), zone: &str
                 expect: Expect::Version(identity.version),
                 // It says since when its users want it like this.
                 times: Some((identity.creation_time, identity.modification_time)),
-                ..Put::new(identity.key.clone(), identity.labels.clone(), identity.spec.clone())
+                ..Put::new(
+                    identity.key.clone(),
+                    identity.labels.clone(),
+                    identity.spec.clone(),
+                )
             }));
         }
     }
@@ -126,36 +183,72 @@ fn examine(
     mut status: MeshIdentityStatus,
     plan: &mut Plan,
 ) -> MeshIdentityStatus {
-    let failure = if status.in_use.is_some() { FAILURE } else { "PartiallyReady" };
+    let failure = if status.in_use.is_some() {
+        FAILURE
+    } else {
+        "PartiallyReady"
+    };
     let domain = match spec.trust_domain(identity, zone) {
         Ok(domain) => domain,
         Err(e) => {
             let error = ("SpiffeIDProviderError", e);
-            status.conditions = vec![condition(SPIFFE_ID_PROVIDER, Err(&error), ""), condition(READY, Err(&(failure, error.1.clone())), "")];
+            status.conditions = vec![
+                condition(SPIFFE_ID_PROVIDER, Err(&error), ""),
+                condition(READY, Err(&(failure, error.1.clone())), ""),
+            ];
             return status;
         }
     };
-    status.conditions.push(condition(SPIFFE_ID_PROVIDER, Ok("SpiffeIDProvided"), &spec.pattern()));
-    let subject = Subject { world, mesh: resource, identity, spec, domain, now };
+    status.conditions.push(condition(
+        SPIFFE_ID_PROVIDER,
+        Ok("SpiffeIDProvided"),
+        &spec.pattern(),
+    ));
+    let subject = Subject {
+        world,
+        mesh: resource,
+        identity,
+        spec,
+        domain,
+        now,
+    };
     let conditions = &mut status.conditions;
     let ca = match &spec.provider {
         // Identities are only computed.
         None => Ok(String::new()),
         Some(provider) => match (provider.kind, &provider.bundled) {
             (ProviderType::Spire, _) => {
-                conditions.push(condition("Provider", Ok("ProviderInitialized"), "certificates come from the SPIRE agents beside the proxies"));
+                conditions.push(condition(
+                    "Provider",
+                    Ok("ProviderInitialized"),
+                    "certificates come from the SPIRE agents beside the proxies",
+                ));
                 Ok(String::new())
             }
-            (ProviderType::Bundled, Some(bundled)) => subject.bundled(bundled, memory, conditions, plan),
-            (ProviderType::Extension, _) if spec.external().is_some() => subject.external(zone, conditions, plan),
+            (ProviderType::Bundled, Some(bundled)) => {
+                subject.bundled(bundled, memory, conditions, plan)
+            }
+            (ProviderType::Extension, _) if spec.external().is_some() => {
+                subject.external(zone, conditions, plan)
+            }
             _ => {
-                let error = ("ProviderNotFoundError", "this control plane does not have the provider".to_owned());
+                let error = (
+                    "ProviderNotFoundError",
+                    "this control plane does not have the provider".to_owned(),
+                );
                 conditions.push(condition("Provider", Err(&error), ""));
                 Err(error.1)
             }
         },
     };
-    let in_use = ca.map(|ca| subject.advance(Terms::new(spec, Some(&subject.domain), ca), &mut status, memory, plan));
+    let in_use = ca.map(|ca| {
+        subject.advance(
+            Terms::new(spec, Some(&subject.domain), ca),
+            &mut status,
+            memory,
+            plan,
+        )
+    });
     if in_use.is_err() {
         // Terms that were on their way are not wanted any more: their CA does not stay accepted.
         status.next = None;
@@ -163,22 +256,40 @@ fn examine(
     }
     let ready = match in_use {
         Ok(true) => Ok("Ready"),
-        Ok(false) if status.next.as_ref().is_some_and(|next| subject.awaits_global(next)) => {
-            Err(("PartiallyReady", format!("waits for a MeshTrust of the global control plane with the CA of {}", subject.pattern())))
+        Ok(false)
+            if status
+                .next
+                .as_ref()
+                .is_some_and(|next| subject.awaits_global(next)) =>
+        {
+            Err((
+                "PartiallyReady",
+                format!(
+                    "waits for a MeshTrust of the global control plane with the CA of {}",
+                    subject.pattern()
+                ),
+            ))
         }
         // No names and counts of proxies: each of them would be a write, and a plan of the mesh.
         Ok(false) => Err((
             "PartiallyReady",
-            format!("the trust bundle for {} is being sent to the proxies; certificates are issued once all have ACKed it", subject.pattern()),
+            format!(
+                "the trust bundle for {} is being sent to the proxies; certificates are issued \
+                 once all have ACKed it",
+                subject.pattern()
+            ),
         )),
         Err(why) => Err((failure, why)),
     };
     let message = if mesh.mtls_enabled() {
-        "proxies have the identity, except those that lack a label or a token that is bound to their workload; they keep certificates of the mesh's CA"
+        "proxies have the identity, except those that lack a label or a token that is bound to \
+         their workload; they keep certificates of the mesh's CA"
     } else {
         "proxies have the identity"
     };
-    status.conditions.push(condition(READY, ready.as_ref().copied(), message));
+    status
+        .conditions
+        .push(condition(READY, ready.as_ref().copied(), message));
     status
 }
 
@@ -189,31 +300,62 @@ impl Subject<'_> {
 
     /// The global tells all zones to accept this CA.
     fn is_spread(&self, ca: &str) -> bool {
-        trusts(self.world, self.identity.mesh()).any(|(r, t)| is_of_global(r) && t.trust_domain == self.domain && t.authorities().contains(ca))
+        trusts(self.world, self.identity.mesh()).any(|(r, t)| {
+            is_of_global(r) && t.trust_domain == self.domain && t.authorities().contains(ca)
+        })
     }
 
     /// Under a stock global, which passes nothing on, that is left to operators and not waited for.
     fn awaits_global(&self, terms: &Terms) -> bool {
-        let is_ours = || Peer::read(self.world, None).is_some_and(|global| !global.cluster.is_empty());
-        let is_new = in_use(self.identity).is_none_or(|t| t.ca != terms.ca || t.domain_of_ca() != terms.domain_of_ca());
-        let is_published = self.spec.external().is_some() || self.spec.bundled().is_some_and(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled);
-        is_new && is_published && is_ours() && self.concerns_other_zones() && !self.is_spread(&terms.ca)
+        let is_ours =
+            || Peer::read(self.world, None).is_some_and(|global| !global.cluster.is_empty());
+        let is_new = in_use(self.identity)
+            .is_none_or(|t| t.ca != terms.ca || t.domain_of_ca() != terms.domain_of_ca());
+        let is_published = self.spec.external().is_some()
+            || self
+                .spec
+                .bundled()
+                .is_some_and(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled);
+        is_new
+            && is_published
+            && is_ours()
+            && self.concerns_other_zones()
+            && !self.is_spread(&terms.ca)
     }
 
     /// Proxies here may be talking to other zones with the certificates that they have.
     fn concerns_other_zones(&self) -> bool {
-        self.insights().next().is_some() && self.world.list_in(Kind::MeshService, self.identity.mesh()).any(|r| is_of_global(r))
+        self.insights().next().is_some()
+            && self
+                .world
+                .list_in(Kind::MeshService, self.identity.mesh())
+                .any(|r| is_of_global(r))
     }
 
     /// One step on the way of new terms: published, acknowledged, in use. True at its end.
-    fn advance(&self, wanted: Terms, status: &mut MeshIdentityStatus, memory: &mut Memory, plan: &mut Plan) -> bool {
+    fn advance(
+        &self,
+        wanted: Terms,
+        status: &mut MeshIdentityStatus,
+        memory: &mut Memory,
+        plan: &mut Plan,
+    ) -> bool {
         if status.in_use.as_ref() == Some(&wanted) {
             memory.told.remove(&self.identity.key);
             status.next = None;
-            let domain = status.former.as_ref().and_then(Terms::domain_of_ca).map(|d| format!("spiffe://{d}/"));
-            if !domain
-                .is_some_and(|d| self.holders().any(|i| i.mtls.as_ref().and_then(|m| m.spiffe_id.as_ref()).is_some_and(|id| id.starts_with(&d))))
-            {
+            let domain = status
+                .former
+                .as_ref()
+                .and_then(Terms::domain_of_ca)
+                .map(|d| format!("spiffe://{d}/"));
+            if !domain.is_some_and(|d| {
+                self.holders().any(|i| {
+                    i.mtls
+                        .as_ref()
+                        .and_then(|m| m.spiffe_id.as_ref())
+                        .is_some_and(|id| id.starts_with(&d))
+                })
+            }) {
                 status.former = None;
             }
             return true;
@@ -236,44 +378,105 @@ impl Subject<'_> {
         true
     }
 
-    /// The certificates of the CA, when proxies can have certificates of it and everybody is, or is about to be, told to accept them.
-    fn bundled(&self, bundled: &Bundled, memory: &mut Memory, conditions: &mut Vec<Condition>, plan: &mut Plan) -> Result<String, String> {
+    /// The certificates of the CA, when proxies can have certificates of it and everybody is, or is
+    /// about to be, told to accept them.
+    fn bundled(
+        &self,
+        bundled: &Bundled,
+        memory: &mut Memory,
+        conditions: &mut Vec<Condition>,
+        plan: &mut Plan,
+    ) -> Result<String, String> {
         let ca = self.ca(bundled, plan);
-        conditions.push(condition("Provider", ca.as_ref().map(|_| "ProviderInitialized"), "the CA can be used"));
+        conditions.push(condition(
+            "Provider",
+            ca.as_ref().map(|_| "ProviderInitialized"),
+            "the CA can be used",
+        ));
         let ca = ca.map_err(|(_, why)| why)?;
-        let all = trusts(self.world, self.identity.mesh()).inspect(|_| budget::steps(4)).filter(|(_, t)| t.trust_domain == self.domain);
-        let mut trusted: String = all.map(|(_, t)| t.authorities()).inspect(|pems| budget::bytes(pems.len())).collect();
+        let all = trusts(self.world, self.identity.mesh())
+            .inspect(|_| budget::steps(4))
+            .filter(|(_, t)| t.trust_domain == self.domain);
+        let mut trusted: String = all
+            .map(|(_, t)| t.authorities())
+            .inspect(|pems| budget::bytes(pems.len()))
+            .collect();
         if bundled.mesh_trust_creation == MeshTrustCreation::Enabled {
             let made = self.trust(&ca.cert_pem, plan);
-            conditions.push(condition("MeshTrustCreated", made.as_ref().map(|()| "MeshTrustCreated"), "proxies have been sent the trust bundle"));
+            conditions.push(condition(
+                "MeshTrustCreated",
+                made.as_ref().map(|()| "MeshTrustCreated"),
+                "proxies have been sent the trust bundle",
+            ));
             made.map_err(|(_, why)| why)?;
             trusted.push_str(&ca.cert_pem);
         }
         // What was verified once ends all the same, and nothing in the world changes then.
-        if let Some(end) = parse_chain(&ca.cert_pem).unwrap_or_default().iter().map(|c| c.not_after).min() {
-            let left = end.duration_since(self.now.0.system_time()).map_err(|_| "the certificate of the CA has expired")?;
+        if let Some(end) = parse_chain(&ca.cert_pem)
+            .unwrap_or_default()
+            .iter()
+            .map(|c| c.not_after)
+            .min()
+        {
+            let left = end
+                .duration_since(self.now.0.system_time())
+                .map_err(|_| "the certificate of the CA has expired")?;
             look_again(plan, later(self.now.0, left));
         }
-        self.is_verified(&ca, trusted, memory).inspect_err(|_| look_again(plan, later(self.now.0, TRUST_TIMEOUT)))?;
+        self.is_verified(&ca, trusted, memory)
+            .inspect_err(|_| look_again(plan, later(self.now.0, TRUST_TIMEOUT)))?;
         Ok(ca.cert_pem)
     }
 
-    /// The root of an external CA, once the leader has read it, and everybody is, or is about to be, told to accept it.
-    fn external(&self, zone: &str, conditions: &mut Vec<Condition>, plan: &mut Plan) -> Result<String, String> {
-        let root = match External::of_identity(self.identity, zone).and_then(|external| external.roots(self.world)).map(|roots| roots.current()) {
-            Some(root) if parse_chain(&root).is_ok_and(|chain| chain.iter().all(|c| c.is_self_issued)) => Ok(root),
-            Some(_) => Err(("ProviderValidationError", "the chain of the external CA does not end in a root: import the root there".to_owned())),
-            None => Err(("ProviderInitializationError", "the external CA has not answered yet, see `ikadactl check`".to_owned())),
+    /// The root of an external CA, once the leader has read it, and everybody is, or is about to
+    /// be, told to accept it.
+    fn external(
+        &self,
+        zone: &str,
+        conditions: &mut Vec<Condition>,
+        plan: &mut Plan,
+    ) -> Result<String, String> {
+        let root = match External::of_identity(self.identity, zone)
+            .and_then(|external| external.roots(self.world))
+            .map(|roots| roots.current())
+        {
+            Some(root)
+                if parse_chain(&root).is_ok_and(|chain| chain.iter().all(|c| c.is_self_issued)) =>
+            {
+                Ok(root)
+            }
+            Some(_) => Err((
+                "ProviderValidationError",
+                "the chain of the external CA does not end in a root: import the root there"
+                    .to_owned(),
+            )),
+            None => Err((
+                "ProviderInitializationError",
+                "the external CA has not answered yet, see `ikadactl check`".to_owned(),
+            )),
         };
-        conditions.push(condition("Provider", root.as_ref().map(|_| "ProviderInitialized"), "the root of the external CA is known"));
+        conditions.push(condition(
+            "Provider",
+            root.as_ref().map(|_| "ProviderInitialized"),
+            "the root of the external CA is known",
+        ));
         let root = root.map_err(|(_, why)| why)?;
         let made = self.trust(&root, plan);
-        conditions.push(condition("MeshTrustCreated", made.as_ref().map(|()| "MeshTrustCreated"), "proxies have been sent the trust bundle"));
+        conditions.push(condition(
+            "MeshTrustCreated",
+            made.as_ref().map(|()| "MeshTrustCreated"),
+            "proxies have been sent the trust bundle",
+        ));
         made.map(|()| root).map_err(|(_, why)| why)
     }
 
     /// Whether proxies that trust these certificates accept what the CA issues.
-    fn is_verified(&self, ca: &PemPair, trusted: String, memory: &mut Memory) -> Result<(), String> {
+    fn is_verified(
+        &self,
+        ca: &PemPair,
+        trusted: String,
+        memory: &mut Memory,
+    ) -> Result<(), String> {
         if trusted.is_empty() {
             return Err(format!("no MeshTrust has the trust domain {}", self.domain));
         }
@@ -282,9 +485,16 @@ impl Subject<'_> {
             return Ok(());
         }
         let now = self.now.0.system_time();
-        let leaf = Ca::from_pair(ca).and_then(|ca| ca.identity_certificate(&format!("{}/trial", self.pattern()), TRIAL, now));
+        let leaf = Ca::from_pair(ca).and_then(|ca| {
+            ca.identity_certificate(&format!("{}/trial", self.pattern()), TRIAL, now)
+        });
         let found = leaf.and_then(|leaf| check_member(&about.0, &leaf.chain_pem, now));
-        found.map_err(|e| format!("by the MeshTrusts of {} proxies would not accept certificates of the CA: {e}", self.domain))?;
+        found.map_err(|e| {
+            format!(
+                "by the MeshTrusts of {} proxies would not accept certificates of the CA: {e}",
+                self.domain
+            )
+        })?;
         memory.verified.insert(self.identity.key.clone(), about);
         Ok(())
     }
@@ -297,20 +507,33 @@ impl Subject<'_> {
             let mut stored = keys.iter().filter_map(|k| self.world.get(k));
             if let Some(other) = stored.find(|s| s.owner.as_ref() != Some(&self.identity.key)) {
                 let why = format!(
-                    "{} is in the place of the CA that is to be made, and is not of this identity: delete it, or take another name",
+                    "{} is in the place of the CA that is to be made, and is not of this \
+                     identity: delete it, or take another name",
                     other.key
                 );
                 return Err(("ProviderInitializationError", why));
             }
-            let pair = identity_ca(&self.domain, self.now.0.system_time()).map_err(|e| ("ProviderInitializationError", e.to_string()))?;
+            let pair = identity_ca(&self.domain, self.now.0.system_time())
+                .map_err(|e| ("ProviderInitializationError", e.to_string()))?;
             for (key, pem) in keys.into_iter().zip([&pair.cert_pem, &pair.key_pem]) {
-                let expect = self.world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version));
+                let expect = self
+                    .world
+                    .get(&key)
+                    .map_or(Expect::Absent, |r| Expect::Version(r.version));
                 let owner = Some(self.identity.key.clone());
-                plan.ops.push(Op::Put(Put { owner, expect, ..Put::new(key, Labels::new(), secrets::spec(pem.as_bytes())) }));
+                plan.ops.push(Op::Put(Put {
+                    owner,
+                    expect,
+                    ..Put::new(key, Labels::new(), secrets::spec(pem.as_bytes()))
+                }));
             }
-            return Ok(PemPair { cert_pem: certificates(&pair.cert_pem), ..pair });
+            return Ok(PemPair {
+                cert_pem: certificates(&pair.cert_pem),
+                ..pair
+            });
         }
-        let pair = identity_ca::load(self.world, self.identity, self.spec, bundled).map_err(|e| ("ProviderInitializationError", e))?;
+        let pair = identity_ca::load(self.world, self.identity, self.spec, bundled)
+            .map_err(|e| ("ProviderInitializationError", e))?;
         identity_ca::check(&pair, bundled).map_err(|e| ("ProviderValidationError", e))?;
         Ok(pair)
     }
@@ -321,16 +544,29 @@ impl Subject<'_> {
         let key = Key::new(Kind::MeshTrust, self.identity.mesh(), self.identity.name());
         let stored = self.world.get(&key);
         if stored.is_some_and(|r| is_of_global(r)) {
-            let why = format!("{key} is of the global control plane: rename it there, or set meshTrustCreation to Disabled");
-            return if self.is_spread(ca) { Ok(()) } else { Err(("MeshTrustCreationError", why)) };
+            let why = format!(
+                "{key} is of the global control plane: rename it there, or set meshTrustCreation \
+                 to Disabled"
+            );
+            return if self.is_spread(ca) {
+                Ok(())
+            } else {
+                Err(("MeshTrustCreationError", why))
+            };
         }
         let mut trust = MeshTrust::default();
         if let Some(resource) = stored {
-            let status: MeshTrustStatus = serde_json::from_value(resource.status.parsed()).unwrap_or_default();
+            let status: MeshTrustStatus =
+                serde_json::from_value(resource.status.parsed()).unwrap_or_default();
             match resource.view::<MeshTrust>() {
                 Some(known) if known.trust_domain == self.domain => trust = known.clone(),
                 _ if status.origin.is_some_and(|o| o.kri == kri) => {}
-                _ => return Err(("MeshTrustCreationError", format!("{key} is of another trust domain"))),
+                _ => {
+                    return Err((
+                        "MeshTrustCreationError",
+                        format!("{key} is of another trust domain"),
+                    ));
+                }
             }
         }
         // What an earlier version copied along with the certificates does not stay.
@@ -339,30 +575,55 @@ impl Subject<'_> {
         if has_ca && is_clean {
             return Ok(());
         }
-        for pem in trust.ca_bundles.iter_mut().flatten().filter_map(|b| b.pem.as_mut()).filter(|p| p.value.contains("PRIVATE KEY")) {
+        for pem in trust
+            .ca_bundles
+            .iter_mut()
+            .flatten()
+            .filter_map(|b| b.pem.as_mut())
+            .filter(|p| p.value.contains("PRIVATE KEY"))
+        {
             pem.value = certificates(&pem.value);
         }
         trust.trust_domain.clone_from(&self.domain);
         if !has_ca {
             // Certificates of an earlier CA stay good until they end.
-            trust.ca_bundles.get_or_insert_default().push(CaBundle { kind: CaBundleType::Pem, pem: Some(Pem { value: ca.to_owned() }) });
+            trust.ca_bundles.get_or_insert_default().push(CaBundle {
+                kind: CaBundleType::Pem,
+                pem: Some(Pem {
+                    value: ca.to_owned(),
+                }),
+            });
         }
-        let to_json =
-            |value: serde_json::Result<serde_json::Value>| value.map(|v| Json::from_value(&v)).map_err(|e| ("MeshTrustCreationError", e.to_string()));
+        let to_json = |value: serde_json::Result<serde_json::Value>| {
+            value
+                .map(|v| Json::from_value(&v))
+                .map_err(|e| ("MeshTrustCreationError", e.to_string()))
+        };
         plan.ops.push(Op::Put(Put {
-            status: Some(to_json(serde_json::to_value(MeshTrustStatus { origin: Some(Origin { kri }) }))?),
+            status: Some(to_json(serde_json::to_value(MeshTrustStatus {
+                origin: Some(Origin { kri }),
+            }))?),
             // It outlives the identity: its certificates are in use until proxies have others.
             owner: Some(self.mesh.key.clone()),
             expect: stored.map_or(Expect::Absent, |r| Expect::Version(r.version)),
-            ..Put::new(key, stored.map(|r| r.labels.clone()).unwrap_or_default(), to_json(serde_json::to_value(&trust))?)
+            ..Put::new(
+                key,
+                stored.map(|r| r.labels.clone()).unwrap_or_default(),
+                to_json(serde_json::to_value(&trust))?,
+            )
         }));
         Ok(())
     }
 
-    /// Of proxies with a certificate. One that is away from the control plane still shows it to others.
+    /// Of proxies with a certificate. One that is away from the control plane still shows it to
+    /// others.
     fn holders(&self) -> impl Iterator<Item = &DataplaneInsight> {
-        let all = self.world.list_in(Kind::DataplaneInsight, self.identity.mesh()).filter_map(|r| r.view::<DataplaneInsight>());
-        all.inspect(|_| budget::steps(2)).filter(|i| i.has_certificate())
+        let all = self
+            .world
+            .list_in(Kind::DataplaneInsight, self.identity.mesh())
+            .filter_map(|r| r.view::<DataplaneInsight>());
+        all.inspect(|_| budget::steps(2))
+            .filter(|i| i.has_certificate())
     }
 
     /// Of those that can acknowledge something.
@@ -379,14 +640,29 @@ impl Subject<'_> {
             memory.told.remove(&self.identity.key);
             return false;
         }
-        let told = memory.told.entry(self.identity.key.clone()).or_insert_with(|| (notice.clone(), now));
+        let told = memory
+            .told
+            .entry(self.identity.key.clone())
+            .or_insert_with(|| (notice.clone(), now));
         if told.0 != notice {
             *told = (notice.clone(), now);
         }
         let age = now.saturating_duration_since(told.1);
-        let knows = |i: &DataplaneInsight| i.mtls.as_ref().is_some_and(|m| m.notices.iter().any(|n| **n == *notice));
-        let head_start = if has_zones { HEAD_START_OF_ZONES } else { HEAD_START };
-        let end = if age < head_start { head_start } else { TRUST_TIMEOUT };
+        let knows = |i: &DataplaneInsight| {
+            i.mtls
+                .as_ref()
+                .is_some_and(|m| m.notices.iter().any(|n| **n == *notice))
+        };
+        let head_start = if has_zones {
+            HEAD_START_OF_ZONES
+        } else {
+            HEAD_START
+        };
+        let end = if age < head_start {
+            head_start
+        } else {
+            TRUST_TIMEOUT
+        };
         if age >= TRUST_TIMEOUT || (age >= head_start && self.insights().all(knows)) {
             return true;
         }

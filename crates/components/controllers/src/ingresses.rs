@@ -58,21 +58,44 @@ struct Update {
 
 impl Offers {
     fn new(zone: &str, tag_filters: &[String]) -> Offers {
-        Offers { zone: zone.to_owned(), tag_filters: tag_filters.to_vec(), counted: World::empty(), instances: BTreeMap::new() }
+        Offers {
+            zone: zone.to_owned(),
+            tag_filters: tag_filters.to_vec(),
+            counted: World::empty(),
+            instances: BTreeMap::new(),
+        }
     }
 
     fn count(&mut self, resource: &Resource, by: i32) {
-        let inbounds = resource.view::<Dataplane>().into_iter().flat_map(|dp| &dp.networking.inbound).filter(|i| i.is_healthy());
-        let external = resource.view::<ExternalService>().filter(|s| s.tags.get(labels::ZONE) == Some(&self.zone));
+        let inbounds = resource
+            .view::<Dataplane>()
+            .into_iter()
+            .flat_map(|dp| &dp.networking.inbound)
+            .filter(|i| i.is_healthy());
+        let external = resource
+            .view::<ExternalService>()
+            .filter(|s| s.tags.get(labels::ZONE) == Some(&self.zone));
         let is_told = |key: &str| {
             self.tag_filters.is_empty()
                 || [TAG_SERVICE, labels::ZONE, labels::TAG_PROTOCOL].contains(&key)
                 || self.tag_filters.iter().any(|f| key.starts_with(f))
         };
-        for tags in inbounds.map(|i| &i.tags).chain(external.map(|s| &s.tags)).filter(|tags| tags.contains_key(TAG_SERVICE)) {
-            let told = tags.iter().filter(|(key, _)| is_told(key)).map(|(k, v)| (k.clone(), v.clone())).collect();
+        for tags in inbounds
+            .map(|i| &i.tags)
+            .chain(external.map(|s| &s.tags))
+            .filter(|tags| tags.contains_key(TAG_SERVICE))
+        {
+            let told = tags
+                .iter()
+                .filter(|(key, _)| is_told(key))
+                .map(|(k, v)| (k.clone(), v.clone()))
+                .collect();
             let key = (external.is_some(), resource.key.mesh.clone(), told);
-            let instances = self.instances.remove(&key).unwrap_or(0).saturating_add_signed(by);
+            let instances = self
+                .instances
+                .remove(&key)
+                .unwrap_or(0)
+                .saturating_add_signed(by);
             if instances > 0 {
                 self.instances.insert(key, instances);
             }
@@ -85,10 +108,17 @@ impl Offers {
             change.after.iter().for_each(|r| self.count(r, 1));
         }
         self.counted = world.clone();
-        let meshes = world.list(Kind::Mesh).filter_map(|r| Some((r.name(), r.view::<Mesh>()?)));
-        let legacy: BTreeMap<&str, &Mesh> = meshes.filter(|(_, mesh)| mesh.mesh_services.mode != MeshServicesMode::Exclusive).collect();
-        let offered =
-            self.instances.iter().filter(|((external, mesh, _), _)| legacy.get(&**mesh).is_some_and(|m| !external || m.routing.zone_egress));
+        let meshes = world
+            .list(Kind::Mesh)
+            .filter_map(|r| Some((r.name(), r.view::<Mesh>()?)));
+        let legacy: BTreeMap<&str, &Mesh> = meshes
+            .filter(|(_, mesh)| mesh.mesh_services.mode != MeshServicesMode::Exclusive)
+            .collect();
+        let offered = self.instances.iter().filter(|((external, mesh, _), _)| {
+            legacy
+                .get(&**mesh)
+                .is_some_and(|m| !external || m.routing.zone_egress)
+        });
         offered
             .map(|((external, mesh, tags), n)| AvailableService {
                 tags: tags.clone(),
@@ -100,18 +130,37 @@ impl Offers {
     }
 
     fn plan(&mut self, world: &World) -> Update {
-        let all = world.list(Kind::ZoneIngress).filter_map(|r| Some((r, r.view::<ZoneIngress>()?)));
-        let own: Vec<_> = all.filter(|(r, spec)| !spec.is_remote(&self.zone) && r.label(labels::ORIGIN) != Some("global")).collect();
+        let all = world
+            .list(Kind::ZoneIngress)
+            .filter_map(|r| Some((r, r.view::<ZoneIngress>()?)));
+        let own: Vec<_> = all
+            .filter(|(r, spec)| {
+                !spec.is_remote(&self.zone) && r.label(labels::ORIGIN) != Some("global")
+            })
+            .collect();
         let mut update = Update::default();
-        let Some(largest) = own.iter().map(|(_, spec)| &spec.available_services).max_by_key(|services| services.len()) else {
+        let Some(largest) = own
+            .iter()
+            .map(|(_, spec)| &spec.available_services)
+            .max_by_key(|services| services.len())
+        else {
             self.forget();
             return update;
         };
         let mut wanted = self.services(world);
         wanted.extend(cross_mesh_listeners(world, largest, &mut update.problems));
-        let wanted = fit(wanted, largest, SYNCED_RECORD_BYTES.min(MAX_TOTAL_BYTES / own.len()), &mut update.problems);
-        for (resource, spec) in own.into_iter().filter(|(_, spec)| spec.available_services != wanted) {
-            let [before, after] = [&spec.available_services, &wanted].map(|all| all.iter().map(|s| (&s.mesh, &s.tags)));
+        let wanted = fit(
+            wanted,
+            largest,
+            SYNCED_RECORD_BYTES.min(MAX_TOTAL_BYTES / own.len()),
+            &mut update.problems,
+        );
+        for (resource, spec) in own
+            .into_iter()
+            .filter(|(_, spec)| spec.available_services != wanted)
+        {
+            let [before, after] = [&spec.available_services, &wanted]
+                .map(|all| all.iter().map(|s| (&s.mesh, &s.tags)));
             update.is_urgent |= before.ne(after);
             update.ops.push(with_services(resource, &wanted));
         }
@@ -124,27 +173,58 @@ impl Offers {
     }
 }
 
-/// The listeners that this zone's gateways offer to other meshes. A mesh that exceeds its budget keeps those that are `published`.
-fn cross_mesh_listeners(world: &World, published: &[AvailableService], problems: &mut Problems) -> Vec<AvailableService> {
-    let meshes: BTreeSet<&str> = world.list(Kind::MeshGateway).filter(|gateway| cross_mesh::is_offered(gateway)).map(|g| g.mesh()).collect();
+/// The listeners that this zone's gateways offer to other meshes. A mesh that exceeds its budget
+/// keeps those that are `published`.
+fn cross_mesh_listeners(
+    world: &World,
+    published: &[AvailableService],
+    problems: &mut Problems,
+) -> Vec<AvailableService> {
+    let meshes: BTreeSet<&str> = world
+        .list(Kind::MeshGateway)
+        .filter(|gateway| cross_mesh::is_offered(gateway))
+        .map(|g| g.mesh())
+        .collect();
     let of_mesh = |mesh: &str| {
-        let steps_to_select = world.list_in(Kind::MeshGateway, mesh).map(|gateway| 1 + gateway.spec.text().len() / 32).sum();
+        let steps_to_select = world
+            .list_in(Kind::MeshGateway, mesh)
+            .map(|gateway| 1 + gateway.spec.text().len() / 32)
+            .sum();
         let mut instances: BTreeMap<Tags, u32> = BTreeMap::new();
-        for dataplane in world.list_in(Kind::Dataplane, mesh).filter(|r| r.view::<Dataplane>().is_some_and(Dataplane::is_builtin_gateway)) {
+        for dataplane in world.list_in(Kind::Dataplane, mesh).filter(|r| {
+            r.view::<Dataplane>()
+                .is_some_and(Dataplane::is_builtin_gateway)
+        }) {
             budget::steps(steps_to_select);
             for mut listener in cross_mesh::listeners_of(world, dataplane) {
                 budget::bytes(1024 + budget::weight_of_tags(&listener.tags));
-                listener.tags.insert(labels::MESH.to_owned(), mesh.to_owned());
+                listener
+                    .tags
+                    .insert(labels::MESH.to_owned(), mesh.to_owned());
                 *instances.entry(listener.tags).or_default() += 1;
             }
         }
-        instances.into_iter().map(|(tags, instances)| AvailableService { tags, instances, mesh: mesh.to_owned(), external_service: false }).collect()
+        instances
+            .into_iter()
+            .map(|(tags, instances)| AvailableService {
+                tags,
+                instances,
+                mesh: mesh.to_owned(),
+                external_service: false,
+            })
+            .collect()
     };
     let within_budget = |mesh: &str| -> Vec<AvailableService> {
-        let found = Stage::IngressServices.within(Limits::MESH, || budget::for_kind(Kind::MeshGateway, || of_mesh(mesh)));
+        let found = Stage::IngressServices.within(Limits::MESH, || {
+            budget::for_kind(Kind::MeshGateway, || of_mesh(mesh))
+        });
         let found = found.unwrap_or_else(|problem| {
             problems.entry(mesh.to_owned()).or_default().push(problem);
-            published.iter().filter(|service| service.mesh == mesh && service.tags.contains_key(labels::MESH)).cloned().collect()
+            published
+                .iter()
+                .filter(|service| service.mesh == mesh && service.tags.contains_key(labels::MESH))
+                .cloned()
+                .collect()
         });
         // What no ingress has room for is not held while the other meshes are counted.
         fit(found, published, SYNCED_RECORD_BYTES, problems)
@@ -153,25 +233,48 @@ fn cross_mesh_listeners(world: &World, published: &[AvailableService], problems:
 }
 
 fn item(service: &AvailableService) -> Value {
-    let mut item = json!({"tags": service.tags, "instances": service.instances, "mesh": service.mesh});
+    let mut item =
+        json!({"tags": service.tags, "instances": service.instances, "mesh": service.mesh});
     if service.external_service {
         item["externalService"] = true.into();
     }
     item
 }
 
-/// The services that fit into `room` bytes. Kuma's protocol has one resource for all meshes, so they share it: each gets an equal part, and
-/// what smaller ones leave. A mesh that needs more keeps what is `published` first.
-fn fit(services: Vec<AvailableService>, published: &[AvailableService], mut room: usize, problems: &mut Problems) -> Vec<AvailableService> {
+/// The services that fit into `room` bytes. Kuma's protocol has one resource for all meshes, so
+/// they share it: each gets an equal part, and what smaller ones leave. A mesh that needs more
+/// keeps what is `published` first.
+fn fit(
+    services: Vec<AvailableService>,
+    published: &[AvailableService],
+    mut room: usize,
+    problems: &mut Problems,
+) -> Vec<AvailableService> {
     // JSON has at most six bytes for one.
-    let at_most = |service: &AvailableService| 128 + service.mesh.len() + 6 * service.tags.iter().map(|(k, v)| 1 + k.len() + v.len()).sum::<usize>();
+    let at_most = |service: &AvailableService| {
+        128 + service.mesh.len()
+            + 6 * service
+                .tags
+                .iter()
+                .map(|(k, v)| 1 + k.len() + v.len())
+                .sum::<usize>()
+    };
     if services.iter().map(at_most).sum::<usize>() <= room {
         return services;
     }
-    let sizes: Vec<usize> = services.iter().map(|service| item(service).to_string().len() + 1).collect();
-    let published: BTreeSet<(&str, &Tags)> = published.iter().map(|service| (service.mesh.as_str(), &service.tags)).collect();
+    let sizes: Vec<usize> = services
+        .iter()
+        .map(|service| item(service).to_string().len() + 1)
+        .collect();
+    let published: BTreeSet<(&str, &Tags)> = published
+        .iter()
+        .map(|service| (service.mesh.as_str(), &service.tags))
+        .collect();
     let mut by_mesh: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-    services.iter().enumerate().for_each(|(at, service)| by_mesh.entry(&service.mesh).or_default().push(at));
+    services
+        .iter()
+        .enumerate()
+        .for_each(|(at, service)| by_mesh.entry(&service.mesh).or_default().push(at));
     let mut by_mesh = Vec::from_iter(by_mesh);
     by_mesh.sort_by_cached_key(|(_, all)| all.iter().map(|at| sizes[*at]).sum::<usize>());
     let mut is_kept = vec![false; services.len()];
@@ -185,8 +288,12 @@ fn fit(services: Vec<AvailableService>, published: &[AvailableService], mut room
         room -= used;
         if all.iter().any(|at| !is_kept[*at]) {
             let problem = Problem {
-                message: "other zones do not learn of all its legacy services: their tags exceed the mesh's share of the ZoneIngress".to_owned(),
-                fix: "Tell other zones fewer tags with experimental.ingressTagFilters, or use MeshServices.".to_owned(),
+                message: "other zones do not learn of all its legacy services: their tags exceed \
+                          the mesh's share of the ZoneIngress"
+                    .to_owned(),
+                fix: "Tell other zones fewer tags with experimental.ingressTagFilters, or use \
+                      MeshServices."
+                    .to_owned(),
                 stops: true,
                 lacks_vips: false,
             };
@@ -194,21 +301,46 @@ fn fit(services: Vec<AvailableService>, published: &[AvailableService], mut room
             known.extend(Some(problem).filter(|problem| !known.contains(problem)));
         }
     }
-    services.into_iter().zip(is_kept).filter_map(|(service, is_kept)| is_kept.then_some(service)).collect()
+    services
+        .into_iter()
+        .zip(is_kept)
+        .filter_map(|(service, is_kept)| is_kept.then_some(service))
+        .collect()
 }
 
 fn with_services(ingress: &Resource, services: &[AvailableService]) -> Op {
     let mut spec = ingress.spec.parsed();
     if let Some(fields) = spec.as_object_mut() {
         fields.remove("availableServices");
-        fields.extend((!services.is_empty()).then(|| ("availableServices".to_owned(), services.iter().map(item).collect())));
+        fields.extend((!services.is_empty()).then(|| {
+            (
+                "availableServices".to_owned(),
+                services.iter().map(item).collect(),
+            )
+        }));
     }
-    Op::Put(Put { expect: Expect::Version(ingress.version), ..Put::new(ingress.key.clone(), ingress.labels.clone(), Json::from_value(&spec)) })
+    Op::Put(Put {
+        expect: Expect::Version(ingress.version),
+        ..Put::new(
+            ingress.key.clone(),
+            ingress.labels.clone(),
+            Json::from_value(&spec),
+        )
+    })
 }
 
 async fn input_changed(bus: &mut Receiver<Arc<ChangeSet>>) {
     let is_input = |c: &Change| {
-        c.key().is_some_and(|k| matches!(k.kind, Kind::Dataplane | Kind::ExternalService | Kind::Mesh | Kind::MeshGateway | Kind::ZoneIngress))
+        c.key().is_some_and(|k| {
+            matches!(
+                k.kind,
+                Kind::Dataplane
+                    | Kind::ExternalService
+                    | Kind::Mesh
+                    | Kind::MeshGateway
+                    | Kind::ZoneIngress
+            )
+        })
     };
     loop {
         match bus.recv().await {
@@ -219,10 +351,19 @@ async fn input_changed(bus: &mut Receiver<Arc<ChangeSet>>) {
     }
 }
 
-/// Keeps `availableServices` as they should be while this node leads. Every update travels to all zones, whole: so a service that comes or goes
-/// is written at once, and mere numbers once per interval.
-pub async fn run_ingresses(store: Arc<dyn Replicator>, zone: String, settings: ZoneProxies, stop: CancellationToken) {
-    let (mut offers, mut leads) = (Offers::new(&zone, &settings.tag_filters), store.leadership());
+/// Keeps `availableServices` as they should be while this node leads. Every update travels to all
+/// zones, whole: so a service that comes or goes is written at once, and mere numbers once per
+/// interval.
+pub async fn run_ingresses(
+    store: Arc<dyn Replicator>,
+    zone: String,
+    settings: ZoneProxies,
+    stop: CancellationToken,
+) {
+    let (mut offers, mut leads) = (
+        Offers::new(&zone, &settings.tag_filters),
+        store.leadership(),
+    );
     let (mut numbers_due, mut told) = (Instant::now(), Vec::new());
     let run = async {
         loop {
@@ -233,16 +374,28 @@ pub async fn run_ingresses(store: Arc<dyn Replicator>, zone: String, settings: Z
                 return;
             }
             let (mut bus, began) = (store.subscribe(), Instant::now());
-            let (world, mut planner) = (store.world(), std::mem::replace(&mut offers, Offers::new(&zone, &settings.tag_filters)));
-            let planned = tokio::task::spawn_blocking(move || (planner.plan(&world), planner, world)).await;
+            let (world, mut planner) = (
+                store.world(),
+                std::mem::replace(&mut offers, Offers::new(&zone, &settings.tag_filters)),
+            );
+            let planned =
+                tokio::task::spawn_blocking(move || (planner.plan(&world), planner, world)).await;
             let Ok((mut update, planner, world)) = planned else {
-                tracing::error!("planning the services of ingresses panicked; this is a defect, please report it with the log. Trying again");
+                tracing::error!(
+                    "planning the services of ingresses panicked; this is a defect, please report \
+                     it with the log. Trying again"
+                );
                 sleep(LONGEST_GATHER).await;
                 continue;
             };
             offers = planner;
             for mesh in world.list(Kind::Mesh).map(|mesh| mesh.name()) {
-                let report = stages::report(&world, "ingresses", mesh, update.problems.get(mesh).map_or(&[], Vec::as_slice));
+                let report = stages::report(
+                    &world,
+                    "ingresses",
+                    mesh,
+                    update.problems.get(mesh).map_or(&[], Vec::as_slice),
+                );
                 update.is_urgent |= report.is_some();
                 update.ops.extend(report);
             }
@@ -251,10 +404,15 @@ pub async fn run_ingresses(store: Arc<dyn Replicator>, zone: String, settings: Z
             let mut again = (!update.ops.is_empty()).then_some(numbers_due);
             if again.is_some_and(|due| update.is_urgent || due <= began) {
                 let mut notes = Vec::new();
-                again = write(&*store, update.ops, &mut notes).await.is_err().then(|| Instant::now() + RETRY);
+                again = write(&*store, update.ops, &mut notes)
+                    .await
+                    .is_err()
+                    .then(|| Instant::now() + RETRY);
                 numbers_due = began + settings.update_interval;
                 for note in notes.iter().filter(|note| !told.contains(*note)) {
-                    tracing::warn!("{note}. Tell other zones fewer tags with experimental.ingressTagFilters");
+                    tracing::warn!(
+                        "{note}. Tell other zones fewer tags with experimental.ingressTagFilters"
+                    );
                 }
                 told = notes;
             }
@@ -280,40 +438,137 @@ mod tests {
         let update = offers.plan(world);
         assert_eq!(update.ops.len(), 1, "that of the other zone is left alone");
         *world = apply(world, update.ops);
-        assert!(Offers::new("east", &offers.tag_filters).plan(world).ops.is_empty(), "a new leader finds the same");
-        (world.find(Kind::ZoneIngress, "", "own").unwrap().spec.value()["availableServices"].clone(), update.is_urgent)
+        assert!(
+            Offers::new("east", &offers.tag_filters)
+                .plan(world)
+                .ops
+                .is_empty(),
+            "a new leader finds the same"
+        );
+        (
+            world
+                .find(Kind::ZoneIngress, "", "own")
+                .unwrap()
+                .spec
+                .value()["availableServices"]
+                .clone(),
+            update.is_urgent,
+        )
     }
 
     #[test]
     fn a_mesh_with_large_tags_leaves_room_for_the_others() {
         let (offers, world) = (&mut Offers::new("east", &[]), &mut World::empty());
         let large = |n: usize| {
-            let inbound = json!({"port": 1, "tags": {TAG_SERVICE: format!("s{n}"), "note": "n".repeat(100_000)}});
-            put(Kind::Dataplane, "big", &n.to_string(), json!({"networking": {"inbound": [inbound]}}))
+            let inbound = json!({
+                "port": 1,
+                "tags": {TAG_SERVICE: format!("s{n}"), "note": "n".repeat(100_000)},
+            });
+            put(
+                Kind::Dataplane,
+                "big",
+                &n.to_string(),
+                json!({"networking": {"inbound": [inbound]}}),
+            )
         };
-        let first = ["big", "m"].map(|name| put(Kind::Mesh, "", name, json!({}))).into_iter().chain([put(Kind::ZoneIngress, "", "own", json!({}))]);
+        let first = ["big", "m"]
+            .map(|name| put(Kind::Mesh, "", name, json!({})))
+            .into_iter()
+            .chain([put(Kind::ZoneIngress, "", "own", json!({}))]);
         after(offers, world, first.chain([large(99)]).collect());
-        let (offered, _) = after(offers, world, (0..30).map(large).chain([dataplane("a", "web", 1)]).collect());
+        let (offered, _) = after(
+            offers,
+            world,
+            (0..30)
+                .map(large)
+                .chain([dataplane("a", "web", 1)])
+                .collect(),
+        );
         assert!(offered.to_string().len() <= SYNCED_RECORD_BYTES + 1);
-        let has = |service: &str| offered.as_array().unwrap().iter().any(|offer| offer["tags"][TAG_SERVICE] == service);
-        assert!(has("web") && has("s99") && !has("s9"), "the other mesh and what was published come first");
-        assert_eq!(Vec::from_iter(offers.plan(world).problems.into_keys()), ["big"]);
+        let has = |service: &str| {
+            offered
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|offer| offer["tags"][TAG_SERVICE] == service)
+        };
+        assert!(
+            has("web") && has("s99") && !has("s9"),
+            "the other mesh and what was published come first"
+        );
+        assert_eq!(
+            Vec::from_iter(offers.plan(world).problems.into_keys()),
+            ["big"]
+        );
     }
 
     #[test]
     fn an_ingress_offers_what_lives_in_its_zone() {
-        let (offers, world) = (&mut Offers::new("east", &["team".to_owned()]), &mut World::empty());
-        let external = |zone: &str| put(Kind::ExternalService, "m", zone, json!({"tags": {TAG_SERVICE: "db", "kuma.io/zone": zone, "v": "1"}}));
-        let ingress = |name, zone: &str| put(Kind::ZoneIngress, "", name, json!({"zone": zone, "networking": {"port": 1}}));
+        let (offers, world) = (
+            &mut Offers::new("east", &["team".to_owned()]),
+            &mut World::empty(),
+        );
+        let external = |zone: &str| {
+            put(
+                Kind::ExternalService,
+                "m",
+                zone,
+                json!({"tags": {TAG_SERVICE: "db", "kuma.io/zone": zone, "v": "1"}}),
+            )
+        };
+        let ingress = |name, zone: &str| {
+            put(
+                Kind::ZoneIngress,
+                "",
+                name,
+                json!({"zone": zone, "networking": {"port": 1}}),
+            )
+        };
         let mesh = |spec| put(Kind::Mesh, "", "m", spec);
         let web = |n: u32| json!({"tags": {TAG_SERVICE: "web"}, "instances": n, "mesh": "m"});
-        let first = vec![mesh(json!({})), ingress("own", ""), ingress("other", "west"), external("east"), external("west"), dataplane("a", "web", 1)];
+        let first = vec![
+            mesh(json!({})),
+            ingress("own", ""),
+            ingress("other", "west"),
+            external("east"),
+            external("west"),
+            dataplane("a", "web", 1),
+        ];
         assert_eq!(after(offers, world, first), (json!([web(1)]), true));
-        assert_eq!(after(offers, world, vec![dataplane("b", "web", 2)]), (json!([web(2)]), false));
-        let sick = json!({"networking": {"inbound": [{"port": 1, "state": "NotReady", "tags": {TAG_SERVICE: "web"}}]}});
-        assert_eq!(after(offers, world, vec![put(Kind::Dataplane, "m", "a", sick)]), (json!([web(1)]), false));
-        let db = json!({"tags": {TAG_SERVICE: "db", "kuma.io/zone": "east"}, "instances": 1, "mesh": "m", "externalService": true});
-        assert_eq!(after(offers, world, vec![mesh(json!({"routing": {"zoneEgress": true}}))]), (json!([web(1), db]), true));
-        assert_eq!(after(offers, world, vec![mesh(json!({"meshServices": {"mode": "Exclusive"}}))]), (Value::Null, true));
+        assert_eq!(
+            after(offers, world, vec![dataplane("b", "web", 2)]),
+            (json!([web(2)]), false)
+        );
+        let sick = json!({
+            "networking": {
+                "inbound": [{"port": 1, "state": "NotReady", "tags": {TAG_SERVICE: "web"}}],
+            },
+        });
+        assert_eq!(
+            after(offers, world, vec![put(Kind::Dataplane, "m", "a", sick)]),
+            (json!([web(1)]), false)
+        );
+        let db = json!({
+            "tags": {TAG_SERVICE: "db", "kuma.io/zone": "east"},
+            "instances": 1,
+            "mesh": "m",
+            "externalService": true,
+        });
+        assert_eq!(
+            after(
+                offers,
+                world,
+                vec![mesh(json!({"routing": {"zoneEgress": true}}))]
+            ),
+            (json!([web(1), db]), true)
+        );
+        assert_eq!(
+            after(
+                offers,
+                world,
+                vec![mesh(json!({"meshServices": {"mode": "Exclusive"}}))]
+            ),
+            (Value::Null, true)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! What the controllers add to the resources that a Kubernetes zone derives from its Services and Pods.
+//! What the controllers add to the resources that a Kubernetes zone derives from its Services and
+//! Pods.
 
 use ikada_model::{
     Dataplane, Kind, MeshService, Resource, Tags,
@@ -9,17 +10,25 @@ use ikada_model::{
 use ikada_world::{NamespacedTag, World};
 use std::net::IpAddr;
 
-/// The default HostnameGenerator of Universal. Its names have no namespace, so the Services of two namespaces would compete for them.
+/// The default HostnameGenerator of Universal. Its names have no namespace, so the Services of two
+/// namespaces would compete for them.
 pub const UNIVERSAL_GENERATOR: &str = "local-universal-mesh-service";
 
 /// The name by which a VM, which cannot ask the cluster's DNS, calls a Service.
 pub fn address(service: &Resource, spec: &MeshService) -> Option<Address> {
     let (name, namespace) = (service.label(labels::SERVICE_NAME)?, service.namespace());
     let hostname = match &spec.selector.dataplane_ref {
-        Some(pod) => format!("{}.{name}.{namespace}.svc.mesh.local", pod.name.rsplit_once('.')?.0),
+        Some(pod) => format!(
+            "{}.{name}.{namespace}.svc.mesh.local",
+            pod.name.rsplit_once('.')?.0
+        ),
         None => format!("{name}.{namespace}.svc.mesh.local"),
     };
-    Some(Address { hostname, origin: AddressOrigin::Kubernetes, hostname_generator_ref: None })
+    Some(Address {
+        hostname,
+        origin: AddressOrigin::Kubernetes,
+        hostname_generator_ref: None,
+    })
 }
 
 /// The names of the MeshServices of Services that select a Dataplane.
@@ -27,21 +36,39 @@ pub fn selecting(world: &World, dataplane: &Resource) -> Vec<String> {
     if NamespacedTag::of(dataplane).is_empty() {
         return Vec::new();
     }
-    let selects = |service: &Resource| service.view::<MeshService>().is_some_and(|spec| spec.selector.inbounds(dataplane).is_some());
+    let selects = |service: &Resource| {
+        service
+            .view::<MeshService>()
+            .is_some_and(|spec| spec.selector.inbounds(dataplane).is_some())
+    };
     let all = world.list_in(Kind::MeshService, dataplane.mesh());
-    all.filter(|service| selects(service) && service.is_derived_from_kubernetes()).map(|service| service.name().to_owned()).collect()
+    all.filter(|service| selects(service) && service.is_derived_from_kubernetes())
+        .map(|service| service.name().to_owned())
+        .collect()
 }
 
-/// The address and the port by which the cluster's DNS leads to an inbound of a Pod, and the tags of the instances behind them.
+/// The address and the port by which the cluster's DNS leads to an inbound of a Pod, and the tags
+/// of the instances behind them.
 pub fn cluster_address(pod: &Resource, inbound: &Inbound) -> Option<(IpAddr, u32, Tags)> {
     pod.kubernetes_uid()?;
-    let cluster_ip = pod.label(&format!("{}{}", labels::CLUSTER_IP_PREFIX, inbound.tags.get(labels::SERVICE_NAME)?))?;
+    let cluster_ip = pod.label(&format!(
+        "{}{}",
+        labels::CLUSTER_IP_PREFIX,
+        inbound.tags.get(labels::SERVICE_NAME)?
+    ))?;
     let port = inbound.tags.get(labels::SERVICE_PORT)?.parse().ok()?;
     let (address, keys) = match cluster_ip {
-        "None" => (pod.view::<Dataplane>()?.networking.address.clone(), &[labels::TAG_SERVICE, labels::TAG_INSTANCE][..]),
+        "None" => (
+            pod.view::<Dataplane>()?.networking.address.clone(),
+            &[labels::TAG_SERVICE, labels::TAG_INSTANCE][..],
+        ),
         ip => (ip.replace('-', ":"), &[labels::TAG_SERVICE][..]),
     };
-    let tags = inbound.tags.iter().filter(|(key, _)| keys.contains(&key.as_str())).map(|(key, value)| (key.clone(), value.clone()));
+    let tags = inbound
+        .tags
+        .iter()
+        .filter(|(key, _)| keys.contains(&key.as_str()))
+        .map(|(key, value)| (key.clone(), value.clone()));
     Some((address.parse().ok()?, port, tags.collect()))
 }
 
@@ -60,18 +87,47 @@ mod tests {
 
     fn pod(name: &str, service: &str, cluster_ip: &str, state: &str) -> Op {
         let tags = json!({
-            "app": service, labels::NAMESPACE: "shop", labels::SERVICE_NAME: service, labels::SERVICE_PORT: "80", labels::TAG_INSTANCE: name,
+            "app": service,
+            labels::NAMESPACE: "shop",
+            labels::SERVICE_NAME: service,
+            labels::SERVICE_PORT: "80",
+            labels::TAG_INSTANCE: name,
             labels::TAG_SERVICE: format!("{service}_shop_svc_80"),
         });
-        let spec = json!({"networking": {"address": "10.1.0.5", "inbound": [{"port": 8080, "state": state, "tags": tags}]}});
+        let spec = json!({
+            "networking": {
+                "address": "10.1.0.5",
+                "inbound": [{"port": 8080, "state": state, "tags": tags}],
+            },
+        });
         let label = format!("{}{service}", labels::CLUSTER_IP_PREFIX);
-        labelled(put(Kind::Dataplane, "m", &format!("{name}.shop"), spec), &[OWNED[0], OWNED[1], (labels::WORKLOAD, "sa"), (&label, cluster_ip)])
+        labelled(
+            put(Kind::Dataplane, "m", &format!("{name}.shop"), spec),
+            &[
+                OWNED[0],
+                OWNED[1],
+                (labels::WORKLOAD, "sa"),
+                (&label, cluster_ip),
+            ],
+        )
     }
 
     fn derived(kind: Kind, name: &str, spec: Value, status: Value) -> Op {
-        let own = [(labels::MANAGED_BY, labels::KUBERNETES_CONTROLLER), (labels::SERVICE_NAME, name), (labels::DISPLAY_NAME, name)];
-        let Op::Put(put) = labelled(put(kind, "m", &format!("{name}.shop"), spec), &[&OWNED[..], &own[..]].concat()) else { unreachable!() };
-        Op::Put(Put { status: Some(Json::from_value(&status)), ..put })
+        let own = [
+            (labels::MANAGED_BY, labels::KUBERNETES_CONTROLLER),
+            (labels::SERVICE_NAME, name),
+            (labels::DISPLAY_NAME, name),
+        ];
+        let Op::Put(put) = labelled(
+            put(kind, "m", &format!("{name}.shop"), spec),
+            &[&OWNED[..], &own[..]].concat(),
+        ) else {
+            unreachable!()
+        };
+        Op::Put(Put {
+            status: Some(Json::from_value(&status)),
+            ..put
+        })
     }
 
     fn planned(world: &World, memory: &mut Memory, work: &Work) -> World {
@@ -84,49 +140,129 @@ mod tests {
     fn services_keep_their_cluster_ips_and_vms_get_generated_services() {
         let selector = json!({"dataplaneTags": {"app": "web", labels::NAMESPACE: "shop"}});
         let spec = json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8080}]});
-        let generator = json!({"selector": {"meshService": {"matchLabels": {}}}, "template": "{{ .DisplayName }}.svc.mesh.local"});
+        let generator = json!({
+            "selector": {"meshService": {"matchLabels": {}}},
+            "template": "{{ .DisplayName }}.svc.mesh.local",
+        });
         let all = vec![
-            put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})),
-            put(Kind::HostnameGenerator, "", super::UNIVERSAL_GENERATOR, generator),
-            derived(Kind::MeshService, "web", spec, json!({"vips": [{"ip": "10.96.0.7"}]})),
+            put(
+                Kind::Mesh,
+                "",
+                "m",
+                json!({"meshServices": {"mode": "Exclusive"}}),
+            ),
+            put(
+                Kind::HostnameGenerator,
+                "",
+                super::UNIVERSAL_GENERATOR,
+                generator,
+            ),
+            derived(
+                Kind::MeshService,
+                "web",
+                spec,
+                json!({"vips": [{"ip": "10.96.0.7"}]}),
+            ),
             derived(Kind::Workload, "sa", json!({}), json!({})),
             pod("web-1", "web", "", "NotReady"),
             dataplane("vm", "web", 80),
         ];
         let mut memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
         let world = planned(&apply(&World::empty(), all), &mut memory, &Work::WHOLE);
-        let status = |world: &World, kind, name: &str| world.status_of(world.get(&Key::new(kind, "m", name)).unwrap());
-        for (name, ip, host) in [("web.shop", "10.96.0.7", "web.shop.svc.mesh.local"), ("web", "241.0.0.0", "web.svc.mesh.local")] {
+        let status = |world: &World, kind, name: &str| {
+            world.status_of(world.get(&Key::new(kind, "m", name)).unwrap())
+        };
+        for (name, ip, host) in [
+            ("web.shop", "10.96.0.7", "web.shop.svc.mesh.local"),
+            ("web", "241.0.0.0", "web.svc.mesh.local"),
+        ] {
             let status = status(&world, Kind::MeshService, name);
-            assert_eq!((&status["vips"], &status["addresses"][0]["hostname"]), (&json!([{"ip": ip}]), &json!(host)));
+            assert_eq!(
+                (&status["vips"], &status["addresses"][0]["hostname"]),
+                (&json!([{"ip": ip}]), &json!(host))
+            );
             assert_eq!(status["addresses"].as_array().unwrap().len(), 1);
         }
-        assert_eq!((world.list(Kind::MeshService).count(), world.list(Kind::Workload).count()), (2, 1));
-        assert_eq!(status(&world, Kind::Workload, "sa.shop")["dataplaneProxies"]["total"], 1);
+        assert_eq!(
+            (
+                world.list(Kind::MeshService).count(),
+                world.list(Kind::Workload).count()
+            ),
+            (2, 1)
+        );
+        assert_eq!(
+            status(&world, Kind::Workload, "sa.shop")["dataplaneProxies"]["total"],
+            1
+        );
 
         let (world, changes) = changed(&world, vec![pod("web-1", "web", "", "Ready")]);
         let mut dirty = Dirty::default();
         dirty.touched(&changes, &world);
-        assert!(!memory.plan(&world, "m", &Work { derived: None, ..dirty.meshes["m"].clone() }, &ServiceOptions::default()).whole);
+        assert!(
+            !memory
+                .plan(
+                    &world,
+                    "m",
+                    &Work {
+                        derived: None,
+                        ..dirty.meshes["m"].clone()
+                    },
+                    &ServiceOptions::default()
+                )
+                .whole
+        );
         let world = planned(&world, &mut memory, &dirty.meshes["m"]);
-        assert_eq!(world.find(Kind::MeshService, "m", "web.shop").unwrap().spec.parsed()["state"], "Available");
-        assert_eq!(memory.plan(&world, "m", &Work::WHOLE, &ServiceOptions::default()).ops, []);
+        assert_eq!(
+            world
+                .find(Kind::MeshService, "m", "web.shop")
+                .unwrap()
+                .spec
+                .parsed()["state"],
+            "Available"
+        );
+        assert_eq!(
+            memory
+                .plan(&world, "m", &Work::WHOLE, &ServiceOptions::default())
+                .ops,
+            []
+        );
     }
 
     #[test]
     fn a_mesh_without_mesh_services_has_the_addresses_of_the_cluster() {
-        let Op::Put(mut forged) = pod("vm", "other", "10.96.0.9", "Ready") else { unreachable!() };
+        let Op::Put(mut forged) = pod("vm", "other", "10.96.0.9", "Ready") else {
+            unreachable!()
+        };
         forged.labels.remove(labels::KUBERNETES_UID);
         let mesh = put(Kind::Mesh, "", "m", json!({}));
-        let all = vec![mesh, pod("web-1", "web", "10.96.0.7", "Ready"), pod("db-0", "db", "None", "Ready"), Op::Put(forged)];
-        let world = planned(&apply(&World::empty(), all), &mut Memory::new(&ServiceOptions::default(), &mut Vec::new()), &Work::WHOLE);
+        let all = vec![
+            mesh,
+            pod("web-1", "web", "10.96.0.7", "Ready"),
+            pod("db-0", "db", "None", "Ready"),
+            Op::Put(forged),
+        ];
+        let world = planned(
+            &apply(&World::empty(), all),
+            &mut Memory::new(&ServiceOptions::default(), &mut Vec::new()),
+            &Work::WHOLE,
+        );
         let entries = Table::of(&world, "m").entries;
         let real: Vec<_> = entries
             .values()
             .filter(|e| e.address.starts_with("10."))
             .map(|e| json!([e.address, e.outbounds[0].port, e.outbounds[0].tag_set]))
             .collect();
-        let db = json!(["10.1.0.5", 80, {labels::TAG_SERVICE: "db_shop_svc_80", labels::TAG_INSTANCE: "db-0"}]);
-        assert_eq!(real, [db, json!(["10.96.0.7", 80, {labels::TAG_SERVICE: "web_shop_svc_80"}])]);
+        let db = json!([
+            "10.1.0.5",
+            80,
+            {labels::TAG_SERVICE: "db_shop_svc_80", labels::TAG_INSTANCE: "db-0"},
+        ]);
+        assert_eq!(
+            real,
+            [
+                db,
+                json!(["10.96.0.7", 80, {labels::TAG_SERVICE: "web_shop_svc_80"}])
+            ]
+        );
     }
 }

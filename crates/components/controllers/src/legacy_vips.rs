@@ -1,5 +1,5 @@
-//! Gives virtual IPs to legacy services (`kuma.io/service`), to the hosts of ExternalServices, and to the host names of VirtualOutbounds and of
-//! cross-mesh gateways.
+//! Gives virtual IPs to legacy services (`kuma.io/service`), to the hosts of ExternalServices, and
+//! to the host names of VirtualOutbounds and of cross-mesh gateways.
 
 use super::{
     Touched, cross_mesh, kubernetes,
@@ -33,7 +33,8 @@ use std::{
     sync::Arc,
 };
 
-/// The most host names that the VirtualOutbounds of a mesh give to one service. Each becomes a listener of every transparent proxy.
+/// The most host names that the VirtualOutbounds of a mesh give to one service. Each becomes a
+/// listener of every transparent proxy.
 const MAX_NAMES: usize = 1000;
 
 /// The most bytes of the ports of one address, which are stored together.
@@ -74,9 +75,21 @@ pub struct Claim {
 impl Claim {
     /// Its approximate bytes in a record, where each quote and backslash of a tag takes up to four.
     fn bytes(&self) -> usize {
-        let escapes = |text: &String| text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | ..b' ')).count();
-        let escapes: usize = self.port.tag_set.iter().map(|(key, value)| escapes(key) + escapes(value)).sum();
-        64 + self.key.len() + self.port.origin.len() + weight_of_tags(&self.port.tag_set) + 6 * escapes
+        let escapes = |text: &String| {
+            text.bytes()
+                .filter(|byte| matches!(byte, b'"' | b'\\' | ..b' '))
+                .count()
+        };
+        let escapes: usize = self
+            .port
+            .tag_set
+            .iter()
+            .map(|(key, value)| escapes(key) + escapes(value))
+            .sum();
+        64 + self.key.len()
+            + self.port.origin.len()
+            + weight_of_tags(&self.port.tag_set)
+            + 6 * escapes
     }
 }
 
@@ -84,7 +97,13 @@ impl LegacyVips {
     /// For an IPv4 CIDR such as `240.0.0.0/4`. Errors are texts for people.
     pub fn new(cidr: &str, for_services: bool, domain: &str) -> Result<Self, String> {
         Allocator::new(cidr)?;
-        Ok(LegacyVips { cidr: cidr.to_owned(), for_services, domain: domain.to_owned(), meshes: HashMap::new(), hasher: RandomState::new() })
+        Ok(LegacyVips {
+            cidr: cidr.to_owned(),
+            for_services,
+            domain: domain.to_owned(),
+            meshes: HashMap::new(),
+            hasher: RandomState::new(),
+        })
     }
 
     /// Another node may have handed out addresses meanwhile.
@@ -92,16 +111,34 @@ impl LegacyVips {
         self.meshes.clear();
     }
 
-    /// What has to be written so that everything that clients can reach has an address. What is gone loses its address, which is not given to
-    /// anything else while this node leads. The result is `None` if no touched service has other claims.
-    pub fn plan(&mut self, world: &World, mesh: &Resource, part: &Touched, zone: &str) -> Option<Plan> {
+    /// What has to be written so that everything that clients can reach has an address. What is
+    /// gone loses its address, which is not given to anything else while this node leads. The
+    /// result is `None` if no touched service has other claims.
+    pub fn plan(
+        &mut self,
+        world: &World,
+        mesh: &Resource,
+        part: &Touched,
+        zone: &str,
+    ) -> Option<Plan> {
         let name = mesh.name();
-        let versions: Vec<u64> = addresses::records(name, |name| world.find(Kind::Config, "", name)).iter().map(|record| record.version).collect();
+        let versions: Vec<u64> =
+            addresses::records(name, |name| world.find(Kind::Config, "", name))
+                .iter()
+                .map(|record| record.version)
+                .collect();
         let offers = Offers::of(world, name, zone, self.for_services);
         let hash = |claims: &[Claim]| (!claims.is_empty()).then(|| self.hasher.hash_one(claims));
-        let settled = self.meshes.get(name).and_then(|known| known.settled.as_ref()).filter(|settled| settled.versions == versions);
+        let settled = self
+            .meshes
+            .get(name)
+            .and_then(|known| known.settled.as_ref())
+            .filter(|settled| settled.versions == versions);
         if let (Some(settled), Touched::Services(touched)) = (settled, part)
-            && touched.iter().all(|s| settled.claims.get(s.as_str()).copied() == budget::temporary(|| hash(&offers.claims(s, &mut Vec::new()))))
+            && touched.iter().all(|s| {
+                settled.claims.get(s.as_str()).copied()
+                    == budget::temporary(|| hash(&offers.claims(s, &mut Vec::new())))
+            })
         {
             return None;
         }
@@ -114,8 +151,14 @@ impl LegacyVips {
         }
         let stored = Table::of(world, name);
         let (own, foreign) = cross_mesh::offers(world, name, &self.domain, &mut plan.problems);
-        add(&mut table, &mut sizes, own.into_iter().map(cross_mesh::Offer::into_claim).collect(), &mut plan);
-        let mut admitted = cross_mesh::admit(world, mesh, &self.domain, foreign, &table, &stored.entries);
+        add(
+            &mut table,
+            &mut sizes,
+            own.into_iter().map(cross_mesh::Offer::into_claim).collect(),
+            &mut plan,
+        );
+        let mut admitted =
+            cross_mesh::admit(world, mesh, &self.domain, foreign, &table, &stored.entries);
         let mut of_others = Entries::new();
         add(&mut of_others, &mut sizes, admitted.claims, &mut plan);
 
@@ -124,16 +167,34 @@ impl LegacyVips {
             None => {
                 let mut new = Allocator::new(&self.cidr).ok()?;
                 new.start_over(stored.entries.values().map(|entry| entry.address.as_str()));
-                self.meshes.entry(name.into()).or_insert(Addresses { allocator: new, settled: None })
+                self.meshes.entry(name.into()).or_insert(Addresses {
+                    allocator: new,
+                    settled: None,
+                })
             }
         };
         let wanted = table.len() + of_others.len();
         let mut has_address = |key: &String, entry: &mut addresses::Entry| {
-            let own = key.strip_prefix(HOST).filter(|host| host.parse::<IpAddr>().is_ok());
+            let own = key
+                .strip_prefix(HOST)
+                .filter(|host| host.parse::<IpAddr>().is_ok());
             // Another CIDR than before: what is outside of it gets a new address.
-            let known = own.or_else(|| stored.entries.get(key).map(|entry| entry.address.as_str()).filter(|address| allocator.reserve(address)));
-            let found = known.map(str::to_owned).or_else(|| allocator.allocate(&Key::new(Kind::ServiceInsight, name, key)));
-            plan.notes.extend(found.is_none().then(|| format!("no virtual IP is left for {}: widen dnsServer.CIDR", describe(key))));
+            let known = own.or_else(|| {
+                stored
+                    .entries
+                    .get(key)
+                    .map(|entry| entry.address.as_str())
+                    .filter(|address| allocator.reserve(address))
+            });
+            let found = known
+                .map(str::to_owned)
+                .or_else(|| allocator.allocate(&Key::new(Kind::ServiceInsight, name, key)));
+            plan.notes.extend(found.is_none().then(|| {
+                format!(
+                    "no virtual IP is left for {}: widen dnsServer.CIDR",
+                    describe(key)
+                )
+            }));
             found.map(|address| entry.address = address).is_some()
         };
         // The mesh's own names come first when addresses run out.
@@ -144,29 +205,54 @@ impl LegacyVips {
         allocator.forget_departed(table.len(), |key| table.contains_key(&*key.name));
         plan.effort.exhaustions = allocator.take_exhaustions();
         if !is_complete {
-            plan.problems.insert(0, lack_of_vips(format!("{} has none left for {} names", self.cidr, wanted - table.len())));
+            plan.problems.insert(
+                0,
+                lack_of_vips(format!(
+                    "{} has none left for {} names",
+                    self.cidr,
+                    wanted - table.len()
+                )),
+            );
         }
         table.append(&mut admitted.contested);
         plan.problems.append(&mut admitted.problems);
         plan.ops = stored.replace(world, name, &table);
-        *settled = (plan.ops.is_empty() && is_complete).then_some(Settled { versions, claims: hashes });
+        *settled = (plan.ops.is_empty() && is_complete).then_some(Settled {
+            versions,
+            claims: hashes,
+        });
         Some(plan)
     }
 }
 
 /// The problem that some legacy services cannot be called by transparent proxies.
 pub fn lack_of_vips(why: String) -> Problem {
-    let fix = "Give dnsServer.CIDR a wide IPv4 range, such as 240.0.0.0/4, on all nodes, and restart them.".to_owned();
-    Problem { message: format!("legacy services get no virtual IP: {why}"), fix, stops: false, lacks_vips: true }
+    let fix = "Give dnsServer.CIDR a wide IPv4 range, such as 240.0.0.0/4, on all nodes, and \
+               restart them."
+        .to_owned();
+    Problem {
+        message: format!("legacy services get no virtual IP: {why}"),
+        fix,
+        stops: false,
+        lacks_vips: true,
+    }
 }
 
 fn describe(key: &str) -> String {
     let (kind, name) = key.split_at_checked(SERVICE.len()).unwrap_or_default();
-    format!("{} {name:?}", if kind == SERVICE { "service" } else { "host" })
+    format!(
+        "{} {name:?}",
+        if kind == SERVICE { "service" } else { "host" }
+    )
 }
 
 /// Adds claims to the entries, without addresses. `sizes` has the bytes of each entry.
-fn add(table: &mut Entries, sizes: &mut HashMap<String, usize>, claims: Vec<Claim>, plan: &mut Plan) {
+fn add(
+    table: &mut Entries,
+    sizes: &mut HashMap<String, usize>,
+    claims: Vec<Claim>,
+    plan: &mut Plan,
+) {
     for claim in claims {
         let (bytes, Claim { key, port }) = (claim.bytes(), claim);
         let ports = table.get(&key).map_or(&[][..], |entry| &entry.outbounds);
@@ -179,7 +265,8 @@ fn add(table: &mut Entries, sizes: &mut HashMap<String, usize>, claims: Vec<Clai
                 } else {
                     plan.problems.push(Problem {
                         message: format!(
-                            "port {} of {} is ignored: its ports and their tags exceed {MAX_ENTRY_BYTES} bytes",
+                            "port {} of {} is ignored: its ports and their tags exceed \
+                             {MAX_ENTRY_BYTES} bytes",
                             port.port,
                             describe(&key)
                         ),
@@ -191,7 +278,8 @@ fn add(table: &mut Entries, sizes: &mut HashMap<String, usize>, claims: Vec<Clai
             }
             Ok(at) if ports[at].tag_set == port.tag_set => {}
             Ok(at) => plan.notes.push(format!(
-                "port {} of {} would lead to different instances: {} keeps it, and {} is ignored there",
+                "port {} of {} would lead to different instances: {} keeps it, and {} is ignored \
+                 there",
                 port.port,
                 describe(&key),
                 ports[at].origin,
@@ -217,40 +305,97 @@ struct Offers<'w> {
 
 impl<'w> Offers<'w> {
     fn of(world: &'w World, mesh: &'w str, zone: &'w str, for_services: bool) -> Offers<'w> {
-        let ingresses = world.list(Kind::ZoneIngress).filter_map(|r| r.view::<ZoneIngress>()).filter(|ingress| ingress.is_remote(zone)).collect();
+        let ingresses = world
+            .list(Kind::ZoneIngress)
+            .filter_map(|r| r.view::<ZoneIngress>())
+            .filter(|ingress| ingress.is_remote(zone))
+            .collect();
         let mut external: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (name, spec) in world.list_in(Kind::ExternalService, mesh).filter_map(|r| Some((r.name(), r.view::<ExternalService>()?))) {
-            external.entry(spec.service()).or_default().push((name, spec));
+        for (name, spec) in world
+            .list_in(Kind::ExternalService, mesh)
+            .filter_map(|r| Some((r.name(), r.view::<ExternalService>()?)))
+        {
+            external
+                .entry(spec.service())
+                .or_default()
+                .push((name, spec));
         }
-        let policies = world.list_in(Kind::VirtualOutbound, mesh).filter_map(|r| Some((&**r, r.view::<VirtualOutbound>()?)));
-        let virtual_outbounds: Vec<_> = policies.filter_map(|(resource, spec)| Some((resource, spec, spec.conf.templates()?))).collect();
-        let steps_to_match = virtual_outbounds.iter().flat_map(|(resource, ..)| sources(resource)).map(|selector| 2 + selector.len()).sum();
-        Offers { world, mesh, zone, for_services, ingresses, external, virtual_outbounds, steps_to_match }
+        let policies = world
+            .list_in(Kind::VirtualOutbound, mesh)
+            .filter_map(|r| Some((&**r, r.view::<VirtualOutbound>()?)));
+        let virtual_outbounds: Vec<_> = policies
+            .filter_map(|(resource, spec)| Some((resource, spec, spec.conf.templates()?)))
+            .collect();
+        let steps_to_match = virtual_outbounds
+            .iter()
+            .flat_map(|(resource, ..)| sources(resource))
+            .map(|selector| 2 + selector.len())
+            .sum();
+        Offers {
+            world,
+            mesh,
+            zone,
+            for_services,
+            ingresses,
+            external,
+            virtual_outbounds,
+            steps_to_match,
+        }
     }
 
     fn services(&self) -> BTreeSet<Arc<str>> {
-        let elsewhere = self.ingresses.iter().flat_map(|ingress| ingress.services(self.mesh)).chain(self.external.keys().copied());
-        self.world.services(self.mesh).cloned().chain(elsewhere.map(Arc::from)).collect()
+        let elsewhere = self
+            .ingresses
+            .iter()
+            .flat_map(|ingress| ingress.services(self.mesh))
+            .chain(self.external.keys().copied());
+        self.world
+            .services(self.mesh)
+            .cloned()
+            .chain(elsewhere.map(Arc::from))
+            .collect()
     }
 
     /// The tags of the instances of a service in this zone and in the others.
     fn instances<'s>(&'s self, service: &'s str) -> impl Iterator<Item = &'s Tags> {
-        let local = self.world.dataplanes_of_service(self.mesh, service).filter(|r| is_local(r, self.zone)).filter_map(|r| r.view::<Dataplane>());
+        let local = self
+            .world
+            .dataplanes_of_service(self.mesh, service)
+            .filter(|r| is_local(r, self.zone))
+            .filter_map(|r| r.view::<Dataplane>());
         let inbounds = local
-            .inspect(|dp| budget::for_kind(Kind::Dataplane, || budget::steps(dp.networking.inbound.len())))
+            .inspect(|dp| {
+                budget::for_kind(Kind::Dataplane, || {
+                    budget::steps(dp.networking.inbound.len())
+                })
+            })
             .flat_map(|dp| &dp.networking.inbound)
-            .filter(move |i| i.state != State::Ignored && i.port != NO_PORT && i.service() == Some(service));
-        inbounds
-            .map(|inbound| &inbound.tags)
-            .chain(self.ingresses.iter().flat_map(move |ingress| ingress.offers(self.mesh, service)).map(|offer| &offer.tags))
+            .filter(move |i| {
+                i.state != State::Ignored && i.port != NO_PORT && i.service() == Some(service)
+            });
+        inbounds.map(|inbound| &inbound.tags).chain(
+            self.ingresses
+                .iter()
+                .flat_map(move |ingress| ingress.offers(self.mesh, service))
+                .map(|offer| &offer.tags),
+        )
     }
 
     /// The ClusterIP of a service, or the addresses of its Pods if it is headless.
     fn cluster_addresses(&self, service: &str) -> BTreeSet<(IpAddr, u32, Tags)> {
         let mut all = BTreeSet::new();
-        for pod in self.world.dataplanes_of_service(self.mesh, service).filter(|r| r.kubernetes_uid().is_some()) {
-            let inbounds = pod.view::<Dataplane>().into_iter().flat_map(|spec| &spec.networking.inbound);
-            let own = inbounds.filter(|inbound| inbound.state != State::Ignored && inbound.service() == Some(service));
+        for pod in self
+            .world
+            .dataplanes_of_service(self.mesh, service)
+            .filter(|r| r.kubernetes_uid().is_some())
+        {
+            let inbounds = pod
+                .view::<Dataplane>()
+                .into_iter()
+                .flat_map(|spec| &spec.networking.inbound);
+            let own = inbounds.filter(|inbound| {
+                inbound.state != State::Ignored && inbound.service() == Some(service)
+            });
             all.extend(own.filter_map(|inbound| kubernetes::cluster_address(pod, inbound)));
         }
         all
@@ -261,33 +406,61 @@ impl<'w> Offers<'w> {
         let claim = |kind: &str, name: &str, port, tags: &Tags, origin: String| {
             // It is held as a new entry, as a stored entry, and as the text of both.
             budget::bytes(2048 + 4 * (name.len() + origin.len() + weight_of_tags(tags)));
-            Claim { key: format!("{kind}{name}"), port: Port { port, tag_set: tags.clone(), origin } }
+            Claim {
+                key: format!("{kind}{name}"),
+                port: Port {
+                    port,
+                    tag_set: tags.clone(),
+                    origin,
+                },
+            }
         };
         let mut all = Vec::new();
         if self.for_services && self.instances(service).next().is_some() {
             all.push(claim(SERVICE, service, 0, &whole, "service".to_owned()));
         }
         for (ip, port, tags) in self.cluster_addresses(service) {
-            all.push(claim(HOST, &ip.to_string(), port, &tags, "kubernetes".to_owned()));
+            all.push(claim(
+                HOST,
+                &ip.to_string(),
+                port,
+                &tags,
+                "kubernetes".to_owned(),
+            ));
         }
         let external = self.external.get(service).map_or(&[][..], Vec::as_slice);
         for (name, spec) in external {
-            let Some((host, port)) = spec.host_and_port() else { continue };
-            all.extend(self.for_services.then(|| claim(SERVICE, service, port, &whole, "service".to_owned())));
-            all.extend((!spec.networking.disable_host_dns_entry).then(|| claim(HOST, host, port, &whole, format!("external-service:{name}"))));
+            let Some((host, port)) = spec.host_and_port() else {
+                continue;
+            };
+            all.extend(
+                self.for_services
+                    .then(|| claim(SERVICE, service, port, &whole, "service".to_owned())),
+            );
+            all.extend(
+                (!spec.networking.disable_host_dns_entry)
+                    .then(|| claim(HOST, host, port, &whole, format!("external-service:{name}"))),
+            );
         }
         if self.virtual_outbounds.is_empty() {
             return all;
         }
         // An ExternalService is selected by its service alone.
-        let instances: BTreeSet<&Tags> = self.instances(service).chain(external.first().map(|_| &whole)).collect();
+        let instances: BTreeSet<&Tags> = self
+            .instances(service)
+            .chain(external.first().map(|_| &whole))
+            .collect();
         let (mut seen, most) = (BTreeSet::new(), all.len() + MAX_NAMES);
         budget::for_kind(Kind::VirtualOutbound, || {
             for tags in instances {
                 budget::steps(self.steps_to_match);
-                let mut matching: Vec<_> =
-                    self.virtual_outbounds.iter().filter_map(|policy| Some((best_rank(sources(policy.0), &[tags])?, policy))).collect();
-                matching.sort_by_key(|(rank, (resource, ..))| Reverse((*rank, resource.creation_time)));
+                let mut matching: Vec<_> = self
+                    .virtual_outbounds
+                    .iter()
+                    .filter_map(|policy| Some((best_rank(sources(policy.0), &[tags])?, policy)))
+                    .collect();
+                matching
+                    .sort_by_key(|(rank, (resource, ..))| Reverse((*rank, resource.creation_time)));
                 for (_, (resource, spec, templates)) in matching {
                     budget::steps(64 + resource.spec.text().len() / 8);
                     let subset = spec.conf.subset(tags);
@@ -295,11 +468,17 @@ impl<'w> Offers<'w> {
                         continue;
                     }
                     if all.len() == most {
-                        return notes
-                            .push(format!("VirtualOutbounds give service {service:?} more than {MAX_NAMES} host names, and the others are ignored"));
+                        return notes.push(format!(
+                            "VirtualOutbounds give service {service:?} more than {MAX_NAMES} host \
+                             names, and the others are ignored"
+                        ));
                     }
                     let origin = format!("virtual-outbound:{}", resource.name());
-                    all.extend(templates.render(tags).map(|(host, port)| claim(NAME, &host, port, &subset, origin)));
+                    all.extend(
+                        templates
+                            .render(tags)
+                            .map(|(host, port)| claim(NAME, &host, port, &subset, origin)),
+                    );
                     budget::bytes(weight_of_tags(&subset));
                     seen.insert((resource.name(), subset));
                 }
@@ -317,7 +496,9 @@ mod tests {
     use serde_json::{Value, json};
 
     fn plan(vips: &mut LegacyVips, world: &World) -> Option<Op> {
-        vips.plan(world, world.mesh("m").unwrap(), &Touched::Whole, "default")?.ops.pop()
+        vips.plan(world, world.mesh("m").unwrap(), &Touched::Whole, "default")?
+            .ops
+            .pop()
     }
     fn view(world: &World) -> Value {
         let config = world.find(Kind::Config, "", "kuma-m-dns-vips").unwrap();
@@ -327,26 +508,94 @@ mod tests {
     #[test]
     fn services_of_other_zones_and_behind_an_egress_have_addresses() {
         let ingress = |name, zone: &str| {
-            put(Kind::ZoneIngress, "", name, json!({"zone": zone, "availableServices": [{"mesh": "m", "tags": {TAG_SERVICE: name}}]}))
+            put(
+                Kind::ZoneIngress,
+                "",
+                name,
+                json!({
+                    "zone": zone,
+                    "availableServices": [{"mesh": "m", "tags": {TAG_SERVICE: name}}],
+                }),
+            )
         };
-        let db = put(Kind::ExternalService, "m", "db", json!({"networking": {"address": "db.example:5432"}, "tags": {TAG_SERVICE: "db"}}));
-        let mesh = put(Kind::Mesh, "", "m", json!({"routing": {"zoneEgress": true}}));
-        let w = apply(&World::empty(), vec![mesh, db, ingress("far", "west"), ingress("gone", "")]);
-        let view = view(&apply(&w, vec![plan(&mut LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap(), &w).unwrap()]));
-        let ports: Value = view.as_object().unwrap().iter().map(|(key, entry)| json!([key, entry["outbounds"][0]["Port"]])).collect();
-        assert_eq!(ports, json!([["0:db", 5432], ["0:far", 0], ["1:db.example", 5432]]));
+        let db = put(
+            Kind::ExternalService,
+            "m",
+            "db",
+            json!({"networking": {"address": "db.example:5432"}, "tags": {TAG_SERVICE: "db"}}),
+        );
+        let mesh = put(
+            Kind::Mesh,
+            "",
+            "m",
+            json!({"routing": {"zoneEgress": true}}),
+        );
+        let w = apply(
+            &World::empty(),
+            vec![mesh, db, ingress("far", "west"), ingress("gone", "")],
+        );
+        let view = view(&apply(
+            &w,
+            vec![
+                plan(
+                    &mut LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap(),
+                    &w,
+                )
+                .unwrap(),
+            ],
+        ));
+        let ports: Value = view
+            .as_object()
+            .unwrap()
+            .iter()
+            .map(|(key, entry)| json!([key, entry["outbounds"][0]["Port"]]))
+            .collect();
+        assert_eq!(
+            ports,
+            json!([["0:db", 5432], ["0:far", 0], ["1:db.example", 5432]])
+        );
     }
 
     #[test]
     fn cross_mesh_listeners_of_other_meshes_have_addresses() {
-        let listeners = json!([{"port": 80, "crossMesh": true, "hostname": "shop.example"}, {"port": 81, "crossMesh": true}, {"port": 82}]);
-        let spec = json!({"selectors": [{"match": {TAG_SERVICE: "edge"}}], "conf": {"listeners": listeners}});
+        let listeners = json!([
+            {"port": 80, "crossMesh": true, "hostname": "shop.example"},
+            {"port": 81, "crossMesh": true},
+            {"port": 82},
+        ]);
+        let spec = json!({
+            "selectors": [{"match": {TAG_SERVICE: "edge"}}],
+            "conf": {"listeners": listeners},
+        });
         let meshes = ["m", "shop"].map(|name| put(Kind::Mesh, "", name, json!({})));
-        let w = apply(&apply(&World::empty(), meshes.into()), vec![put(Kind::MeshGateway, "shop", "g", spec)]);
-        let view = view(&apply(&w, vec![plan(&mut LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap(), &w).unwrap()]));
-        let ports: Value = view.as_object().unwrap().iter().map(|(key, entry)| json!([key, entry["outbounds"][0]["Port"]])).collect();
-        assert_eq!(ports, json!([["2:internal.g.shop.mesh", 81], ["2:shop.example", 80]]));
-        assert_eq!(view["2:shop.example"]["outbounds"][0]["TagSet"], json!({TAG_SERVICE: "edge", "kuma.io/mesh": "shop"}));
+        let w = apply(
+            &apply(&World::empty(), meshes.into()),
+            vec![put(Kind::MeshGateway, "shop", "g", spec)],
+        );
+        let view = view(&apply(
+            &w,
+            vec![
+                plan(
+                    &mut LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap(),
+                    &w,
+                )
+                .unwrap(),
+            ],
+        ));
+        let ports: Value = view
+            .as_object()
+            .unwrap()
+            .iter()
+            .map(|(key, entry)| json!([key, entry["outbounds"][0]["Port"]]))
+            .collect();
+        assert_eq!(
+            ports,
+            json!([["2:internal.g.shop.mesh", 81], ["2:shop.example", 80]])
+        );
+        assert_eq!(
+            view["2:shop.example"]["outbounds"][0]["TagSet"],
+            json!({TAG_SERVICE: "edge", "kuma.io/mesh": "shop"})
+        );
     }
 
     #[test]
@@ -354,18 +603,53 @@ mod tests {
         let mut vips = LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap();
         let w = apply(
             &World::empty(),
-            vec![put(Kind::Mesh, "", "m", json!({})), dataplane("a", "web", 80), dataplane("b", "db", 81), dataplane("c", "idle", NO_PORT)],
+            vec![
+                put(Kind::Mesh, "", "m", json!({})),
+                dataplane("a", "web", 80),
+                dataplane("b", "db", 81),
+                dataplane("c", "idle", NO_PORT),
+            ],
         );
         let w = apply(&w, vec![plan(&mut vips, &w).unwrap()]);
-        let entry = |address: &str, service: &str| json!({"address": address, "outbounds": [{"Port": 0, "TagSet": {"kuma.io/service": service}, "Origin": "service"}]});
-        assert_eq!(view(&w), json!({"0:db": entry("240.0.0.0", "db"), "0:web": entry("240.0.0.1", "web")}));
-        assert!(plan(&mut vips, &w).is_none(), "nothing to do the second time");
+        let entry = |address: &str, service: &str| {
+            json!({
+                "address": address,
+                "outbounds": [{"Port": 0, "TagSet": {"kuma.io/service": service}, "Origin": "service"}],
+            })
+        };
+        assert_eq!(
+            view(&w),
+            json!({"0:db": entry("240.0.0.0", "db"), "0:web": entry("240.0.0.1", "web")})
+        );
+        assert!(
+            plan(&mut vips, &w).is_none(),
+            "nothing to do the second time"
+        );
         assert!(plan(&mut vips, &w).is_none(), "nor the third");
-        let gone = apply(&w, vec![Op::Delete { key: Key::new(Kind::Config, "", "kuma-m-dns-vips"), expect: Expect::Any }]);
+        let gone = apply(
+            &w,
+            vec![Op::Delete {
+                key: Key::new(Kind::Config, "", "kuma-m-dns-vips"),
+                expect: Expect::Any,
+            }],
+        );
         let again = apply(&gone, vec![plan(&mut vips, &gone).unwrap()]);
-        assert_eq!(view(&again)["0:web"], entry("240.0.0.1", "web"), "a service that lost its address gets the same one");
+        assert_eq!(
+            view(&again)["0:web"],
+            entry("240.0.0.1", "web"),
+            "a service that lost its address gets the same one"
+        );
 
-        let w = apply(&w, vec![Op::Delete { key: Key::new(Kind::Dataplane, "m", "b"), expect: Expect::Any }, dataplane("d", "api", 82)]);
+        let w = apply(
+            &w,
+            vec![
+                Op::Delete {
+                    key: Key::new(Kind::Dataplane, "m", "b"),
+                    expect: Expect::Any,
+                },
+                dataplane("d", "api", 82),
+            ],
+        );
         let mut elsewhere = LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap();
         let there = apply(&w, vec![plan(&mut elsewhere, &w).unwrap()]);
         assert_eq!(
@@ -383,22 +667,68 @@ mod tests {
     fn host_names_follow_the_tags_of_instances() {
         let instance = |name, version: &str| {
             let inbound = json!({"port": 80, "tags": {TAG_SERVICE: "web", "version": version}});
-            put(Kind::Dataplane, "m", name, json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}}))
+            put(
+                Kind::Dataplane,
+                "m",
+                name,
+                json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}}),
+            )
         };
-        let conf = json!({"host": "{{.service}}.{{.version}}.test", "port": "8080", "parameters": [{"name": "service", "tagKey": TAG_SERVICE}, {"name": "version"}]});
-        let policy = put(Kind::VirtualOutbound, "m", "by-version", json!({"selectors": [{"match": {TAG_SERVICE: "*"}}], "conf": conf}));
-        let store = put(Kind::ExternalService, "m", "store", json!({"networking": {"address": "192.0.2.7:9000"}, "tags": {TAG_SERVICE: "store"}}));
+        let conf = json!({
+            "host": "{{.service}}.{{.version}}.test",
+            "port": "8080",
+            "parameters": [{"name": "service", "tagKey": TAG_SERVICE}, {"name": "version"}],
+        });
+        let policy = put(
+            Kind::VirtualOutbound,
+            "m",
+            "by-version",
+            json!({"selectors": [{"match": {TAG_SERVICE: "*"}}], "conf": conf}),
+        );
+        let store = put(
+            Kind::ExternalService,
+            "m",
+            "store",
+            json!({"networking": {"address": "192.0.2.7:9000"}, "tags": {TAG_SERVICE: "store"}}),
+        );
         let mut vips = LegacyVips::new("240.0.0.0/4", false, "mesh").unwrap();
-        let w = apply(&World::empty(), vec![put(Kind::Mesh, "", "m", json!({})), policy, store, instance("a", "v1"), dataplane("b", "db", 81)]);
+        let w = apply(
+            &World::empty(),
+            vec![
+                put(Kind::Mesh, "", "m", json!({})),
+                policy,
+                store,
+                instance("a", "v1"),
+                dataplane("b", "db", 81),
+            ],
+        );
         let w = apply(&w, vec![plan(&mut vips, &w).unwrap()]);
-        assert_eq!(Vec::from_iter(view(&w).as_object().unwrap().keys()), ["1:192.0.2.7", "2:web.v1.test"], "db has no version");
+        assert_eq!(
+            Vec::from_iter(view(&w).as_object().unwrap().keys()),
+            ["1:192.0.2.7", "2:web.v1.test"],
+            "db has no version"
+        );
         assert_eq!(view(&w)["1:192.0.2.7"]["address"], "192.0.2.7");
-        assert_eq!(view(&w)["2:web.v1.test"]["outbounds"][0]["TagSet"], json!({TAG_SERVICE: "web", "version": "v1"}));
+        assert_eq!(
+            view(&w)["2:web.v1.test"]["outbounds"][0]["TagSet"],
+            json!({TAG_SERVICE: "web", "version": "v1"})
+        );
         assert!(plan(&mut vips, &w).is_none());
 
         let w = apply(&w, vec![instance("c", "v2")]);
         let touched = Touched::Services(["web".to_owned()].into());
-        let w = apply(&w, vips.plan(&w, w.mesh("m").unwrap(), &touched, "default").unwrap().ops);
-        assert_eq!([&view(&w)["2:web.v1.test"]["address"], &view(&w)["2:web.v2.test"]["address"]], ["240.0.0.0", "240.0.0.1"]);
+        let w = apply(
+            &w,
+            vips.plan(&w, w.mesh("m").unwrap(), &touched, "default")
+                .unwrap()
+                .ops,
+        );
+        assert_eq!(
+            [
+                &view(&w)["2:web.v1.test"]["address"],
+                &view(&w)["2:web.v2.test"]["address"]
+            ],
+            ["240.0.0.0", "240.0.0.1"]
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Controllers that run on the leader and maintain derived resources, such as MeshServices, virtual IPs and host names.
+//! Controllers that run on the leader and maintain derived resources, such as MeshServices, virtual
+//! IPs and host names.
 //!
-//! Each controller is a function from the `World` to operations. The loop here runs it when its inputs change or its deadline passes.
+//! Each controller is a function from the `World` to operations. The loop here runs it when its
+//! inputs change or its deadline passes.
 
 pub mod certificates;
 mod collectors;
@@ -46,15 +48,18 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use vips::Allocator;
 
-/// Changes within this time after a plan are worked on together. One that comes alone does not wait.
+/// Changes within this time after a plan are worked on together. One that comes alone does not
+/// wait.
 const GATHER: Duration = Duration::from_millis(20);
-/// A plan of a whole mesh costs as much as that is large. The next one waits for so many times as long as the last one took, ...
+/// A plan of a whole mesh costs as much as that is large. The next one waits for so many times as
+/// long as the last one took, ...
 const SHARE: u32 = 9;
 /// ... but no longer than this.
 const LONGEST_GATHER: Duration = Duration::from_secs(2);
 /// Operations in one command.
 const CHUNK: usize = 500;
-/// Wait after a write that was not accepted; doubled with every further one up to [`LONGEST_RETRY`].
+/// Wait after a write that was not accepted; doubled with every further one up to
+/// [`LONGEST_RETRY`].
 const RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(10);
 /// Longest wait before a mesh that exceeded its budget is planned again.
@@ -102,7 +107,8 @@ impl Default for ServiceOptions {
     }
 }
 
-/// An insight says something else of what is read here. What it counts all the time (responses, for one) is no news.
+/// An insight says something else of what is read here. What it counts all the time (responses, for
+/// one) is no news.
 fn is_news(change: &Change) -> bool {
     fn facts(r: &Option<Arc<Resource>>) -> Option<mesh_services::ProxyFacts<'_>> {
         r.as_deref().map(mesh_services::proxy_facts)
@@ -112,7 +118,8 @@ fn is_news(change: &Change) -> bool {
 
 /// Whether a change gives a service other generated host names.
 fn renames(change: &Change) -> bool {
-    let [before, after] = [&change.before, &change.after].map(|side| side.as_ref().map(|r| r.status.parsed()).unwrap_or_default());
+    let [before, after] = [&change.before, &change.after]
+        .map(|side| side.as_ref().map(|r| r.status.parsed()).unwrap_or_default());
     cross_mesh::generated_hosts(&before).ne(cross_mesh::generated_hosts(&after))
 }
 
@@ -133,7 +140,10 @@ struct Work {
 }
 
 impl Work {
-    const WHOLE: Work = Work { services: Some(Touched::Whole), derived: Some(derived::Touched::Whole) };
+    const WHOLE: Work = Work {
+        services: Some(Touched::Whole),
+        derived: Some(derived::Touched::Whole),
+    };
 }
 
 /// What has to be looked at, by mesh.
@@ -160,7 +170,10 @@ impl Dirty {
     }
     fn services(&mut self, mesh: &Arc<str>, of: impl IntoIterator<Item = String>) {
         let work = self.meshes.entry(mesh.clone()).or_default();
-        if let Touched::Services(services) = work.services.get_or_insert(Touched::Services(BTreeSet::new())) {
+        if let Touched::Services(services) = work
+            .services
+            .get_or_insert(Touched::Services(BTreeSet::new()))
+        {
             services.extend(of);
         }
     }
@@ -173,12 +186,27 @@ impl Dirty {
     /// `world`: with these changes, or later.
     fn touched(&mut self, changes: &ChangeSet, world: &World) {
         let services = |dataplane: Option<&Arc<Resource>>| {
-            let mut all = dataplane.and_then(|r| r.view::<Dataplane>()).map(Dataplane::services).unwrap_or_default();
-            all.extend(dataplane.into_iter().flat_map(|r| kubernetes::selecting(world, r)));
+            let mut all = dataplane
+                .and_then(|r| r.view::<Dataplane>())
+                .map(Dataplane::services)
+                .unwrap_or_default();
+            all.extend(
+                dataplane
+                    .into_iter()
+                    .flat_map(|r| kubernetes::selecting(world, r)),
+            );
             all
         };
-        let insights = changes.status.iter().filter(|c| c.key().is_some_and(|k| k.kind == Kind::DataplaneInsight));
-        changes.policy.iter().chain(insights).filter_map(derived::concerned).for_each(|key| self.resource(key));
+        let insights = changes
+            .status
+            .iter()
+            .filter(|c| c.key().is_some_and(|k| k.kind == Kind::DataplaneInsight));
+        changes
+            .policy
+            .iter()
+            .chain(insights)
+            .filter_map(derived::concerned)
+            .for_each(|key| self.resource(key));
         let has_cross_mesh = std::cell::LazyCell::new(|| cross_mesh::exists(world));
         for change in changes.policy.iter().chain(&changes.status) {
             let Some(key) = change.key() else { continue };
@@ -190,32 +218,61 @@ impl Dirty {
             }
             match key.kind {
                 Kind::ZoneIngress | Kind::ExternalService => {
-                    ikada_envoy::changed_offers(change).into_iter().for_each(|(mesh, service)| self.services(&mesh.into(), [service.to_owned()]));
+                    ikada_envoy::changed_offers(change)
+                        .into_iter()
+                        .for_each(|(mesh, service)| {
+                            self.services(&mesh.into(), [service.to_owned()])
+                        });
                 }
-                Kind::MeshGateway if change.before.iter().chain(&change.after).any(|gateway| is_offered(gateway)) => {
-                    world.list(Kind::Mesh).for_each(|mesh| self.all_services(&mesh.key.name));
+                Kind::MeshGateway
+                    if change
+                        .before
+                        .iter()
+                        .chain(&change.after)
+                        .any(|gateway| is_offered(gateway)) =>
+                {
+                    world
+                        .list(Kind::Mesh)
+                        .for_each(|mesh| self.all_services(&mesh.key.name));
                 }
                 // The record of an external CA's root belongs to its identity.
                 Kind::Config => {
-                    let owners = change.after.iter().filter_map(|record| record.owner.as_ref());
-                    owners.filter(|owner| owner.kind == Kind::MeshIdentity).for_each(|identity| self.whole(identity.mesh.clone()));
+                    let owners = change
+                        .after
+                        .iter()
+                        .filter_map(|record| record.owner.as_ref());
+                    owners
+                        .filter(|owner| owner.kind == Kind::MeshIdentity)
+                        .for_each(|identity| self.whole(identity.mesh.clone()));
                 }
                 Kind::VirtualOutbound => self.all_services(&key.mesh),
                 k if !mesh_services::is_input(k) => {}
-                Kind::Mesh if change.before.is_some() && change.after.is_some() => self.all_services(&key.name),
+                Kind::Mesh if change.before.is_some() && change.after.is_some() => {
+                    self.all_services(&key.name)
+                }
                 Kind::Mesh => self.whole(key.name.clone()),
                 Kind::HostnameGenerator => self.all = true,
                 Kind::MeshIdentity | Kind::MeshTrust => self.whole(key.mesh.clone()),
                 Kind::Secret if identities::has_ca(world, key) => self.whole(key.mesh.clone()),
                 Kind::Secret => {}
-                Kind::Dataplane => self.services(&key.mesh, services(change.before.as_ref()).into_iter().chain(services(change.after.as_ref()))),
+                Kind::Dataplane => self.services(
+                    &key.mesh,
+                    services(change.before.as_ref())
+                        .into_iter()
+                        .chain(services(change.after.as_ref())),
+                ),
                 Kind::DataplaneInsight if !is_news(change) => {}
                 // One without a Dataplane says nothing: when that comes, it is a change itself.
-                Kind::DataplaneInsight => self.services(&key.mesh, services(world.find(Kind::Dataplane, &key.mesh, &key.name))),
+                Kind::DataplaneInsight => self.services(
+                    &key.mesh,
+                    services(world.find(Kind::Dataplane, &key.mesh, &key.name)),
+                ),
                 _ => match (&change.before, &change.after) {
                     // Counts that the controller itself wrote.
                     (_, Some(after)) if after.spec.is_empty() => {}
-                    (Some(before), Some(after)) if before.labels == after.labels => self.services(&key.mesh, [key.name.to_string()]),
+                    (Some(before), Some(after)) if before.labels == after.labels => {
+                        self.services(&key.mesh, [key.name.to_string()])
+                    }
                     // Others may get or lose a host name by it.
                     _ => self.all_services(&key.mesh),
                 },
@@ -224,13 +281,24 @@ impl Dirty {
     }
 }
 
-/// Writes in few commands: each is small enough for an entry. Operations of different services do not depend on each other; the first failure
-/// ends it, and the next plan has what is left. What is too large by itself will not be written by another attempt either: it is left out, and a text
+/// Writes in few commands: each is small enough for an entry. Operations of different services do
+/// not depend on each other; the first failure ends it, and the next plan has what is left. What is
+/// too large by itself will not be written by another attempt either: it is left out, and a text
 /// for people about it goes to `notes`.
-async fn write(store: &dyn Replicator, ops: Vec<Op>, notes: &mut Vec<String>) -> Result<(), ProposeError> {
+async fn write(
+    store: &dyn Replicator,
+    ops: Vec<Op>,
+    notes: &mut Vec<String>,
+) -> Result<(), ProposeError> {
     let mut todo: Vec<Vec<Op>> = ops.chunks(CHUNK).rev().map(<[Op]>::to_vec).collect();
     while let Some(mut ops) = todo.pop() {
-        match store.propose(Command { id: store.new_id(), ops: ops.clone() }).await {
+        match store
+            .propose(Command {
+                id: store.new_id(),
+                ops: ops.clone(),
+            })
+            .await
+        {
             Ok(_) => {}
             Err(ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)) if ops.len() > 1 => {
                 let rest = ops.split_off(ops.len() / 2);
@@ -238,11 +306,19 @@ async fn write(store: &dyn Replicator, ops: Vec<Op>, notes: &mut Vec<String>) ->
             }
             Err(ProposeError::TooLarge { limit, .. }) => {
                 for op in &ops {
-                    let (Op::Put(Put { key, .. }) | Op::Status { key, .. } | Op::Delete { key, .. } | Op::Require { key, .. }) = op;
-                    notes.push(format!("{key} is not updated: the new version exceeds {limit} bytes"));
+                    let (Op::Put(Put { key, .. })
+                    | Op::Status { key, .. }
+                    | Op::Delete { key, .. }
+                    | Op::Require { key, .. }) = op;
+                    notes.push(format!(
+                        "{key} is not updated: the new version exceeds {limit} bytes"
+                    ));
                 }
             }
-            Err(ProposeError::Unreadable(why)) => notes.extend(ops.iter().map(|op| format!("{} is not updated: {why}", op.key()))),
+            Err(ProposeError::Unreadable(why)) => notes.extend(
+                ops.iter()
+                    .map(|op| format!("{} is not updated: {why}", op.key())),
+            ),
             Err(e) => return Err(e),
         }
     }
@@ -261,17 +337,31 @@ struct Memory {
 }
 
 impl Memory {
-    /// A range of addresses that cannot be used is the matter of its own kind alone; `faults` tells people of it.
+    /// A range of addresses that cannot be used is the matter of its own kind alone; `faults` tells
+    /// people of it.
     fn new(options: &ServiceOptions, faults: &mut Vec<String>) -> Memory {
         let ranges = [
             (Kind::MeshService, "ipam.meshService.cidr", &*options.cidr),
-            (Kind::MeshExternalService, "ipam.meshExternalService.cidr", &*options.external_cidr),
-            (Kind::MeshMultiZoneService, "ipam.meshMultiZoneService.cidr", &*options.multi_zone_cidr),
+            (
+                Kind::MeshExternalService,
+                "ipam.meshExternalService.cidr",
+                &*options.external_cidr,
+            ),
+            (
+                Kind::MeshMultiZoneService,
+                "ipam.meshMultiZoneService.cidr",
+                &*options.multi_zone_cidr,
+            ),
         ];
         let [vips, external, multi_zone] = vips::allocators(ranges, faults);
         let legacy = options.legacy_cidr.as_deref().and_then(|cidr| {
             LegacyVips::new(cidr, options.service_vips, &options.dns_domain)
-                .map_err(|e| faults.push(format!("dnsServer.CIDR: {e}. Until this is fixed, legacy services get no virtual IPs")))
+                .map_err(|e| {
+                    faults.push(format!(
+                        "dnsServer.CIDR: {e}. Until this is fixed, legacy services get no virtual \
+                         IPs"
+                    ))
+                })
                 .ok()
         });
         Memory {
@@ -294,54 +384,119 @@ impl Memory {
         self.problems.get(mesh).is_some_and(Problems::stop)
     }
 
-    /// Everything that has to be written for one mesh, if only this part of it can have changed. The plan has all problems of the mesh.
+    /// Everything that has to be written for one mesh, if only this part of it can have changed.
+    /// The plan has all problems of the mesh.
     fn plan(&mut self, world: &World, mesh: &str, part: &Work, options: &ServiceOptions) -> Plan {
         // A stage that was stopped has missed changes.
-        let part = if self.is_stopped(mesh) { Work::WHOLE } else { part.clone() };
-        let (mut plan, mut problems) = (Plan::default(), self.problems.remove(mesh).unwrap_or_default());
+        let part = if self.is_stopped(mesh) {
+            Work::WHOLE
+        } else {
+            part.clone()
+        };
+        let (mut plan, mut problems) = (
+            Plan::default(),
+            self.problems.remove(mesh).unwrap_or_default(),
+        );
         let (limits, resource) = (stages::limits(world, mesh, self.budget), world.mesh(mesh));
         if let Some(touched) = &part.services {
-            problems.run(Stage::MeshServices, limits, &mut plan, || Some(self.plan_services(world, mesh, touched, options)));
-            let is_legacy = |r: &&Arc<Resource>| r.view::<Mesh>().is_none_or(|m| m.mesh_services.mode != MeshServicesMode::Exclusive);
-            problems.run(Stage::LegacyVips, limits, &mut plan, || match self.legacy.as_mut().zip(resource.filter(is_legacy)) {
-                Some((legacy, resource)) => legacy.plan(world, resource, touched, &options.zone),
-                None => {
-                    let unusable = options.legacy_cidr.as_ref().filter(|_| resource.is_some_and(|r| is_legacy(&r)));
-                    let problems = Vec::from_iter(unusable.map(|cidr| legacy_vips::lack_of_vips(format!("{cidr:?} is not an IPv4 CIDR"))));
-                    Some(Plan { problems, ..Plan::default() })
+            problems.run(Stage::MeshServices, limits, &mut plan, || {
+                Some(self.plan_services(world, mesh, touched, options))
+            });
+            let is_legacy = |r: &&Arc<Resource>| {
+                r.view::<Mesh>()
+                    .is_none_or(|m| m.mesh_services.mode != MeshServicesMode::Exclusive)
+            };
+            problems.run(Stage::LegacyVips, limits, &mut plan, || {
+                match self.legacy.as_mut().zip(resource.filter(is_legacy)) {
+                    Some((legacy, resource)) => {
+                        legacy.plan(world, resource, touched, &options.zone)
+                    }
+                    None => {
+                        let unusable = options
+                            .legacy_cidr
+                            .as_ref()
+                            .filter(|_| resource.is_some_and(|r| is_legacy(&r)));
+                        let problems = Vec::from_iter(unusable.map(|cidr| {
+                            legacy_vips::lack_of_vips(format!("{cidr:?} is not an IPv4 CIDR"))
+                        }));
+                        Some(Plan {
+                            problems,
+                            ..Plan::default()
+                        })
+                    }
                 }
             });
-            problems.run(Stage::ServiceInsight, limits, &mut plan, || Some(Plan { ops: legacy::plan_insight(world, resource?), ..Plan::default() }));
+            problems.run(Stage::ServiceInsight, limits, &mut plan, || {
+                Some(Plan {
+                    ops: legacy::plan_insight(world, resource?),
+                    ..Plan::default()
+                })
+            });
         }
         if let Some(touched) = &part.derived {
             problems.run(Stage::Statuses, limits, &mut plan, || {
                 let mut notes = Vec::new();
-                let ops = self.derived.plan(world, mesh, touched, &options.zone, &mut notes);
-                Some(Plan { ops, notes, effort: std::mem::take(&mut self.derived.effort), ..Plan::default() })
+                let ops = self
+                    .derived
+                    .plan(world, mesh, touched, &options.zone, &mut notes);
+                Some(Plan {
+                    ops,
+                    notes,
+                    effort: std::mem::take(&mut self.derived.effort),
+                    ..Plan::default()
+                })
             });
         }
         plan.effort.exhaustions += self.vips.take_exhaustions();
         plan.problems = problems.list();
-        self.problems.extend(resource.map(|resource| (resource.key.name.clone(), problems)));
+        self.problems
+            .extend(resource.map(|resource| (resource.key.name.clone(), problems)));
         plan
     }
 
-    fn plan_services(&mut self, world: &World, mesh: &str, part: &Touched, options: &ServiceOptions) -> Plan {
-        let cx = mesh_services::Context { zone: &options.zone, now: now(), grace: options.grace, by_workload: options.by_workload };
+    fn plan_services(
+        &mut self,
+        world: &World,
+        mesh: &str,
+        part: &Touched,
+        options: &ServiceOptions,
+    ) -> Plan {
+        let cx = mesh_services::Context {
+            zone: &options.zone,
+            now: now(),
+            grace: options.grace,
+            by_workload: options.by_workload,
+        };
         let began = Instant::now();
         let mut plan = mesh_services::plan(world, mesh, part, &cx, &mut self.vips);
         plan.effort.add(Component::MeshServiceStatus, began);
-        if let Some(mesh) = world.mesh(mesh).and_then(|resource| Some((resource, resource.view::<Mesh>()?))) {
+        if let Some(mesh) = world
+            .mesh(mesh)
+            .and_then(|resource| Some((resource, resource.view::<Mesh>()?)))
+        {
             budget::for_kind(Kind::MeshIdentity, || {
-                identities::plan(world, mesh, cx.zone, (cx.now, Instant::now()), &mut self.identities, &mut plan)
+                identities::plan(
+                    world,
+                    mesh,
+                    cx.zone,
+                    (cx.now, Instant::now()),
+                    &mut self.identities,
+                    &mut plan,
+                )
             });
         }
         plan
     }
 }
 
-/// Keeps MeshServices, and what clients of legacy services need, as they should be in all meshes, while this node leads.
-pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, metrics: Arc<Metrics>, stop: CancellationToken) {
+/// Keeps MeshServices, and what clients of legacy services need, as they should be in all meshes,
+/// while this node leads.
+pub async fn run_services(
+    store: Arc<dyn Replicator>,
+    options: ServiceOptions,
+    metrics: Arc<Metrics>,
+    stop: CancellationToken,
+) {
     let mut bus = store.subscribe();
     let mut leads = store.leadership();
     let mut faults = Vec::new();
@@ -349,11 +504,15 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
     faults.iter().for_each(|fault| tracing::error!("{fault}"));
     let options = Arc::new(options);
     let mut gathered = tokio::time::Instant::now();
-    let mut dirty = Dirty { all: true, ..Dirty::default() };
+    let mut dirty = Dirty {
+        all: true,
+        ..Dirty::default()
+    };
     let mut deadlines: HashMap<Arc<str>, Timestamp> = HashMap::new();
     let mut noted: BTreeSet<String> = BTreeSet::new();
     let mut retry = RETRY;
-    // A stopped mesh is not planned again before this time, so that its attempts do not delay the others.
+    // A stopped mesh is not planned again before this time, so that its attempts do not delay the
+    // others.
     let mut backoffs: HashMap<Arc<str>, Timestamp> = HashMap::new();
     loop {
         if stop.is_cancelled() {
@@ -373,10 +532,9 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
             continue;
         }
         if dirty.is_empty() {
-            let next = deadlines
-                .values()
-                .min()
-                .map_or(LONGEST_SLEEP, |at| Duration::from_nanos(u64::try_from(at.0 - now().0).unwrap_or(0)).min(LONGEST_SLEEP));
+            let next = deadlines.values().min().map_or(LONGEST_SLEEP, |at| {
+                Duration::from_nanos(u64::try_from(at.0 - now().0).unwrap_or(0)).min(LONGEST_SLEEP)
+            });
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = leads.changed() => { dirty.all = true; continue }
@@ -402,17 +560,23 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
         loop {
             match bus.try_recv() {
                 Ok(c) => dirty.touched(&c, &store.world()),
-                Err(tokio::sync::broadcast::error::TryRecvError::Lagged(missed)) => dirty.fell_behind(missed, &metrics),
+                Err(tokio::sync::broadcast::error::TryRecvError::Lagged(missed)) => {
+                    dirty.fell_behind(missed, &metrics)
+                }
                 Err(_) => break,
             }
         }
         // Deadlines also pass while changes keep coming.
         let due = now();
-        deadlines.extract_if(|_, at| *at <= due).for_each(|(mesh, _)| dirty.whole(mesh));
+        deadlines
+            .extract_if(|_, at| *at <= due)
+            .for_each(|(mesh, _)| dirty.whole(mesh));
         let world = store.world();
         if std::mem::take(&mut dirty.all) {
             memory.start_over(&world);
-            world.list(Kind::Mesh).for_each(|mesh| dirty.whole(mesh.key.name.clone()));
+            world
+                .list(Kind::Mesh)
+                .for_each(|mesh| dirty.whole(mesh.key.name.clone()));
         }
         let mut failed = Dirty::default();
         let mut took = Duration::ZERO;
@@ -424,11 +588,15 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
             }
             let began = Instant::now();
             let (of, given, planned_in) = (mesh.clone(), options.clone(), world.clone());
-            let planned = tokio::task::spawn_blocking(move || (memory.plan(&planned_in, &of, &part, &given), memory)).await;
+            let planned = tokio::task::spawn_blocking(move || {
+                (memory.plan(&planned_in, &of, &part, &given), memory)
+            })
+            .await;
             let Ok((mut plan, back)) = planned else {
                 tracing::error!(
                     mesh = &*mesh,
-                    "planning the services of a mesh panicked; this is a defect, please report it with the log. Trying again"
+                    "planning the services of a mesh panicked; this is a defect, please report it \
+                     with the log. Trying again"
                 );
                 memory = Memory::new(&options, &mut Vec::new());
                 failed.all = true;
@@ -436,11 +604,15 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
             };
             memory = back;
             if memory.is_stopped(&mesh) {
-                backoffs.insert(mesh.clone(), identities::later(now(), (began.elapsed() * SHARE).min(LONGEST_BACKOFF)));
+                backoffs.insert(
+                    mesh.clone(),
+                    identities::later(now(), (began.elapsed() * SHARE).min(LONGEST_BACKOFF)),
+                );
             } else {
                 took += began.elapsed();
             }
-            plan.ops.extend(stages::report(&world, "services", &mesh, &plan.problems));
+            plan.ops
+                .extend(stages::report(&world, "services", &mesh, &plan.problems));
             plan.effort.report(&mesh, &metrics);
             metrics.derived(&mesh, memory.is_stopped(&mesh));
             let written = write(&*store, plan.ops, &mut plan.notes).await;
@@ -452,14 +624,23 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
             }
             match plan.next {
                 Some(at) if plan.whole => drop(deadlines.insert(mesh.clone(), at)),
-                Some(at) => drop(deadlines.entry(mesh.clone()).and_modify(|known| *known = at.min(*known)).or_insert(at)),
+                Some(at) => drop(
+                    deadlines
+                        .entry(mesh.clone())
+                        .and_modify(|known| *known = at.min(*known))
+                        .or_insert(at),
+                ),
                 None if plan.whole => drop(deadlines.remove(&mesh)),
                 None => {}
             }
             match written {
                 Ok(()) => {}
                 Err(ProposeError::Rejected(r)) => {
-                    tracing::debug!(mesh = &*mesh, reason = %r, "MeshServices changed meanwhile, planning again");
+                    tracing::debug!(
+                        mesh = &*mesh,
+                        reason = %r,
+                        "MeshServices changed meanwhile, planning again"
+                    );
                     failed.whole(mesh);
                 }
                 Err(error) => {
@@ -498,20 +679,45 @@ mod testing {
         let index = w.index() + 1;
         let mut id = [0; 16];
         id[..8].copy_from_slice(&index.to_be_bytes());
-        let (next, changes, out) = w.apply(EntryMeta { index, time: Timestamp::from_millis(1_000_000 + index) }, &Command { id, ops });
+        let (next, changes, out) = w.apply(
+            EntryMeta {
+                index,
+                time: Timestamp::from_millis(1_000_000 + index),
+            },
+            &Command { id, ops },
+        );
         out.unwrap();
         (next, changes)
     }
     pub fn put(kind: Kind, mesh: &str, name: &str, spec: Value) -> Op {
-        Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(&spec)))
+        Op::Put(Put::new(
+            Key::new(kind, mesh, name),
+            Labels::new(),
+            Json::from_value(&spec),
+        ))
     }
     pub fn dataplane(name: &str, service: &str, port: u32) -> Op {
         let tags = json!({"kuma.io/service": service});
-        put(Kind::Dataplane, "m", name, json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]}}))
+        put(
+            Kind::Dataplane,
+            "m",
+            name,
+            json!({
+                "networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]},
+            }),
+        )
     }
     pub fn labelled(op: Op, labels: &[(&str, &str)]) -> Op {
-        let Op::Put(put) = op else { panic!("labels are put: {op:?}") };
-        Op::Put(Put { labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(), ..put })
+        let Op::Put(put) = op else {
+            panic!("labels are put: {op:?}")
+        };
+        Op::Put(Put {
+            labels: labels
+                .iter()
+                .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+                .collect(),
+            ..put
+        })
     }
 }
 
@@ -522,7 +728,8 @@ mod tests {
     use ikada_raft::{Options, RaftStore};
     use ikada_world::Expect;
 
-    /// Random changes of few things, so that they meet: whoever looks at the touched part alone leaves nothing to do for one who looks at everything.
+    /// Random changes of few things, so that they meet: whoever looks at the touched part alone
+    /// leaves nothing to do for one who looks at everything.
     #[test]
     fn a_part_is_as_good_as_the_whole() {
         assert!(parts_of_random_changes(false, 3000) > 300);
@@ -545,31 +752,73 @@ mod tests {
         };
         let mut seed = 1u64;
         let mut below = |n: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            seed = seed
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % n
         };
         let mut memory = Memory::new(&options, &mut Vec::new());
-        let mut world = testing::apply(&World::empty(), vec![testing::put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Everywhere"}}))]);
+        let mut world = testing::apply(
+            &World::empty(),
+            vec![testing::put(
+                Kind::Mesh,
+                "",
+                "m",
+                json!({"meshServices": {"mode": "Everywhere"}}),
+            )],
+        );
         let mut parts = 0;
         for step in 0..steps {
             let key = |kind, n: u64| Key::new(kind, "m", &format!("{n}"));
             let service = ["web", "db", "api", "not_a_label"][below(4) as usize];
-            let (few, team) = (["a", "b", "c"][below(3) as usize], ["x", "y"][below(2) as usize]);
+            let (few, team) = (
+                ["a", "b", "c"][below(3) as usize],
+                ["x", "y"][below(2) as usize],
+            );
             let op = match below(33) {
                 28..30 => {
-                    let backend = json!({"openTelemetry": {"backendRef": {"labels": {"team": team}}}});
-                    testing::put(Kind::MeshTrace, "m", few, json!({"default": {"backends": vec![backend; below(3) as usize]}}))
+                    let backend =
+                        json!({"openTelemetry": {"backendRef": {"labels": {"team": team}}}});
+                    testing::put(
+                        Kind::MeshTrace,
+                        "m",
+                        few,
+                        json!({"default": {"backends": vec![backend; below(3) as usize]}}),
+                    )
                 }
-                30 => testing::labelled(testing::put(Kind::MeshOpenTelemetryBackend, "m", few, json!({})), &[("team", team)]),
-                31 => Op::Delete { key: Key::new(Kind::MeshOpenTelemetryBackend, "m", few), expect: Expect::Any },
-                32 => Op::Delete { key: Key::new(Kind::MeshTrace, "m", few), expect: Expect::Any },
+                30 => testing::labelled(
+                    testing::put(Kind::MeshOpenTelemetryBackend, "m", few, json!({})),
+                    &[("team", team)],
+                ),
+                31 => Op::Delete {
+                    key: Key::new(Kind::MeshOpenTelemetryBackend, "m", few),
+                    expect: Expect::Any,
+                },
+                32 => Op::Delete {
+                    key: Key::new(Kind::MeshTrace, "m", few),
+                    expect: Expect::Any,
+                },
                 0..9 => {
-                    let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [
-                        {"port": 80 + below(2), "tags": {"kuma.io/service": service}, "state": (["Ready", "NotReady"][below(2) as usize])}]}});
+                    let spec = json!({
+                        "networking": {
+                            "address": "127.0.0.1",
+                            "inbound": [{
+                                "port": 80 + below(2),
+                                "tags": {"kuma.io/service": service},
+                                "state": (["Ready", "NotReady"][below(2) as usize]),
+                            }],
+                        },
+                    });
                     let workload = ["", "api", "batch"][below(3) as usize];
-                    testing::labelled(testing::put(Kind::Dataplane, "m", &below(9).to_string(), spec), &[("kuma.io/workload", workload)])
+                    testing::labelled(
+                        testing::put(Kind::Dataplane, "m", &below(9).to_string(), spec),
+                        &[("kuma.io/workload", workload)],
+                    )
                 }
-                9..12 => Op::Delete { key: key(Kind::Dataplane, below(9)), expect: Expect::Any },
+                9..12 => Op::Delete {
+                    key: key(Kind::Dataplane, below(9)),
+                    expect: Expect::Any,
+                },
                 12..16 => testing::put(
                     Kind::DataplaneInsight,
                     "m",
@@ -577,36 +826,95 @@ mod tests {
                     json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]}),
                 ),
                 16 => {
-                    let selector = [json!({"dataplaneTags": {"kuma.io/service": "db"}}), json!({"dataplaneRef": {"name": "1"}})];
-                    let spec = json!({"selector": selector[below(2) as usize], "ports": [{"port": 9, "targetPort": 80, "appProtocol": "tcp"}]});
-                    testing::labelled(testing::put(Kind::MeshService, "m", ["web", "mine"][below(2) as usize], spec), &[("team", team)])
+                    let selector = [
+                        json!({"dataplaneTags": {"kuma.io/service": "db"}}),
+                        json!({"dataplaneRef": {"name": "1"}}),
+                    ];
+                    let spec = json!({
+                        "selector": selector[below(2) as usize],
+                        "ports": [{"port": 9, "targetPort": 80, "appProtocol": "tcp"}],
+                    });
+                    testing::labelled(
+                        testing::put(
+                            Kind::MeshService,
+                            "m",
+                            ["web", "mine"][below(2) as usize],
+                            spec,
+                        ),
+                        &[("team", team)],
+                    )
                 }
-                20..22 => {
-                    testing::labelled(testing::put(Kind::MeshExternalService, "m", few, json!({"match": {"port": 80 + below(2)}})), &[("team", team)])
-                }
+                20..22 => testing::labelled(
+                    testing::put(
+                        Kind::MeshExternalService,
+                        "m",
+                        few,
+                        json!({"match": {"port": 80 + below(2)}}),
+                    ),
+                    &[("team", team)],
+                ),
                 22..24 => {
-                    let wanted = [json!({"team": team}), json!({"team": "x", "kuma.io/zone": "z"}), json!({"kuma.io/zone": "default"})];
-                    let spec = json!({"selector": {"meshService": {"matchLabels": wanted[below(3) as usize]}}, "ports": [{"port": 80}]});
+                    let wanted = [
+                        json!({"team": team}),
+                        json!({"team": "x", "kuma.io/zone": "z"}),
+                        json!({"kuma.io/zone": "default"}),
+                    ];
+                    let spec = json!({
+                        "selector": {"meshService": {"matchLabels": wanted[below(3) as usize]}},
+                        "ports": [{"port": 80}],
+                    });
                     testing::put(Kind::MeshMultiZoneService, "m", few, spec)
                 }
-                24 => Op::Delete { key: Key::new(Kind::MeshExternalService, "m", few), expect: Expect::Any },
-                25 => Op::Delete { key: Key::new(Kind::MeshMultiZoneService, "m", few), expect: Expect::Any },
-                26 => Op::Delete { key: Key::new(Kind::Workload, "m", ["api", "batch"][below(2) as usize]), expect: Expect::Any },
+                24 => Op::Delete {
+                    key: Key::new(Kind::MeshExternalService, "m", few),
+                    expect: Expect::Any,
+                },
+                25 => Op::Delete {
+                    key: Key::new(Kind::MeshMultiZoneService, "m", few),
+                    expect: Expect::Any,
+                },
+                26 => Op::Delete {
+                    key: Key::new(Kind::Workload, "m", ["api", "batch"][below(2) as usize]),
+                    expect: Expect::Any,
+                },
                 27 => {
-                    let template = ["{{ .DisplayName }}.ext", "{{ label \"team\" }}.ext", "same"][below(3) as usize];
+                    let template = ["{{ .DisplayName }}.ext", "{{ label \"team\" }}.ext", "same"]
+                        [below(3) as usize];
                     let kind = ["meshExternalService", "meshMultiZoneService"][below(2) as usize];
-                    testing::put(Kind::HostnameGenerator, "", few, json!({"selector": {kind: {}}, "template": template}))
+                    testing::put(
+                        Kind::HostnameGenerator,
+                        "",
+                        few,
+                        json!({"selector": {kind: {}}, "template": template}),
+                    )
                 }
-                17 => Op::Delete { key: Key::new(Kind::MeshService, "m", ["web", "mine", "db"][below(3) as usize]), expect: Expect::Any },
+                17 => Op::Delete {
+                    key: Key::new(
+                        Kind::MeshService,
+                        "m",
+                        ["web", "mine", "db"][below(3) as usize],
+                    ),
+                    expect: Expect::Any,
+                },
                 18 => testing::put(
                     Kind::HostnameGenerator,
                     "",
                     "g",
-                    json!({"selector": {"meshService": {}}, "template": (["{{ .DisplayName }}.x", "same"][below(2) as usize])}),
+                    json!({
+                        "selector": {"meshService": {}},
+                        "template": (["{{ .DisplayName }}.x", "same"][below(2) as usize]),
+                    }),
                 ),
-                _ => {
-                    testing::put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": (["Everywhere", "Exclusive", "Disabled"][below(3) as usize])}}))
-                }
+                _ => testing::put(
+                    Kind::Mesh,
+                    "",
+                    "m",
+                    json!({
+                        "meshServices": {
+                            "mode": (["Everywhere", "Exclusive", "Disabled"][below(3) as usize]),
+                        },
+                    }),
+                ),
             };
             let (mut ops, mut dirty) = (vec![op], Dirty::default());
             // What the controller writes is a change as well.
@@ -641,24 +949,53 @@ mod tests {
     #[tokio::test]
     async fn more_than_fits_into_one_entry_is_written_in_several() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
+        let store = RaftStore::open(Options::new(dir.path().join("data")))
+            .await
+            .unwrap();
         let spec = Json::from_value(&serde_json::json!({"note": "x".repeat(100_000)}));
-        let put = |n: usize| Op::Put(Put::new(Key::new(Kind::MeshService, "m", &format!("s{n}")), Labels::new(), spec.clone()));
+        let put = |n: usize| {
+            Op::Put(Put::new(
+                Key::new(Kind::MeshService, "m", &format!("s{n}")),
+                Labels::new(),
+                spec.clone(),
+            ))
+        };
         let mut notes = Vec::new();
-        write(&*store, (0..40).map(put).collect(), &mut notes).await.unwrap();
-        assert_eq!((store.world().list(Kind::MeshService).count(), notes.len()), (40, 0));
+        write(&*store, (0..40).map(put).collect(), &mut notes)
+            .await
+            .unwrap();
+        assert_eq!(
+            (store.world().list(Kind::MeshService).count(), notes.len()),
+            (40, 0)
+        );
         let huge = Json::from_value(&serde_json::json!({"note": "x".repeat(3_000_000)}));
-        let one = Op::Put(Put::new(Key::new(Kind::MeshService, "m", "huge"), Labels::new(), huge));
-        write(&*store, vec![put(40), one, put(41)], &mut notes).await.unwrap();
-        assert_eq!(store.world().list(Kind::MeshService).count(), 42, "one that fits nowhere does not hold up the others");
-        assert!(notes.len() == 1 && notes[0].starts_with("MeshService \"huge\" in mesh \"m\" is not updated: "), "{notes:?}");
+        let one = Op::Put(Put::new(
+            Key::new(Kind::MeshService, "m", "huge"),
+            Labels::new(),
+            huge,
+        ));
+        write(&*store, vec![put(40), one, put(41)], &mut notes)
+            .await
+            .unwrap();
+        assert_eq!(
+            store.world().list(Kind::MeshService).count(),
+            42,
+            "one that fits nowhere does not hold up the others"
+        );
+        assert!(
+            notes.len() == 1
+                && notes[0].starts_with("MeshService \"huge\" in mesh \"m\" is not updated: "),
+            "{notes:?}"
+        );
     }
 
     /// Settings that were accepted without effect must not end what worked beside them.
     #[tokio::test]
     async fn services_are_kept_with_a_range_that_cannot_be_used() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
+        let store = RaftStore::open(Options::new(dir.path().join("data")))
+            .await
+            .unwrap();
         let options = ServiceOptions {
             by_workload: false,
             zone: "default".into(),
@@ -671,25 +1008,62 @@ mod tests {
             dns_domain: "mesh".into(),
         };
         let stop = CancellationToken::new();
-        let controller = tokio::spawn(run_services(store.clone(), options, Arc::default(), stop.clone()));
-        let mesh = testing::put(Kind::Mesh, "", "m", serde_json::json!({"meshServices": {"mode": "Everywhere"}}));
-        let external = testing::put(Kind::MeshExternalService, "m", "e", serde_json::json!({"match": {"port": 80}}));
+        let controller = tokio::spawn(run_services(
+            store.clone(),
+            options,
+            Arc::default(),
+            stop.clone(),
+        ));
+        let mesh = testing::put(
+            Kind::Mesh,
+            "",
+            "m",
+            serde_json::json!({"meshServices": {"mode": "Everywhere"}}),
+        );
+        let external = testing::put(
+            Kind::MeshExternalService,
+            "m",
+            "e",
+            serde_json::json!({"match": {"port": 80}}),
+        );
         let ops = vec![mesh, external, testing::dataplane("d", "web", 80)];
-        store.propose(Command { id: store.new_id(), ops }).await.unwrap();
+        store
+            .propose(Command {
+                id: store.new_id(),
+                ops,
+            })
+            .await
+            .unwrap();
         let status = |kind, name, field: &str| {
             let world = store.world();
-            Some(world.status_of(world.find(kind, "m", name)?).get(field)?.clone())
+            Some(
+                world
+                    .status_of(world.find(kind, "m", name)?)
+                    .get(field)?
+                    .clone(),
+            )
         };
         let found = async {
             loop {
-                if let (Some(web), Some(e)) = (status(Kind::MeshService, "web", "vips"), status(Kind::MeshExternalService, "e", "vip")) {
+                if let (Some(web), Some(e)) = (
+                    status(Kind::MeshService, "web", "vips"),
+                    status(Kind::MeshExternalService, "e", "vip"),
+                ) {
                     break (web, e);
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let found = tokio::time::timeout(Duration::from_secs(20), found).await.expect("a MeshService and the status of the other one");
-        assert_eq!(found, (serde_json::json!([{"ip": "242.0.0.0"}]), serde_json::json!({})));
+        let found = tokio::time::timeout(Duration::from_secs(20), found)
+            .await
+            .expect("a MeshService and the status of the other one");
+        assert_eq!(
+            found,
+            (
+                serde_json::json!([{"ip": "242.0.0.0"}]),
+                serde_json::json!({})
+            )
+        );
         stop.cancel();
         controller.await.unwrap();
     }

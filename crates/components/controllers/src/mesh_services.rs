@@ -1,6 +1,7 @@
 //! Generation of MeshServices from dataplanes, and their status.
 //!
-//! A function of the world: what has to be written so that the MeshServices of one mesh are as they should be.
+//! A function of the world: what has to be written so that the MeshServices of one mesh are as they
+//! should be.
 
 use super::{
     Touched,
@@ -38,8 +39,9 @@ const MANAGED_BY: &str = "meshservice-generator";
 /// Inbound port that stands for "no port".
 pub const NO_PORT: u32 = 49151;
 
-/// A Dataplane with more inbounds gives a MeshService one of its identities and not all. Otherwise each of its services would list all the
-/// others, and one Dataplane would take gigabytes. One is enough, because the certificate has them all.
+/// A Dataplane with more inbounds gives a MeshService one of its identities and not all. Otherwise
+/// each of its services would list all the others, and one Dataplane would take gigabytes. One is
+/// enough, because the certificate has them all.
 const MAX_INBOUNDS_NAMED: usize = 128;
 
 /// What the functions here need beside the world.
@@ -81,7 +83,8 @@ fn is_dns_label(s: &str) -> bool {
     s.len() <= 63
         && s.starts_with(|c: char| c.is_ascii_lowercase())
         && !s.ends_with('-')
-        && s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+        && s.bytes()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }
 
 fn port_of(inbound: &Inbound) -> Port {
@@ -89,28 +92,50 @@ fn port_of(inbound: &Inbound) -> Port {
         name: inbound.section(),
         port: inbound.port,
         target_port: Some(TargetPort::Number(inbound.port)),
-        app_protocol: inbound.protocol().filter(|p| !p.is_empty()).unwrap_or("tcp").to_owned(),
+        app_protocol: inbound
+            .protocol()
+            .filter(|p| !p.is_empty())
+            .unwrap_or("tcp")
+            .to_owned(),
     }
 }
 
-/// Ports of each service that local dataplanes offer, one entry per dataplane in order of creation, then name.
-fn offers<'a>(dataplanes: &[&'a Arc<Resource>], by_workload: bool, notes: &mut Vec<String>) -> BTreeMap<String, Vec<(&'a str, Vec<Port>)>> {
+/// Ports of each service that local dataplanes offer, one entry per dataplane in order of creation,
+/// then name.
+fn offers<'a>(
+    dataplanes: &[&'a Arc<Resource>],
+    by_workload: bool,
+    notes: &mut Vec<String>,
+) -> BTreeMap<String, Vec<(&'a str, Vec<Port>)>> {
     let mut by_service: BTreeMap<String, Vec<(&str, Vec<Port>)>> = BTreeMap::new();
     // The MeshServices of Pods come from their Services.
     for r in dataplanes.iter().filter(|r| r.kubernetes_uid().is_none()) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
+        let Some(dp) = r.view::<Dataplane>() else {
+            continue;
+        };
         let mut mine: BTreeMap<&str, Vec<Port>> = BTreeMap::new();
         for inbound in dp.networking.inbound.iter().filter(|i| i.port != NO_PORT) {
-            let service = if by_workload { workload_of(r) } else { inbound.service() };
+            let service = if by_workload {
+                workload_of(r)
+            } else {
+                inbound.service()
+            };
             if let Some(service) = service.filter(|s| !s.is_empty()) {
                 mine.entry(service).or_default().push(port_of(inbound));
             }
         }
         for (service, ports) in mine {
             if is_dns_label(service) {
-                by_service.entry(service.to_owned()).or_default().push((r.name(), ports));
+                by_service
+                    .entry(service.to_owned())
+                    .or_default()
+                    .push((r.name(), ports));
             } else {
-                notes.push(format!("no MeshService is generated for service {service:?} of dataplane {:?}: not a valid RFC 1035 label", r.name()));
+                notes.push(format!(
+                    "no MeshService is generated for service {service:?} of dataplane {:?}: not a \
+                     valid RFC 1035 label",
+                    r.name()
+                ));
             }
         }
     }
@@ -134,7 +159,8 @@ struct Members {
     with_certificate: u32,
     /// Whom certificates of the mesh's CA name.
     identities: BTreeSet<String>,
-    /// What MeshIdentities call them, and called them when they got the certificates that they have.
+    /// What MeshIdentities call them, and called them when they got the certificates that they
+    /// have.
     spiffe_ids: BTreeSet<String>,
 }
 
@@ -155,55 +181,101 @@ pub struct ProxyFacts<'r> {
 
 /// Reads them.
 pub fn proxy_facts(insight: &Resource) -> ProxyFacts<'_> {
-    let Some(insight) = insight.view::<DataplaneInsight>() else { return ProxyFacts::default() };
+    let Some(insight) = insight.view::<DataplaneInsight>() else {
+        return ProxyFacts::default();
+    };
     let online = insight.is_online();
-    insight.mtls.as_ref().map_or(ProxyFacts { online, ..Default::default() }, |m| ProxyFacts {
-        online,
-        issuer: &m.issued_backend,
-        accepts: &m.supported_backends,
-        spiffe_id: m.spiffe_id.as_deref(),
-        notices: &m.notices,
-    })
+    insight.mtls.as_ref().map_or(
+        ProxyFacts {
+            online,
+            ..Default::default()
+        },
+        |m| ProxyFacts {
+            online,
+            issuer: &m.issued_backend,
+            accepts: &m.supported_backends,
+            spiffe_id: m.spiffe_id.as_deref(),
+            notices: &m.notices,
+        },
+    )
 }
 
-fn members(world: &World, zone: &str, (mesh, of_mesh): (&str, &Mesh), spec: &MeshService, dataplanes: &[&Arc<Resource>]) -> Members {
+fn members(
+    world: &World,
+    zone: &str,
+    (mesh, of_mesh): (&str, &Mesh),
+    spec: &MeshService,
+    dataplanes: &[&Arc<Resource>],
+) -> Members {
     let mut m = Members::default();
     let identities = has_identities(of_mesh);
     let found = indexed(world, mesh, &spec.selector);
     let others = if found.is_some() { &[][..] } else { dataplanes };
     let of_service = found.into_iter().flatten().filter(|r| is_local(r, zone));
     let selector = &spec.selector;
-    let compared = selector.dataplane_tags.as_ref().or(selector.dataplane_labels.as_ref().map(|l| &l.match_labels)).map_or(0, BTreeMap::len);
+    let compared = selector
+        .dataplane_tags
+        .as_ref()
+        .or(selector.dataplane_labels.as_ref().map(|l| &l.match_labels))
+        .map_or(0, BTreeMap::len);
     // Each MeshIdentity is parsed for each Dataplane.
-    let of_identities = world.list_in(Kind::MeshIdentity, mesh).filter(|_| identities).map(|r| 64 + r.status.text().len() / 16).sum();
+    let of_identities = world
+        .list_in(Kind::MeshIdentity, mesh)
+        .filter(|_| identities)
+        .map(|r| 64 + r.status.text().len() / 16)
+        .sum();
     for r in of_service.chain(others.iter().copied()) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
+        let Some(dp) = r.view::<Dataplane>() else {
+            continue;
+        };
         budget::steps(1 + dp.networking.inbound.len() * (1 + compared / 8));
-        let Some(inbounds) = spec.selector.inbounds(r).filter(|all| !all.is_empty()) else { continue };
+        let Some(inbounds) = spec.selector.inbounds(r).filter(|all| !all.is_empty()) else {
+            continue;
+        };
         m.total += 1;
         budget::steps(16 + inbounds.len() * spec.ports.len() / 4);
-        match inbounds.iter().find_map(|i| i.service()).filter(|_| dp.networking.inbound.len() > MAX_INBOUNDS_NAMED) {
+        match inbounds
+            .iter()
+            .find_map(|i| i.service())
+            .filter(|_| dp.networking.inbound.len() > MAX_INBOUNDS_NAMED)
+        {
             Some(service) => m.identities.extend([service.to_owned()]),
             None => {
-                budget::steps(dp.networking.inbound.iter().map(|i| budget::weight_of_tags(&i.tags) / 8).sum());
+                budget::steps(
+                    dp.networking
+                        .inbound
+                        .iter()
+                        .map(|i| budget::weight_of_tags(&i.tags) / 8)
+                        .sum(),
+                );
                 m.identities.extend(dp.identities(&r.labels));
             }
         }
         if identities {
             budget::for_kind(Kind::MeshIdentity, || {
                 budget::steps(of_identities);
-                for id in names_of(world, r, zone).filter(|id| !m.spiffe_ids.contains(id)).collect::<Vec<_>>() {
+                for id in names_of(world, r, zone)
+                    .filter(|id| !m.spiffe_ids.contains(id))
+                    .collect::<Vec<_>>()
+                {
                     budget::bytes(64 + id.len());
                     m.spiffe_ids.insert(id);
                 }
             });
         }
         let by_identity = identities && !of_mesh.mtls_enabled();
-        if by_identity && let Selected::Identity(identity, terms) = selected_identity(world, of_mesh, r, zone, true) {
+        if by_identity
+            && let Selected::Identity(identity, terms) =
+                selected_identity(world, of_mesh, r, zone, true)
+        {
             // Its inbounds take nothing but TLS, whether or not it is there.
             m.with_certificate += u32::from(terms.spec.spiffe_id(identity, r, zone).is_ok());
         }
-        if spec.ports.iter().all(|p| inbounds.iter().any(|i| takes_port(p, i) && i.is_healthy())) {
+        if spec
+            .ports
+            .iter()
+            .all(|p| inbounds.iter().any(|i| takes_port(p, i) && i.is_healthy()))
+        {
             m.healthy += 1;
         }
         if let Some(insight) = world.find(Kind::DataplaneInsight, r.mesh(), r.name()) {
@@ -216,14 +288,24 @@ fn members(world: &World, zone: &str, (mesh, of_mesh): (&str, &Mesh), spec: &Mes
     m
 }
 
-/// Whether all proxies of a service are known to accept mTLS. It never goes back while there are certificates, of the mesh's CA or of identities.
+/// Whether all proxies of a service are known to accept mTLS. It never goes back while there are
+/// certificates, of the mesh's CA or of identities.
 fn tls_status(certificates: bool, before: &Value, m: &Members) -> &'static str {
     let was_ready = before.pointer("/tls/status").and_then(Value::as_str) == Some("Ready");
-    if certificates && (was_ready || (m.total > 0 && m.with_certificate == m.total)) { "Ready" } else { "NotReady" }
+    if certificates && (was_ready || (m.total > 0 && m.with_certificate == m.total)) {
+        "Ready"
+    } else {
+        "NotReady"
+    }
 }
 
 /// Labels of a generated MeshService; those that somebody else added stay.
-fn generated_labels(mesh: &str, name: &str, zone: &str, existing: Option<&Arc<Resource>>) -> Labels {
+fn generated_labels(
+    mesh: &str,
+    name: &str,
+    zone: &str,
+    existing: Option<&Arc<Resource>>,
+) -> Labels {
     let mut all = existing.map(|r| r.labels.clone()).unwrap_or_default();
     for (k, v) in [
         (labels::MESH, mesh),
@@ -250,75 +332,156 @@ struct Wanted {
 impl Wanted {
     /// The stored one, if it is derived from a Kubernetes Service.
     fn derived(&self) -> Option<&Resource> {
-        self.existing.as_deref().filter(|r| r.is_derived_from_kubernetes())
+        self.existing
+            .as_deref()
+            .filter(|r| r.is_derived_from_kubernetes())
     }
 }
 
 /// The service that a selector names: its dataplanes are found without a look at the others.
 fn service_of(selector: &Selector) -> Option<&String> {
-    selector.dataplane_tags.as_ref().and_then(|tags| tags.get(TAG_SERVICE))
+    selector
+        .dataplane_tags
+        .as_ref()
+        .and_then(|tags| tags.get(TAG_SERVICE))
 }
 
 /// The Dataplanes that a selector may select, if they can be found without a look at the others.
-fn indexed<'w>(world: &'w World, mesh: &str, selector: &Selector) -> Option<Vec<&'w Arc<Resource>>> {
+fn indexed<'w>(
+    world: &'w World,
+    mesh: &str,
+    selector: &Selector,
+) -> Option<Vec<&'w Arc<Resource>>> {
     if let Some(service) = service_of(selector) {
         return Some(world.dataplanes_of_service(mesh, service).collect());
     }
-    let wanted = match (&selector.dataplane_tags, &selector.dataplane_ref, &selector.dataplane_labels) {
+    let wanted = match (
+        &selector.dataplane_tags,
+        &selector.dataplane_ref,
+        &selector.dataplane_labels,
+    ) {
         (Some(tags), ..) => tags,
-        (None, Some(named), _) => return Some(Vec::from_iter(world.find(Kind::Dataplane, mesh, &named.name))),
+        (None, Some(named), _) => {
+            return Some(Vec::from_iter(world.find(
+                Kind::Dataplane,
+                mesh,
+                &named.name,
+            )));
+        }
         (None, None, labels) => &labels.as_ref()?.match_labels,
     };
-    Some(world.dataplanes_with_tag(mesh, world.rarest_tag(mesh, wanted)?).collect())
+    Some(
+        world
+            .dataplanes_with_tag(mesh, world.rarest_tag(mesh, wanted)?)
+            .collect(),
+    )
 }
 
-/// Whether a service has a MeshService and instances, as it had before, or gets none: then what changes with its dataplanes concerns no other service.
+/// Whether a service has a MeshService and instances, as it had before, or gets none: then what
+/// changes with its dataplanes concerns no other service.
 fn is_steady(world: &World, mesh: &str, zone: &str, service: &str) -> bool {
-    let mut instances = world.dataplanes_of_service(mesh, service).filter(|r| is_local(r, zone));
-    match world.find(Kind::MeshService, mesh, service).filter(|r| is_local(r, zone)) {
+    let mut instances = world
+        .dataplanes_of_service(mesh, service)
+        .filter(|r| is_local(r, zone));
+    match world
+        .find(Kind::MeshService, mesh, service)
+        .filter(|r| is_local(r, zone))
+    {
         Some(stored) if stored.is_derived_from_kubernetes() => true,
         Some(stored) => stored.label(labels::GRACE_PERIOD).is_none() && instances.next().is_some(),
         None => {
             let has_port = |dp: &Dataplane| {
-                budget::for_kind(Kind::Dataplane, || budget::steps(dp.networking.inbound.len()));
-                dp.networking.inbound.iter().any(|i| i.port != NO_PORT && i.service() == Some(service))
+                budget::for_kind(Kind::Dataplane, || {
+                    budget::steps(dp.networking.inbound.len())
+                });
+                dp.networking
+                    .inbound
+                    .iter()
+                    .any(|i| i.port != NO_PORT && i.service() == Some(service))
             };
-            !is_dns_label(service) || !instances.any(|r| r.view::<Dataplane>().is_some_and(has_port))
+            !is_dns_label(service)
+                || !instances.any(|r| r.view::<Dataplane>().is_some_and(has_port))
         }
     }
 }
 
-/// What has to be written for the MeshServices of one mesh. Of a part only that is looked at, if nothing else depends on it.
-pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &mut Allocator) -> Plan {
-    let mut plan = Plan { whole: true, ..Plan::default() };
-    let Some(mesh_resource) = world.mesh(mesh) else { return plan };
-    let Some(mesh_spec) = mesh_resource.view::<Mesh>() else { return plan };
+/// What has to be written for the MeshServices of one mesh. Of a part only that is looked at, if
+/// nothing else depends on it.
+pub fn plan(
+    world: &World,
+    mesh: &str,
+    part: &Touched,
+    cx: &Context<'_>,
+    vips: &mut Allocator,
+) -> Plan {
+    let mut plan = Plan {
+        whole: true,
+        ..Plan::default()
+    };
+    let Some(mesh_resource) = world.mesh(mesh) else {
+        return plan;
+    };
+    let Some(mesh_spec) = mesh_resource.view::<Mesh>() else {
+        return plan;
+    };
     let disabled = mesh_spec.mesh_services.mode == MeshServicesMode::Disabled;
     if disabled && world.list_in(Kind::MeshService, mesh).next().is_none() {
         return plan;
     }
     let part = match part {
-        Touched::Services(services) if !disabled && !cx.by_workload && services.iter().all(|s| is_steady(world, mesh, cx.zone, s)) => Some(services),
+        Touched::Services(services)
+            if !disabled
+                && !cx.by_workload
+                && services.iter().all(|s| is_steady(world, mesh, cx.zone, s)) =>
+        {
+            Some(services)
+        }
         _ => None,
     };
     plan.whole = part.is_none();
     // A change of a Dataplane names the MeshServices of the Kubernetes Services that select it.
     let looked_at = |r: &Resource, spec: &MeshService| {
-        part.is_none_or(|p| p.contains(r.name()) || !r.is_derived_from_kubernetes() && service_of(&spec.selector).is_none_or(|s| p.contains(s)))
+        part.is_none_or(|p| {
+            p.contains(r.name())
+                || !r.is_derived_from_kubernetes()
+                    && service_of(&spec.selector).is_none_or(|s| p.contains(s))
+        })
     };
-    // One that was made under an earlier name of the zone is taken over when its instances are back.
+    // One that was made under an earlier name of the zone is taken over when its instances are
+    // back.
     let workloads: BTreeSet<&str> = if cx.by_workload {
-        world.list_in(Kind::Dataplane, mesh).filter(|d| is_local(d, cx.zone)).filter_map(|d| workload_of(d)).collect()
+        world
+            .list_in(Kind::Dataplane, mesh)
+            .filter(|d| is_local(d, cx.zone))
+            .filter_map(|d| workload_of(d))
+            .collect()
     } else {
         BTreeSet::new()
     };
-    let has_instances = |name: &str| workloads.contains(name) || world.dataplanes_of_service(mesh, name).any(|d| is_local(d, cx.zone));
+    let has_instances = |name: &str| {
+        workloads.contains(name)
+            || world
+                .dataplanes_of_service(mesh, name)
+                .any(|d| is_local(d, cx.zone))
+    };
     let is_inherited = |r: &Resource| !synced_services::is_synced(r) && has_instances(r.name());
-    let services = world.list_in(Kind::MeshService, mesh).filter(|r| is_local(r, cx.zone) || is_inherited(r));
-    let services: Vec<_> = services.filter_map(|r| Some((r, r.view::<MeshService>()?))).filter(|(r, spec)| looked_at(r, spec)).collect();
+    let services = world
+        .list_in(Kind::MeshService, mesh)
+        .filter(|r| is_local(r, cx.zone) || is_inherited(r));
+    let services: Vec<_> = services
+        .filter_map(|r| Some((r, r.view::<MeshService>()?)))
+        .filter(|(r, spec)| looked_at(r, spec))
+        .collect();
     let mut dataplanes: Vec<_> = match part {
-        Some(part) if services.iter().all(|(r, spec)| service_of(&spec.selector).is_some() || r.is_derived_from_kubernetes()) => {
-            let mut of_part: Vec<_> = part.iter().flat_map(|s| world.dataplanes_of_service(mesh, s)).collect();
+        Some(part)
+            if services.iter().all(|(r, spec)| {
+                service_of(&spec.selector).is_some() || r.is_derived_from_kubernetes()
+            }) =>
+        {
+            let mut of_part: Vec<_> = part
+                .iter()
+                .flat_map(|s| world.dataplanes_of_service(mesh, s))
+                .collect();
             of_part.sort_by_key(|r| &r.key);
             of_part.dedup_by_key(|r| &r.key);
             of_part
@@ -328,46 +491,89 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
     dataplanes.retain(|r| is_local(r, cx.zone));
     dataplanes.sort_by_key(|r| (r.creation_time, r.key.name.clone()));
 
-    let mut offered = if disabled { BTreeMap::new() } else { offers(&dataplanes, cx.by_workload, &mut plan.notes) };
+    let mut offered = if disabled {
+        BTreeMap::new()
+    } else {
+        offers(&dataplanes, cx.by_workload, &mut plan.notes)
+    };
     offered.retain(|service, _| part.is_none_or(|p| p.contains(service)));
     let mut wanted: Vec<Wanted> = Vec::new();
     for (existing, spec) in services {
         let ours = existing.label(labels::MANAGED_BY) == Some(MANAGED_BY);
         // One that was made of tags stays so while it has instances that no workload would find.
-        let mut tagged = service_of(&spec.selector).into_iter().flat_map(|s| world.dataplanes_of_service(mesh, s));
-        let stays = ours && cx.by_workload && !disabled && tagged.any(|d| is_local(d, cx.zone) && workload_of(d).is_none());
+        let mut tagged = service_of(&spec.selector)
+            .into_iter()
+            .flat_map(|s| world.dataplanes_of_service(mesh, s));
+        let stays = ours
+            && cx.by_workload
+            && !disabled
+            && tagged.any(|d| is_local(d, cx.zone) && workload_of(d).is_none());
         if stays {
             offered.remove(existing.name());
-            plan.notes.push(format!("MeshService {:?} still selects by tags: give its dataplanes the label {}", existing.name(), labels::WORKLOAD));
+            plan.notes.push(format!(
+                "MeshService {:?} still selects by tags: give its dataplanes the label {}",
+                existing.name(),
+                labels::WORKLOAD
+            ));
         }
         if !ours || stays || offered.contains_key(existing.name()) {
-            let labels = if ours { generated_labels(mesh, existing.name(), cx.zone, Some(existing)) } else { existing.labels.clone() };
-            wanted.push(Wanted { name: existing.name().to_owned(), labels, spec: spec.clone(), existing: Some(existing.clone()) });
+            let labels = if ours {
+                generated_labels(mesh, existing.name(), cx.zone, Some(existing))
+            } else {
+                existing.labels.clone()
+            };
+            wanted.push(Wanted {
+                name: existing.name().to_owned(),
+                labels,
+                spec: spec.clone(),
+                existing: Some(existing.clone()),
+            });
         } else if let Some(w) = retire(existing, spec, mesh_spec, cx, &mut plan) {
             wanted.push(w);
         }
     }
-    let positions: BTreeMap<String, usize> = wanted.iter().enumerate().map(|(position, w)| (w.name.clone(), position)).collect();
+    let positions: BTreeMap<String, usize> = wanted
+        .iter()
+        .enumerate()
+        .map(|(position, w)| (w.name.clone(), position))
+        .collect();
     for (service, ports) in &offered {
         budget::for_kind(Kind::Dataplane, || budget::bytes(2048));
         let known = positions.get(service).copied();
-        let stored = known
-            .and_then(|i| wanted.get(i))
-            .map(|w| (w.spec.ports.clone(), w.labels.get(labels::MANAGED_BY).map(String::as_str) == Some(MANAGED_BY)));
+        let stored = known.and_then(|i| wanted.get(i)).map(|w| {
+            (
+                w.spec.ports.clone(),
+                w.labels.get(labels::MANAGED_BY).map(String::as_str) == Some(MANAGED_BY),
+            )
+        });
         if stored.as_ref().is_some_and(|(_, ours)| !ours) {
             continue;
         }
-        let keep = stored.map(|(p, _)| p).filter(|p| ports.iter().any(|(_, offer)| offer == p));
-        let Some(chosen) = keep.or_else(|| ports.first().map(|(_, p)| p.clone())) else { continue };
+        let keep = stored
+            .map(|(p, _)| p)
+            .filter(|p| ports.iter().any(|(_, offer)| offer == p));
+        let Some(chosen) = keep.or_else(|| ports.first().map(|(_, p)| p.clone())) else {
+            continue;
+        };
         for (dataplane, _) in ports.iter().filter(|(_, p)| *p != chosen) {
-            plan.notes
-                .push(format!("dataplane {dataplane:?} offers service {service:?} with other ports than its MeshService; they are not reachable"));
+            plan.notes.push(format!(
+                "dataplane {dataplane:?} offers service {service:?} with other ports than its \
+                 MeshService; they are not reachable"
+            ));
         }
         let by = |key: &str| [(key.to_owned(), service.clone())].into();
         let selector = if cx.by_workload {
-            Selector { dataplane_labels: Some(LabelSelector { match_labels: by(labels::WORKLOAD) }), ..Selector::default() }
+            Selector {
+                dataplane_labels: Some(LabelSelector {
+                    match_labels: by(labels::WORKLOAD),
+                }),
+                ..Selector::default()
+            }
         } else {
-            Selector { dataplane_tags: Some(by(TAG_SERVICE)), ..Selector::default() }
+            Selector {
+                dataplane_tags: Some(by(TAG_SERVICE)),
+                ..Selector::default()
+            }
         };
         match known.and_then(|i| wanted.get_mut(i)) {
             Some(w) => {
@@ -377,26 +583,57 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
             None => wanted.push(Wanted {
                 name: service.clone(),
                 labels: generated_labels(mesh, service, cx.zone, None),
-                spec: MeshService { ports: chosen, selector, ..MeshService::default() },
+                spec: MeshService {
+                    ports: chosen,
+                    selector,
+                    ..MeshService::default()
+                },
                 existing: None,
             }),
         }
     }
-    if part.is_some() && (!plan.ops.is_empty() || wanted.iter().any(|w| w.existing.as_ref().is_none_or(|r| r.labels != w.labels))) {
+    if part.is_some()
+        && (!plan.ops.is_empty()
+            || wanted
+                .iter()
+                .any(|w| w.existing.as_ref().is_none_or(|r| r.labels != w.labels)))
+    {
         // One comes or goes after all, and with it host names.
         return self::plan(world, mesh, &Touched::Whole, cx, vips);
     }
     // Age decides who gets a host name and the lower address.
-    wanted.sort_by_key(|w| (w.existing.as_ref().map_or(cx.now, |r| r.creation_time), w.name.clone()));
-    write(world, (cx.zone, cx.now), (mesh_resource, mesh_spec), &dataplanes, wanted, vips, &mut plan);
+    wanted.sort_by_key(|w| {
+        (
+            w.existing.as_ref().map_or(cx.now, |r| r.creation_time),
+            w.name.clone(),
+        )
+    });
+    write(
+        world,
+        (cx.zone, cx.now),
+        (mesh_resource, mesh_spec),
+        &dataplanes,
+        wanted,
+        vips,
+        &mut plan,
+    );
     plan
 }
 
-/// A generated MeshService without dataplanes: marked, and deleted when its grace period is over or the mesh wants none.
-fn retire(existing: &Arc<Resource>, spec: &MeshService, mesh: &Mesh, cx: &Context<'_>, plan: &mut Plan) -> Option<Wanted> {
+/// A generated MeshService without dataplanes: marked, and deleted when its grace period is over or
+/// the mesh wants none.
+fn retire(
+    existing: &Arc<Resource>,
+    spec: &MeshService,
+    mesh: &Mesh,
+    cx: &Context<'_>,
+    plan: &mut Plan,
+) -> Option<Wanted> {
     let mut labels_ = existing.labels.clone();
     if mesh.mesh_services.mode != MeshServicesMode::Disabled {
-        let since = existing.label(labels::GRACE_PERIOD).and_then(|t| Timestamp::parse(t).ok());
+        let since = existing
+            .label(labels::GRACE_PERIOD)
+            .and_then(|t| Timestamp::parse(t).ok());
         let start = since.unwrap_or(cx.now);
         let grace = i64::try_from(cx.grace.as_nanos()).unwrap_or(i64::MAX);
         let end = Timestamp(start.0.saturating_add(grace));
@@ -406,10 +643,18 @@ fn retire(existing: &Arc<Resource>, spec: &MeshService, mesh: &Mesh, cx: &Contex
                 let seconds = Timestamp(cx.now.0 - cx.now.0.rem_euclid(1_000_000_000));
                 labels_.insert(labels::GRACE_PERIOD.to_owned(), seconds.to_string());
             }
-            return Some(Wanted { name: existing.name().to_owned(), labels: labels_, spec: spec.clone(), existing: Some(existing.clone()) });
+            return Some(Wanted {
+                name: existing.name().to_owned(),
+                labels: labels_,
+                spec: spec.clone(),
+                existing: Some(existing.clone()),
+            });
         }
     }
-    plan.ops.push(Op::Delete { key: existing.key.clone(), expect: Expect::Version(existing.version) });
+    plan.ops.push(Op::Delete {
+        key: existing.key.clone(),
+        expect: Expect::Version(existing.version),
+    });
     None
 }
 
@@ -422,53 +667,136 @@ fn write(
     vips: &mut Allocator,
     plan: &mut Plan,
 ) {
-    let mut identities = world.list_in(Kind::MeshIdentity, mesh_resource.name()).filter_map(|r| r.view::<MeshIdentity>());
-    let certificates = mesh.mtls_enabled() || (has_identities(mesh) && identities.any(|i| i.provider.is_some()));
-    let generators = if plan.whole { hostnames::generators(world) } else { Vec::new() };
-    let for_kubernetes: Vec<_> = generators.iter().copied().filter(|g| g.display_name() != kubernetes::UNIVERSAL_GENERATOR).collect();
+    let mut identities = world
+        .list_in(Kind::MeshIdentity, mesh_resource.name())
+        .filter_map(|r| r.view::<MeshIdentity>());
+    let certificates =
+        mesh.mtls_enabled() || (has_identities(mesh) && identities.any(|i| i.provider.is_some()));
+    let generators = if plan.whole {
+        hostnames::generators(world)
+    } else {
+        Vec::new()
+    };
+    let for_kubernetes: Vec<_> = generators
+        .iter()
+        .copied()
+        .filter(|g| g.display_name() != kubernetes::UNIVERSAL_GENERATOR)
+        .collect();
     let mut names = Names::default();
     if plan.whole {
         let began = Instant::now();
         for w in &wanted {
             let name: Arc<str> = w.name.as_str().into();
-            let probe = Resource::new(Key { kind: Kind::MeshService, mesh: mesh_resource.key.name.clone(), name: name.clone() }, Json::default());
+            let probe = Resource::new(
+                Key {
+                    kind: Kind::MeshService,
+                    mesh: mesh_resource.key.name.clone(),
+                    name: name.clone(),
+                },
+                Json::default(),
+            );
             let since = w.existing.as_ref().map_or(now, |r| r.creation_time);
             // A user of one namespace must not get the host name of a machine's service.
-            let is_of_kubernetes = w.existing.as_ref().is_some_and(|r| r.kubernetes_uid().is_some());
-            let generators = if is_of_kubernetes { &for_kubernetes } else { &generators };
-            names.set(&name, Some(NameRequest::new(generators, &probe, &w.labels, since)));
+            let is_of_kubernetes = w
+                .existing
+                .as_ref()
+                .is_some_and(|r| r.kubernetes_uid().is_some());
+            let generators = if is_of_kubernetes {
+                &for_kubernetes
+            } else {
+                &generators
+            };
+            names.set(
+                &name,
+                Some(NameRequest::new(generators, &probe, &w.labels, since)),
+            );
         }
         let synced = || synced_services::of_mesh(world, mesh_resource.name());
         for r in synced() {
-            names.set(&r.key.name, Some(NameRequest::new(&generators, r, &r.labels, r.creation_time)));
+            names.set(
+                &r.key.name,
+                Some(NameRequest::new(&generators, r, &r.labels, r.creation_time)),
+            );
         }
         plan.effort.add(Component::HostnameGenerator, began);
-        plan.ops.extend(synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)));
+        plan.ops.extend(
+            synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)),
+        );
     }
     let mut by_workload: BTreeMap<&str, Vec<&Arc<Resource>>> = BTreeMap::new();
-    dataplanes.iter().filter_map(|r| Some((workload_of(r)?, r))).for_each(|(workload, r)| by_workload.entry(workload).or_default().push(r));
+    dataplanes
+        .iter()
+        .filter_map(|r| Some((workload_of(r)?, r)))
+        .for_each(|(workload, r)| by_workload.entry(workload).or_default().push(r));
     for mut w in wanted {
-        let workload = w.spec.selector.dataplane_labels.as_ref().and_then(|l| l.match_labels.get(labels::WORKLOAD)).filter(|name| !name.is_empty());
-        let candidates = workload.map_or(dataplanes, |name| by_workload.get(name.as_str()).map_or(&[], Vec::as_slice));
-        let members = budget::for_kind(Kind::MeshService, || members(world, zone, (mesh_resource.name(), mesh), &w.spec, candidates));
-        // Nobody is accepted for a service without identities. While it has no instances it keeps those it had: the next ones most likely are
-        // the same, and clients see them before this is written anew.
+        let workload = w
+            .spec
+            .selector
+            .dataplane_labels
+            .as_ref()
+            .and_then(|l| l.match_labels.get(labels::WORKLOAD))
+            .filter(|name| !name.is_empty());
+        let candidates = workload.map_or(dataplanes, |name| {
+            by_workload.get(name.as_str()).map_or(&[], Vec::as_slice)
+        });
+        let members = budget::for_kind(Kind::MeshService, || {
+            members(
+                world,
+                zone,
+                (mesh_resource.name(), mesh),
+                &w.spec,
+                candidates,
+            )
+        });
+        // Nobody is accepted for a service without identities. While it has no instances it keeps
+        // those it had: the next ones most likely are the same, and clients see them before this is
+        // written anew.
         if members.total > 0 {
             // They are held as text, parsed and typed.
             budget::for_kind(Kind::MeshService, || {
-                budget::bytes(members.identities.iter().chain(&members.spiffe_ids).map(|id| 256 + 3 * id.len()).sum())
+                budget::bytes(
+                    members
+                        .identities
+                        .iter()
+                        .chain(&members.spiffe_ids)
+                        .map(|id| 256 + 3 * id.len())
+                        .sum(),
+                )
             });
-            let of =
-                |kind: &str, values: &BTreeSet<String>| values.iter().map(|v| Identity { kind: kind.into(), value: v.clone() }).collect::<Vec<_>>();
-            w.spec.identities = [of("ServiceTag", &members.identities), of("SpiffeID", &members.spiffe_ids)].concat();
+            let of = |kind: &str, values: &BTreeSet<String>| {
+                values
+                    .iter()
+                    .map(|v| Identity {
+                        kind: kind.into(),
+                        value: v.clone(),
+                    })
+                    .collect::<Vec<_>>()
+            };
+            w.spec.identities = [
+                of("ServiceTag", &members.identities),
+                of("SpiffeID", &members.spiffe_ids),
+            ]
+            .concat();
         }
-        w.spec.state = if members.healthy > 0 { "Available" } else { "Unavailable" }.to_owned();
+        w.spec.state = if members.healthy > 0 {
+            "Available"
+        } else {
+            "Unavailable"
+        }
+        .to_owned();
         let key = Key::new(Kind::MeshService, mesh_resource.name(), &w.name);
-        let before = w.existing.as_ref().map(|r| r.status.value().clone()).unwrap_or(Value::Null);
+        let before = w
+            .existing
+            .as_ref()
+            .map(|r| r.status.value().clone())
+            .unwrap_or(Value::Null);
 
         let (addresses, conditions) = if plan.whole {
             let (mut addresses, conditions) = names.status(Kind::MeshService, &w.name);
-            addresses.extend(w.derived().and_then(|service| kubernetes::address(service, &w.spec)));
+            addresses.extend(
+                w.derived()
+                    .and_then(|service| kubernetes::address(service, &w.spec)),
+            );
             (json!(addresses), json!(conditions))
         } else {
             // Its labels are the same, and so are the host names of the others.
@@ -476,12 +804,23 @@ fn write(
             (stored("addresses"), stored("hostnameGenerators"))
         };
         let mut status = serde_json::Map::new();
-        let own_vip = |vips: &mut Allocator| before.pointer("/vips/0/ip").and_then(Value::as_str).map(str::to_owned).or_else(|| vips.allocate(&key));
-        match if w.derived().is_some() { before.get("vips").cloned() } else { own_vip(vips).map(|ip| json!([{ "ip": ip }])) } {
+        let own_vip = |vips: &mut Allocator| {
+            before
+                .pointer("/vips/0/ip")
+                .and_then(Value::as_str)
+                .map(str::to_owned)
+                .or_else(|| vips.allocate(&key))
+        };
+        match if w.derived().is_some() {
+            before.get("vips").cloned()
+        } else {
+            own_vip(vips).map(|ip| json!([{ "ip": ip }]))
+        } {
             Some(list) => drop(status.insert("vips".into(), list)),
             None if vips.is_empty() || w.derived().is_some() => {}
             None => plan.notes.push(format!(
-                "no virtual IP is left for MeshService {:?} in mesh {:?}: widen ipam.meshService.cidr",
+                "no virtual IP is left for MeshService {:?} in mesh {:?}: widen \
+                 ipam.meshService.cidr",
                 w.name,
                 mesh_resource.name()
             )),
@@ -491,23 +830,46 @@ fn write(
                 status.insert(field.into(), list);
             }
         }
-        status.insert("tls".into(), json!({"status": tls_status(certificates, &before, &members)}));
+        status.insert(
+            "tls".into(),
+            json!({"status": tls_status(certificates, &before, &members)}),
+        );
 
-        let Ok(spec) = serde_json::to_value(&w.spec) else { continue };
-        let (spec, status) = (Json::from_value(&spec), Json::from_value(&Value::Object(status)));
-        let same = w.existing.as_ref().is_some_and(|r| r.spec == spec && r.labels == w.labels && r.status == status);
+        let Ok(spec) = serde_json::to_value(&w.spec) else {
+            continue;
+        };
+        let (spec, status) = (
+            Json::from_value(&spec),
+            Json::from_value(&Value::Object(status)),
+        );
+        let same = w
+            .existing
+            .as_ref()
+            .is_some_and(|r| r.spec == spec && r.labels == w.labels && r.status == status);
         if !same {
             plan.ops.push(Op::Put(Put {
                 status: Some(status),
                 owner: Some(mesh_resource.key.clone()),
-                expect: w.existing.as_ref().map_or(Expect::Absent, |r| Expect::Version(r.version)),
+                expect: w
+                    .existing
+                    .as_ref()
+                    .map_or(Expect::Absent, |r| Expect::Version(r.version)),
                 ..Put::new(key.clone(), w.labels, spec)
             }));
         }
-        let counts = [("connected", members.connected), ("healthy", members.healthy), ("total", members.total)];
-        let counts = Json::from_value(&json!({"dataplaneProxies": counts.into_iter().filter(|(_, n)| *n > 0).collect::<Value>()}));
+        let counts = [
+            ("connected", members.connected),
+            ("healthy", members.healthy),
+            ("total", members.total),
+        ];
+        let counts = Json::from_value(&json!({
+            "dataplaneProxies": counts.into_iter().filter(|(_, n)| *n > 0).collect::<Value>(),
+        }));
         if world.status_overlay(&key) != Some(&counts) {
-            plan.ops.push(Op::Status { key, status: counts });
+            plan.ops.push(Op::Status {
+                key,
+                status: counts,
+            });
         }
     }
 }
@@ -532,7 +894,12 @@ pub fn stored_vips(world: &World) -> impl Iterator<Item = &str> {
     world
         .list(Kind::MeshService)
         .filter(|r| r.kind().descriptor().has(kds::PROVIDED_BY_ZONE))
-        .filter_map(|r| r.status.value().pointer("/vips/0/ip").and_then(Value::as_str))
+        .filter_map(|r| {
+            r.status
+                .value()
+                .pointer("/vips/0/ip")
+                .and_then(Value::as_str)
+        })
 }
 
 #[cfg(test)]
@@ -542,10 +909,22 @@ mod tests {
 
     fn dataplane(name: &str, port: u32, protocol: &str) -> Op {
         let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": protocol});
-        put(Kind::Dataplane, "m", name, json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]}}))
+        put(
+            Kind::Dataplane,
+            "m",
+            name,
+            json!({
+                "networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]},
+            }),
+        )
     }
     fn cx(now: u64) -> Context<'static> {
-        Context { zone: "default", now: Timestamp::from_millis(now), grace: Duration::from_secs(3600), by_workload: false }
+        Context {
+            zone: "default",
+            now: Timestamp::from_millis(now),
+            grace: Duration::from_secs(3600),
+            by_workload: false,
+        }
     }
 
     fn whole(world: &World, cx: &Context<'_>, vips: &mut Allocator) -> Plan {
@@ -554,62 +933,199 @@ mod tests {
 
     #[test]
     fn clients_speak_tls_to_who_has_an_identity() {
-        let terms = json!({"selector": {"dataplane": {}}, "spiffeID": {"trustDomain": "t", "path": "/all"}, "provider": {"type": "Bundled"}});
-        let Op::Put(identity) = put(Kind::MeshIdentity, "m", "i", terms.clone()) else { panic!("it is put") };
-        let identity = Op::Put(Put { status: Some(Json::from_value(&json!({ "inUse": terms }))), ..identity });
-        let mesh = put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}}));
-        let w = apply(&World::empty(), vec![mesh, identity, dataplane("a", 80, "http"), dataplane("b", 80, "http")]);
+        let terms = json!({
+            "selector": {"dataplane": {}},
+            "spiffeID": {"trustDomain": "t", "path": "/all"},
+            "provider": {"type": "Bundled"},
+        });
+        let Op::Put(identity) = put(Kind::MeshIdentity, "m", "i", terms.clone()) else {
+            panic!("it is put")
+        };
+        let identity = Op::Put(Put {
+            status: Some(Json::from_value(&json!({ "inUse": terms }))),
+            ..identity
+        });
+        let mesh = put(
+            Kind::Mesh,
+            "",
+            "m",
+            json!({"meshServices": {"mode": "Exclusive"}}),
+        );
+        let w = apply(
+            &World::empty(),
+            vec![
+                mesh,
+                identity,
+                dataplane("a", 80, "http"),
+                dataplane("b", 80, "http"),
+            ],
+        );
         // Neither has said that it has a certificate.
-        let w = apply(&w, whole(&w, &cx(2_000_000), &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
+        let w = apply(
+            &w,
+            whole(
+                &w,
+                &cx(2_000_000),
+                &mut Allocator::new("241.0.0.0/8").unwrap(),
+            )
+            .ops,
+        );
         let web = w.find(Kind::MeshService, "m", "web").unwrap();
         assert_eq!(w.status_of(web)["tls"]["status"], "Ready");
-        assert_eq!(web.spec.value()["identities"][1], json!({"type": "SpiffeID", "value": "spiffe://t/all"}));
+        assert_eq!(
+            web.spec.value()["identities"][1],
+            json!({"type": "SpiffeID", "value": "spiffe://t/all"})
+        );
     }
 
     #[test]
     fn the_services_of_a_wide_dataplane_do_not_list_each_other() {
         let identities = |services: usize| {
-            let inbound: Vec<Value> = (1..=services).map(|n| json!({"port": n, "tags": {"kuma.io/service": format!("s{n}")}})).collect();
-            let wide = put(Kind::Dataplane, "m", "wide", json!({"networking": {"address": "127.0.0.1", "inbound": inbound}}));
-            let w = apply(&World::empty(), vec![put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})), wide]);
-            let w = apply(&w, whole(&w, &cx(2_000_000), &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
+            let inbound: Vec<Value> = (1..=services)
+                .map(|n| json!({"port": n, "tags": {"kuma.io/service": format!("s{n}")}}))
+                .collect();
+            let wide = put(
+                Kind::Dataplane,
+                "m",
+                "wide",
+                json!({"networking": {"address": "127.0.0.1", "inbound": inbound}}),
+            );
+            let w = apply(
+                &World::empty(),
+                vec![
+                    put(
+                        Kind::Mesh,
+                        "",
+                        "m",
+                        json!({"meshServices": {"mode": "Exclusive"}}),
+                    ),
+                    wide,
+                ],
+            );
+            let w = apply(
+                &w,
+                whole(
+                    &w,
+                    &cx(2_000_000),
+                    &mut Allocator::new("241.0.0.0/8").unwrap(),
+                )
+                .ops,
+            );
             w.find(Kind::MeshService, "m", "s2").unwrap().spec.value()["identities"].clone()
         };
         assert_eq!(identities(3).as_array().unwrap().len(), 3);
-        assert_eq!(identities(MAX_INBOUNDS_NAMED + 1), json!([{"type": "ServiceTag", "value": "s2"}]));
+        assert_eq!(
+            identities(MAX_INBOUNDS_NAMED + 1),
+            json!([{"type": "ServiceTag", "value": "s2"}])
+        );
     }
 
     #[test]
     fn without_tags_a_workload_is_a_service() {
-        let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 80, "protocol": "http"}, {"port": 81, "name": "admin"}]}});
-        let of_cart = |name: &str| labelled(put(Kind::Dataplane, "m", name, spec.clone()), &[(labels::WORKLOAD, "cart")]);
-        let mesh = put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}}));
-        let w = apply(&World::empty(), vec![mesh, of_cart("a"), of_cart("b"), dataplane("tagged", 80, "http")]);
-        let w = apply(&w, whole(&w, &Context { by_workload: true, ..cx(2_000_000) }, &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
-        let [cart] = w.list(Kind::MeshService).collect::<Vec<_>>()[..] else { panic!("one service is made") };
-        assert_eq!(cart.spec.value()["selector"], json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "cart"}}}));
-        assert_eq!(cart.spec.value()["ports"][1], json!({"name": "admin", "port": 81, "targetPort": 81, "appProtocol": "tcp"}));
-        assert_eq!((cart.name(), &w.status_of(cart)["dataplaneProxies"]), ("cart", &json!({"healthy": 2, "total": 2})));
+        let spec = json!({
+            "networking": {
+                "address": "127.0.0.1",
+                "inbound": [{"port": 80, "protocol": "http"}, {"port": 81, "name": "admin"}],
+            },
+        });
+        let of_cart = |name: &str| {
+            labelled(
+                put(Kind::Dataplane, "m", name, spec.clone()),
+                &[(labels::WORKLOAD, "cart")],
+            )
+        };
+        let mesh = put(
+            Kind::Mesh,
+            "",
+            "m",
+            json!({"meshServices": {"mode": "Exclusive"}}),
+        );
+        let w = apply(
+            &World::empty(),
+            vec![
+                mesh,
+                of_cart("a"),
+                of_cart("b"),
+                dataplane("tagged", 80, "http"),
+            ],
+        );
+        let w = apply(
+            &w,
+            whole(
+                &w,
+                &Context {
+                    by_workload: true,
+                    ..cx(2_000_000)
+                },
+                &mut Allocator::new("241.0.0.0/8").unwrap(),
+            )
+            .ops,
+        );
+        let [cart] = w.list(Kind::MeshService).collect::<Vec<_>>()[..] else {
+            panic!("one service is made")
+        };
+        assert_eq!(
+            cart.spec.value()["selector"],
+            json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "cart"}}})
+        );
+        assert_eq!(
+            cart.spec.value()["ports"][1],
+            json!({"name": "admin", "port": 81, "targetPort": 81, "appProtocol": "tcp"})
+        );
+        assert_eq!(
+            (cart.name(), &w.status_of(cart)["dataplaneProxies"]),
+            ("cart", &json!({"healthy": 2, "total": 2}))
+        );
 
-        let renamed = Context { zone: "east", by_workload: true, ..cx(2_000_001) };
-        let w = apply(&w, whole(&w, &renamed, &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
-        assert_eq!(w.find(Kind::MeshService, "m", "cart").unwrap().zone(), "east");
+        let renamed = Context {
+            zone: "east",
+            by_workload: true,
+            ..cx(2_000_001)
+        };
+        let w = apply(
+            &w,
+            whole(&w, &renamed, &mut Allocator::new("241.0.0.0/8").unwrap()).ops,
+        );
+        assert_eq!(
+            w.find(Kind::MeshService, "m", "cart").unwrap().zone(),
+            "east"
+        );
     }
 
     #[test]
     fn a_service_goes_over_to_its_workload_when_all_instances_have_one() {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let of_web = |name: &str| labelled(dataplane(name, 80, "http"), &[(labels::WORKLOAD, "web")]);
-        let mesh = put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}}));
-        let w = apply(&World::empty(), vec![mesh, of_web("a"), dataplane("b", 80, "http")]);
+        let of_web =
+            |name: &str| labelled(dataplane(name, 80, "http"), &[(labels::WORKLOAD, "web")]);
+        let mesh = put(
+            Kind::Mesh,
+            "",
+            "m",
+            json!({"meshServices": {"mode": "Exclusive"}}),
+        );
+        let w = apply(
+            &World::empty(),
+            vec![mesh, of_web("a"), dataplane("b", 80, "http")],
+        );
         let w = apply(&w, whole(&w, &cx(2_000_000), &mut vips).ops);
-        let switched = Context { by_workload: true, ..cx(2_000_001) };
+        let switched = Context {
+            by_workload: true,
+            ..cx(2_000_001)
+        };
         let p = whole(&w, &switched, &mut vips);
-        assert!(p.ops.is_empty() && p.notes.iter().any(|n| n.contains("still selects by tags")), "{p:?}");
+        assert!(
+            p.ops.is_empty() && p.notes.iter().any(|n| n.contains("still selects by tags")),
+            "{p:?}"
+        );
         let w = apply(&w, vec![of_web("b")]);
         let w = apply(&w, whole(&w, &switched, &mut vips).ops);
         let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert!(web.spec.value()["selector"].get("dataplaneLabels").is_some() && w.status_of(web)["dataplaneProxies"]["total"] == 2);
+        assert!(
+            web.spec.value()["selector"]
+                .get("dataplaneLabels")
+                .is_some()
+                && w.status_of(web)["dataplaneProxies"]["total"] == 2
+        );
     }
 
     #[test]
@@ -617,27 +1133,54 @@ mod tests {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
         let w = apply(
             &World::empty(),
-            vec![put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})), dataplane("a", 80, "http"), dataplane("b", 81, "tcp")],
+            vec![
+                put(
+                    Kind::Mesh,
+                    "",
+                    "m",
+                    json!({"meshServices": {"mode": "Exclusive"}}),
+                ),
+                dataplane("a", 80, "http"),
+                dataplane("b", 81, "tcp"),
+            ],
         );
         let p = whole(&w, &cx(2_000_000), &mut vips);
         assert_eq!(p.ops.len(), 2);
         assert!(p.notes.iter().any(|n| n.contains("\"b\"")), "{:?}", p.notes);
         let w = apply(&w, p.ops);
         let web = w.find(Kind::MeshService, "m", "web").unwrap().clone();
-        assert_eq!(web.spec.value()["ports"], json!([{"name": "80", "port": 80, "targetPort": 80, "appProtocol": "http"}]));
-        assert_eq!(web.spec.value()["identities"], json!([{"type": "ServiceTag", "value": "web"}]));
+        assert_eq!(
+            web.spec.value()["ports"],
+            json!([{"name": "80", "port": 80, "targetPort": 80, "appProtocol": "http"}])
+        );
+        assert_eq!(
+            web.spec.value()["identities"],
+            json!([{"type": "ServiceTag", "value": "web"}])
+        );
         assert_eq!(web.spec.value()["state"], "Available");
         assert_eq!(w.status_of(&web)["vips"][0]["ip"], "241.0.0.0");
         assert_eq!(w.status_of(&web)["tls"]["status"], "NotReady");
-        assert_eq!(w.status_of(&web)["dataplaneProxies"], json!({"healthy": 1, "total": 2}));
-        assert!(whole(&w, &cx(2_000_000), &mut vips).ops.is_empty(), "nothing to do the second time");
+        assert_eq!(
+            w.status_of(&web)["dataplaneProxies"],
+            json!({"healthy": 1, "total": 2})
+        );
+        assert!(
+            whole(&w, &cx(2_000_000), &mut vips).ops.is_empty(),
+            "nothing to do the second time"
+        );
 
         // The first dataplane leaves: the ports of the other one are taken.
-        let del = |n: &str| Op::Delete { key: Key::new(Kind::Dataplane, "m", n), expect: Expect::Any };
+        let del = |n: &str| Op::Delete {
+            key: Key::new(Kind::Dataplane, "m", n),
+            expect: Expect::Any,
+        };
         let w = apply(&w, vec![del("a")]);
         let p = whole(&w, &cx(2_000_001), &mut vips);
         let w = apply(&w, p.ops);
-        assert_eq!(w.find(Kind::MeshService, "m", "web").unwrap().spec.value()["ports"][0]["port"], 81);
+        assert_eq!(
+            w.find(Kind::MeshService, "m", "web").unwrap().spec.value()["ports"][0]["port"],
+            81
+        );
 
         let w = apply(&w, vec![del("b")]);
         let p = whole(&w, &cx(3_000_000), &mut vips);
@@ -649,40 +1192,80 @@ mod tests {
         // It comes back: the mark goes. It stays away: it is deleted.
         let back = apply(&w, vec![dataplane("a", 80, "http")]);
         let p = whole(&back, &cx(4_000_000), &mut vips);
-        assert!(apply(&back, p.ops).find(Kind::MeshService, "m", "web").unwrap().label(labels::GRACE_PERIOD).is_none());
+        assert!(
+            apply(&back, p.ops)
+                .find(Kind::MeshService, "m", "web")
+                .unwrap()
+                .label(labels::GRACE_PERIOD)
+                .is_none()
+        );
         let p = whole(&w, &cx(3_000_000 + 3_600_001), &mut vips);
-        assert!(apply(&w, p.ops).find(Kind::MeshService, "m", "web").is_none());
+        assert!(
+            apply(&w, p.ops)
+                .find(Kind::MeshService, "m", "web")
+                .is_none()
+        );
     }
 
     #[test]
     fn tls_ready_when_every_proxy_has_a_certificate() {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let mtls = json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}, "meshServices": {"mode": "Exclusive"}});
-        let insight = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}], "mTLS": {"issuedBackend": "ca"}});
-        let w = apply(&World::empty(), vec![put(Kind::Mesh, "", "m", mtls), dataplane("a", 80, "http")]);
+        let mtls = json!({
+            "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]},
+            "meshServices": {"mode": "Exclusive"},
+        });
+        let insight = json!({
+            "subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}],
+            "mTLS": {"issuedBackend": "ca"},
+        });
+        let w = apply(
+            &World::empty(),
+            vec![put(Kind::Mesh, "", "m", mtls), dataplane("a", 80, "http")],
+        );
         let p = whole(&w, &cx(1), &mut vips);
         let w = apply(&w, p.ops);
-        assert_eq!(w.status_of(w.find(Kind::MeshService, "m", "web").unwrap())["tls"]["status"], "NotReady");
+        assert_eq!(
+            w.status_of(w.find(Kind::MeshService, "m", "web").unwrap())["tls"]["status"],
+            "NotReady"
+        );
         let w = apply(&w, vec![put(Kind::DataplaneInsight, "m", "a", insight)]);
         let p = whole(&w, &cx(1), &mut vips);
         let w = apply(&w, p.ops);
-        assert_eq!(w.status_of(w.find(Kind::MeshService, "m", "web").unwrap())["tls"]["status"], "Ready");
+        assert_eq!(
+            w.status_of(w.find(Kind::MeshService, "m", "web").unwrap())["tls"]["status"],
+            "Ready"
+        );
         let w = apply(&w, vec![dataplane("b", 80, "http")]);
         let p = whole(&w, &cx(1), &mut vips);
         let w = apply(&w, p.ops);
         let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert_eq!(w.status_of(web)["tls"]["status"], "Ready", "it does not go back");
-        assert_eq!(w.status_of(web)["dataplaneProxies"], json!({"connected": 1, "healthy": 2, "total": 2}));
+        assert_eq!(
+            w.status_of(web)["tls"]["status"],
+            "Ready",
+            "it does not go back"
+        );
+        assert_eq!(
+            w.status_of(web)["dataplaneProxies"],
+            json!({"connected": 1, "healthy": 2, "total": 2})
+        );
     }
 
     #[test]
     fn foreign_services_keep_their_spec() {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let own = json!({"selector": {"dataplaneTags": {"kuma.io/service": "web"}}, "ports": [{"port": 9, "targetPort": 80, "appProtocol": "tcp"}]});
+        let own = json!({
+            "selector": {"dataplaneTags": {"kuma.io/service": "web"}},
+            "ports": [{"port": 9, "targetPort": 80, "appProtocol": "tcp"}],
+        });
         let w = apply(
             &World::empty(),
             vec![
-                put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})),
+                put(
+                    Kind::Mesh,
+                    "",
+                    "m",
+                    json!({"meshServices": {"mode": "Exclusive"}}),
+                ),
                 put(Kind::MeshService, "m", "web", own),
                 dataplane("a", 80, "http"),
             ],

@@ -1,5 +1,6 @@
-//! The leader of a global counts the instances of `kuma.io/service` services over all zones, and sync brings the numbers to the zones. Clients in a
-//! PERMISSIVE mesh speak mTLS by them, and zones of Kuma show them. Where neither is the case nothing is counted.
+//! The leader of a global counts the instances of `kuma.io/service` services over all zones, and
+//! sync brings the numbers to the zones. Clients in a PERMISSIVE mesh speak mTLS by them, and zones
+//! of Kuma show them. Where neither is the case nothing is counted.
 
 use super::{
     legacy::{store_insight, wants_insight},
@@ -16,13 +17,16 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Least time between two counts. Counting looks at whole meshes: it also rests twenty times as long as it took.
+/// Least time between two counts. Counting looks at whole meshes: it also rests twenty times as
+/// long as it took.
 const REST: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 20;
 
 /// The operations for each mesh that needs any.
 fn plan(world: &World) -> Vec<Vec<Op>> {
-    let has_kuma = world.list(Kind::ZoneInsight).any(|zone| zone.spec.value()["sync"]["protocol"] == "kuma");
+    let has_kuma = world
+        .list(Kind::ZoneInsight)
+        .any(|zone| zone.spec.value()["sync"]["protocol"] == "kuma");
     let of_mesh = |mesh: &Arc<Resource>| {
         let is_wanted = has_kuma || mesh.view::<Mesh>().is_some_and(wants_insight);
         let counted = is_wanted.then(|| service_insight(world, mesh)).flatten();
@@ -31,18 +35,32 @@ fn plan(world: &World) -> Vec<Vec<Op>> {
         };
         store_insight(world, mesh.name(), services)
     };
-    world.list(Kind::Mesh).map(of_mesh).filter(|ops| !ops.is_empty()).collect()
+    world
+        .list(Kind::Mesh)
+        .map(of_mesh)
+        .filter(|ops| !ops.is_empty())
+        .collect()
 }
 
 /// Acts while this node leads.
-pub async fn run_service_insights(store: Arc<dyn Replicator>, metrics: Arc<Metrics>, stop: CancellationToken) {
+pub async fn run_service_insights(
+    store: Arc<dyn Replicator>,
+    metrics: Arc<Metrics>,
+    stop: CancellationToken,
+) {
     let (mut counted, mut rest, mut idle_since) = (None, REST, Instant::now());
-    while stop.run_until_cancelled(tokio::time::sleep(rest)).await.is_some() {
+    while stop
+        .run_until_cancelled(tokio::time::sleep(rest))
+        .await
+        .is_some()
+    {
         let (world, began, is_resync) = (store.world(), Instant::now(), counted.is_none());
         if !*store.leadership().borrow() || counted.replace(world.index()) == Some(world.index()) {
             continue;
         }
-        let ops = tokio::task::spawn_blocking(move || plan(&world)).await.unwrap_or_default();
+        let ops = tokio::task::spawn_blocking(move || plan(&world))
+            .await
+            .unwrap_or_default();
         rest = REST.max(began.elapsed() * REST_FACTOR);
         let is_changed = !ops.is_empty();
         for of_mesh in ops {
@@ -54,7 +72,12 @@ pub async fn run_service_insights(store: Arc<dyn Replicator>, metrics: Arc<Metri
                 counted = None;
             }
         }
-        metrics.components.counted_insights(is_resync, is_changed, began - idle_since, began.elapsed());
+        metrics.components.counted_insights(
+            is_resync,
+            is_changed,
+            began - idle_since,
+            began.elapsed(),
+        );
         idle_since = Instant::now();
     }
 }

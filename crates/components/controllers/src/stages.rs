@@ -1,7 +1,8 @@
 //! Runs each stage of a mesh's derivation within a budget, and collects what it could not derive.
 //!
-//! Resources multiply each other: VirtualOutbounds by services, selectors by Dataplanes. A stage charges [`budget`] before it allocates such a
-//! product. One that exceeds the budget writes nothing, so what it derived before stays. Other stages and other meshes go on.
+//! Resources multiply each other: VirtualOutbounds by services, selectors by Dataplanes. A stage
+//! charges [`budget`] before it allocates such a product. One that exceeds the budget writes
+//! nothing, so what it derived before stays. Other stages and other meshes go on.
 
 use crate::mesh_services::Plan;
 use ikada_model::Kind;
@@ -12,8 +13,12 @@ use ikada_policy::{
 use ikada_world::{Op, World};
 use std::collections::BTreeMap;
 
-/// What each proxy and service adds to the budget, so that only products exceed it and no large mesh does.
-const ALLOWANCE: Limits = Limits { bytes: 8 << 10, steps: 8 << 10 };
+/// What each proxy and service adds to the budget, so that only products exceed it and no large
+/// mesh does.
+const ALLOWANCE: Limits = Limits {
+    bytes: 8 << 10,
+    steps: 8 << 10,
+};
 /// The largest derived resource. It fits into one commit.
 const MAX_RESOURCE_BYTES: usize = 1980 << 10;
 /// The problems of one stage that are reported.
@@ -35,7 +40,10 @@ impl Stage {
             Stage::MeshServices => "MeshServices and MeshIdentities",
             Stage::LegacyVips => "the virtual IPs of legacy services",
             Stage::ServiceInsight => "the certificate counts of legacy services",
-            Stage::Statuses => "Workloads, and the statuses of MeshExternalServices, MeshMultiZoneServices and collectors",
+            Stage::Statuses => {
+                "Workloads, and the statuses of MeshExternalServices, MeshMultiZoneServices and \
+                 collectors"
+            }
             Stage::IngressServices => "the crossMesh listeners that other zones can call",
         }
     }
@@ -44,11 +52,19 @@ impl Stage {
     pub fn within<T>(self, limits: Limits, work: impl FnOnce() -> T) -> Result<T, Problem> {
         budget::run(limits, work).map_err(|Exceeded { limit, kinds }| {
             let kinds: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
-            let causes =
-                if kinds.is_empty() { "the mesh's largest resources".to_owned() } else { format!("resources of the kind {}", kinds.join(" or ")) };
+            let causes = if kinds.is_empty() {
+                "the mesh's largest resources".to_owned()
+            } else {
+                format!("resources of the kind {}", kinds.join(" or "))
+            };
             Problem {
-                message: format!("{} are not updated: deriving them needs {limit}", self.results()),
-                fix: format!("Delete or narrow {causes}. Until then, what was derived before stays in use."),
+                message: format!(
+                    "{} are not updated: deriving them needs {limit}",
+                    self.results()
+                ),
+                fix: format!(
+                    "Delete or narrow {causes}. Until then, what was derived before stays in use."
+                ),
                 stops: true,
                 lacks_vips: false,
             }
@@ -58,9 +74,20 @@ impl Stage {
 
 /// The budget of each stage in a mesh.
 pub fn limits(world: &World, mesh: &str, base: Limits) -> Limits {
-    let kinds = [Kind::Dataplane, Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService];
-    let resources: usize = kinds.into_iter().map(|kind| world.page(kind, Some(mesh), usize::MAX, 0).0).sum();
-    Limits { bytes: base.bytes + resources * ALLOWANCE.bytes, steps: base.steps + resources * ALLOWANCE.steps }
+    let kinds = [
+        Kind::Dataplane,
+        Kind::MeshService,
+        Kind::MeshExternalService,
+        Kind::MeshMultiZoneService,
+    ];
+    let resources: usize = kinds
+        .into_iter()
+        .map(|kind| world.page(kind, Some(mesh), usize::MAX, 0).0)
+        .sum();
+    Limits {
+        bytes: base.bytes + resources * ALLOWANCE.bytes,
+        steps: base.steps + resources * ALLOWANCE.steps,
+    }
 }
 
 /// The problems of one mesh, from the last run of each stage.
@@ -77,12 +104,28 @@ impl Problems {
         self.0.values().flatten().cloned().collect()
     }
 
-    /// Adds the result of a stage to `plan`. `work` returns `None` if nothing that it reads has changed.
-    pub fn run(&mut self, stage: Stage, limits: Limits, plan: &mut Plan, work: impl FnOnce() -> Option<Plan>) {
-        let Some(mut part) = stage.within(limits, work).unwrap_or_else(|problem| Some(Plan { problems: vec![problem], ..Plan::default() })) else {
+    /// Adds the result of a stage to `plan`. `work` returns `None` if nothing that it reads has
+    /// changed.
+    pub fn run(
+        &mut self,
+        stage: Stage,
+        limits: Limits,
+        plan: &mut Plan,
+        work: impl FnOnce() -> Option<Plan>,
+    ) {
+        let Some(mut part) = stage.within(limits, work).unwrap_or_else(|problem| {
+            Some(Plan {
+                problems: vec![problem],
+                ..Plan::default()
+            })
+        }) else {
             return;
         };
-        let mut problems: Vec<Problem> = part.ops.extract_if(.., |op| bytes(op) > MAX_RESOURCE_BYTES).map(|op| too_large(&op)).collect();
+        let mut problems: Vec<Problem> = part
+            .ops
+            .extract_if(.., |op| bytes(op) > MAX_RESOURCE_BYTES)
+            .map(|op| too_large(&op))
+            .collect();
         problems.append(&mut part.problems);
         problems.truncate(MAX_PROBLEMS);
         self.0.insert(stage, problems);
@@ -96,7 +139,9 @@ impl Problems {
 
 fn bytes(op: &Op) -> usize {
     match op {
-        Op::Put(put) => put.spec.text().len() + put.status.as_ref().map_or(0, |status| status.text().len()),
+        Op::Put(put) => {
+            put.spec.text().len() + put.status.as_ref().map_or(0, |status| status.text().len())
+        }
         Op::Status { status, .. } => status.text().len(),
         Op::Delete { .. } | Op::Require { .. } => 0,
     }
@@ -104,16 +149,21 @@ fn bytes(op: &Op) -> usize {
 
 fn too_large(op: &Op) -> Problem {
     Problem {
-        message: format!("{} is not updated: the new version exceeds {MAX_RESOURCE_BYTES} bytes", op.key()),
+        message: format!(
+            "{} is not updated: the new version exceeds {MAX_RESOURCE_BYTES} bytes",
+            op.key()
+        ),
         fix: "Narrow its selector, or remove some of what it lists.".to_owned(),
         stops: true,
         lacks_vips: false,
     }
 }
 
-/// Logs the new problems of a mesh, and returns the operation that stores all of them for `ikadactl check`.
+/// Logs the new problems of a mesh, and returns the operation that stores all of them for
+/// `ikadactl check`.
 pub fn report(world: &World, controller: &str, mesh: &str, problems: &[Problem]) -> Option<Op> {
     let (op, new) = derived::report(world, controller, mesh, problems);
-    new.into_iter().for_each(|Problem { message, fix, .. }| tracing::warn!(mesh, fix, "{message}"));
+    new.into_iter()
+        .for_each(|Problem { message, fix, .. }| tracing::warn!(mesh, fix, "{message}"));
     op
 }

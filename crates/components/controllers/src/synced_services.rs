@@ -1,4 +1,5 @@
-//! MeshServices of other zones. Their spec and labels are the owner's; virtual IP and host names are given by each zone.
+//! MeshServices of other zones. Their spec and labels are the owner's; virtual IP and host names
+//! are given by each zone.
 
 use super::{hostnames::Names, vips::Allocator};
 use ikada_model::{Json, Kind, Resource, labels};
@@ -12,27 +13,58 @@ pub fn is_synced(resource: &Resource) -> bool {
 }
 
 /// Those of a mesh.
-pub fn of_mesh<'w>(world: &'w World, mesh: &str) -> impl Iterator<Item = &'w Arc<Resource>> + use<'w> {
-    world.list_in(Kind::MeshService, mesh).filter(|r| is_synced(r))
+pub fn of_mesh<'w>(
+    world: &'w World,
+    mesh: &str,
+) -> impl Iterator<Item = &'w Arc<Resource>> + use<'w> {
+    world
+        .list_in(Kind::MeshService, mesh)
+        .filter(|r| is_synced(r))
 }
 
 /// What has to be written so that one has the status that it should have.
-pub fn plan(service: &Resource, names: &Names, vips: &mut Allocator, notes: &mut Vec<String>) -> Option<Op> {
+pub fn plan(
+    service: &Resource,
+    names: &Names,
+    vips: &mut Allocator,
+    notes: &mut Vec<String>,
+) -> Option<Op> {
     let mut status = json!({"tls": {}, "dataplaneProxies": {}});
-    match service.status.value().pointer("/vips/0/ip").and_then(Value::as_str).map(str::to_owned).or_else(|| vips.allocate(&service.key)) {
+    match service
+        .status
+        .value()
+        .pointer("/vips/0/ip")
+        .and_then(Value::as_str)
+        .map(str::to_owned)
+        .or_else(|| vips.allocate(&service.key))
+    {
         Some(ip) => status["vips"] = json!([{ "ip": ip }]),
         None if vips.is_empty() => {}
-        None => notes.push(format!("no virtual IP is left for {}: widen ipam.meshService.cidr", service.key)),
+        None => notes.push(format!(
+            "no virtual IP is left for {}: widen ipam.meshService.cidr",
+            service.key
+        )),
     }
     let (addresses, generators) = names.status(Kind::MeshService, service.name());
-    for (field, list) in [("addresses", json!(addresses)), ("hostnameGenerators", json!(generators))] {
+    for (field, list) in [
+        ("addresses", json!(addresses)),
+        ("hostnameGenerators", json!(generators)),
+    ] {
         if list != json!([]) {
             status[field] = list;
         }
     }
     (*service.status.value() != status).then(|| {
-        let unchanged = Put::new(service.key.clone(), service.labels.clone(), service.spec.clone());
-        Op::Put(Put { status: Some(Json::from_value(&status)), expect: Expect::Version(service.version), ..unchanged })
+        let unchanged = Put::new(
+            service.key.clone(),
+            service.labels.clone(),
+            service.spec.clone(),
+        );
+        Op::Put(Put {
+            status: Some(Json::from_value(&status)),
+            expect: Expect::Version(service.version),
+            ..unchanged
+        })
     })
 }
 
@@ -56,7 +88,12 @@ mod tests {
             world,
             "m",
             &Touched::Whole,
-            &Context { zone, now: Timestamp::from_millis(2_000_000), grace: Duration::ZERO, by_workload: false },
+            &Context {
+                zone,
+                now: Timestamp::from_millis(2_000_000),
+                grace: Duration::ZERO,
+                by_workload: false,
+            },
             &mut vips,
         )
         .ops
@@ -64,14 +101,29 @@ mod tests {
 
     #[test]
     fn a_service_of_another_zone_gets_a_status_and_nothing_else() {
-        let marks =
-            [(labels::ORIGIN, "global"), (labels::ZONE, "west"), (labels::DISPLAY_NAME, "web"), (labels::MANAGED_BY, "meshservice-generator")];
-        let spec = json!({"state": "Unavailable", "selector": {"dataplaneTags": {"kuma.io/service": "web"}}});
-        let generator = json!({"selector": {"meshService": {"matchLabels": {}}}, "template": "{{ .DisplayName }}.{{ .Zone }}"});
+        let marks = [
+            (labels::ORIGIN, "global"),
+            (labels::ZONE, "west"),
+            (labels::DISPLAY_NAME, "web"),
+            (labels::MANAGED_BY, "meshservice-generator"),
+        ];
+        let spec = json!({
+            "state": "Unavailable",
+            "selector": {"dataplaneTags": {"kuma.io/service": "web"}},
+        });
+        let generator = json!({
+            "selector": {"meshService": {"matchLabels": {}}},
+            "template": "{{ .DisplayName }}.{{ .Zone }}",
+        });
         let mut world = apply(
             &World::empty(),
             vec![
-                put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})),
+                put(
+                    Kind::Mesh,
+                    "",
+                    "m",
+                    json!({"meshServices": {"mode": "Exclusive"}}),
+                ),
                 put(Kind::HostnameGenerator, "", "g", generator),
                 labelled(put(Kind::MeshService, "m", "web-x", spec.clone()), &marks),
                 dataplane("a", "web", 80),
@@ -81,10 +133,19 @@ mod tests {
         for zone in ["default", "east"] {
             world = apply(&world, planned(&world, zone));
             assert!(planned(&world, zone).is_empty());
-            let [far, near] = ["web-x", "web"].map(|name| world.find(Kind::MeshService, "m", name).unwrap());
+            let [far, near] =
+                ["web-x", "web"].map(|name| world.find(Kind::MeshService, "m", name).unwrap());
             assert_eq!((far.spec.value(), far.labels.len()), (&spec, marks.len()));
-            let found = [far, near].map(|r| r.status.value()).map(|s| [&s["vips"][0]["ip"], &s["addresses"][0]["hostname"]]);
-            assert_eq!(json!(found), json!([["241.0.0.0", "web.west"], ["241.0.0.1", format!("web.{zone}")]]));
+            let found = [far, near]
+                .map(|r| r.status.value())
+                .map(|s| [&s["vips"][0]["ip"], &s["addresses"][0]["hostname"]]);
+            assert_eq!(
+                json!(found),
+                json!([
+                    ["241.0.0.0", "web.west"],
+                    ["241.0.0.1", format!("web.{zone}")]
+                ])
+            );
         }
     }
 }

@@ -9,8 +9,9 @@ use std::{
 /// So many services that are gone get the same address when they come back.
 const MAX_DEPARTED: usize = 10_000;
 
-/// Hands out addresses of one CIDR upwards from its first one. An address that became free is not handed out again while the
-/// allocator lives, so that a proxy never reaches another service under an address it has cached.
+/// Hands out addresses of one CIDR upwards from its first one. An address that became free is not
+/// handed out again while the allocator lives, so that a proxy never reaches another service under
+/// an address it has cached.
 #[derive(Debug)]
 pub struct Allocator {
     first: u32,
@@ -23,14 +24,23 @@ pub struct Allocator {
     exhaustions: u64,
 }
 
-/// Allocators for the services of kinds, each with the CIDR that a setting has. One that is no IPv4 CIDR, or overlaps with one before it, gives no
-/// addresses; `faults` then tells people which setting is to blame.
-pub fn allocators<const N: usize>(ranges: [(Kind, &str, &str); N], faults: &mut Vec<String>) -> [Allocator; N] {
+/// Allocators for the services of kinds, each with the CIDR that a setting has. One that is no IPv4
+/// CIDR, or overlaps with one before it, gives no addresses; `faults` then tells people which
+/// setting is to blame.
+pub fn allocators<const N: usize>(
+    ranges: [(Kind, &str, &str); N],
+    faults: &mut Vec<String>,
+) -> [Allocator; N] {
     let mut good: Vec<(&str, u32, u32)> = Vec::new();
     ranges.map(|(kind, setting, cidr)| {
-        let found = Allocator::new(cidr).and_then(|a| match good.iter().find(|(_, first, last)| *first <= a.last && a.first <= *last) {
-            Some((other, ..)) => Err(format!("{cidr:?} overlaps with {other}")),
-            None => Ok(a),
+        let found = Allocator::new(cidr).and_then(|a| {
+            match good
+                .iter()
+                .find(|(_, first, last)| *first <= a.last && a.first <= *last)
+            {
+                Some((other, ..)) => Err(format!("{cidr:?} overlaps with {other}")),
+                None => Ok(a),
+            }
         });
         match found {
             Ok(allocator) => {
@@ -38,7 +48,10 @@ pub fn allocators<const N: usize>(ranges: [(Kind, &str, &str); N], faults: &mut 
                 allocator
             }
             Err(e) => {
-                faults.push(format!("{setting}: {e}. Until this is fixed, a {kind} that has no virtual IP gets none"));
+                faults.push(format!(
+                    "{setting}: {e}. Until this is fixed, a {kind} that has no virtual IP gets \
+                     none"
+                ));
                 Allocator::empty()
             }
         }
@@ -48,7 +61,14 @@ pub fn allocators<const N: usize>(ranges: [(Kind, &str, &str); N], faults: &mut 
 impl Allocator {
     /// Without any address.
     fn empty() -> Self {
-        Allocator { first: 1, last: 0, next: 1, used: BTreeSet::new(), given: HashMap::new(), exhaustions: 0 }
+        Allocator {
+            first: 1,
+            last: 0,
+            next: 1,
+            used: BTreeSet::new(),
+            given: HashMap::new(),
+            exhaustions: 0,
+        }
     }
     /// It never had an address to give: its setting cannot be used.
     pub fn is_empty(&self) -> bool {
@@ -62,25 +82,36 @@ impl Allocator {
         let bits: u32 = bits.parse().ok().filter(|b| *b <= 32).ok_or_else(bad)?;
         let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
         let first = u32::from(address) & mask;
-        Ok(Allocator { first, last: first | !mask, next: first, used: BTreeSet::new(), given: HashMap::new(), exhaustions: 0 })
+        Ok(Allocator {
+            first,
+            last: first | !mask,
+            next: first,
+            used: BTreeSet::new(),
+            given: HashMap::new(),
+            exhaustions: 0,
+        })
     }
     /// Marks an address as taken. False when it lies outside of the CIDR.
     pub fn reserve(&mut self, address: &str) -> bool {
-        let Ok(a) = address.parse::<Ipv4Addr>().map(u32::from) else { return false };
+        let Ok(a) = address.parse::<Ipv4Addr>().map(u32::from) else {
+            return false;
+        };
         let inside = (self.first..=self.last).contains(&a);
         if inside {
             self.used.insert(a);
         }
         inside
     }
-    /// Another node may have handed out addresses meanwhile: what was given here and is not stored is not given again.
+    /// Another node may have handed out addresses meanwhile: what was given here and is not stored
+    /// is not given again.
     pub fn start_over<'a>(&mut self, stored: impl Iterator<Item = &'a str>) {
         self.given.clear();
         for address in stored {
             self.reserve(address);
         }
     }
-    /// The address of a service that has none yet: the next free one, `None` when the CIDR is used up.
+    /// The address of a service that has none yet: the next free one, `None` when the CIDR is used
+    /// up.
     pub fn allocate(&mut self, service: &Key) -> Option<String> {
         if let Some(a) = self.given.get(service) {
             return Some(Ipv4Addr::from(*a).to_string());
@@ -96,7 +127,8 @@ impl Allocator {
         self.exhaustions += u64::from(!self.is_empty());
         None
     }
-    /// Forgets the addresses of services that are gone, once there are far more of them than the `present` ones.
+    /// Forgets the addresses of services that are gone, once there are far more of them than the
+    /// `present` ones.
     pub fn forget_departed(&mut self, present: usize, is_present: impl Fn(&Key) -> bool) {
         if self.given.len() > 2 * present + MAX_DEPARTED {
             self.given.retain(|service, _| is_present(service));
@@ -125,7 +157,11 @@ mod tests {
         }
         assert_ne!(a.allocate(&service(1)).unwrap(), first);
         a.start_over(["10.0.0.3"].into_iter());
-        assert_eq!(a.allocate(&service(0)).unwrap(), "10.0.0.2", "the first one may belong to somebody else by now");
+        assert_eq!(
+            a.allocate(&service(0)).unwrap(),
+            "10.0.0.2",
+            "the first one may belong to somebody else by now"
+        );
         assert_eq!(a.allocate(&service(1)), None);
         assert_eq!([a.take_exhaustions(), a.take_exhaustions()], [1, 0]);
     }
@@ -133,10 +169,14 @@ mod tests {
     #[test]
     fn a_range_that_cannot_be_used_is_the_matter_of_its_kind_alone() {
         let all = |external: &str, multi_zone: &str| {
-            let ranges =
-                [(Kind::MeshService, "a", "241.0.0.0/8"), (Kind::MeshExternalService, "b", external), (Kind::MeshMultiZoneService, "c", multi_zone)];
+            let ranges = [
+                (Kind::MeshService, "a", "241.0.0.0/8"),
+                (Kind::MeshExternalService, "b", external),
+                (Kind::MeshMultiZoneService, "c", multi_zone),
+            ];
             let mut faults = Vec::new();
-            let given = allocators(ranges, &mut faults).map(|mut a| a.allocate(&service(0)).unwrap_or_default());
+            let given = allocators(ranges, &mut faults)
+                .map(|mut a| a.allocate(&service(0)).unwrap_or_default());
             (given, faults)
         };
         let (given, faults) = all("fd00:fd02::/64", "243.0.0.0");
@@ -148,20 +188,44 @@ mod tests {
         assert_eq!(faults.len(), 2);
         let (given, faults) = all("240.0.0.0/7", "240.0.0.0/8");
         assert_eq!(given, ["241.0.0.0", "", "240.0.0.0"]);
-        assert!(faults.len() == 1 && faults[0].starts_with("b: \"240.0.0.0/7\" overlaps with a."), "{faults:?}");
-        assert_eq!(all("242.0.0.0/8", "242.1.0.0/16").0, ["241.0.0.0", "242.0.0.0", ""]);
+        assert!(
+            faults.len() == 1 && faults[0].starts_with("b: \"240.0.0.0/7\" overlaps with a."),
+            "{faults:?}"
+        );
+        assert_eq!(
+            all("242.0.0.0/8", "242.1.0.0/16").0,
+            ["241.0.0.0", "242.0.0.0", ""]
+        );
     }
 
     #[test]
     fn upwards_around_what_is_taken() {
         let mut a = Allocator::new("241.0.0.0/8").unwrap();
         assert!(a.reserve("241.0.0.1") && !a.reserve("10.0.0.1") && !a.reserve("x"));
-        assert_eq!((a.allocate(&service(0)).unwrap(), a.allocate(&service(1)).unwrap()), ("241.0.0.0".to_owned(), "241.0.0.2".to_owned()));
+        assert_eq!(
+            (
+                a.allocate(&service(0)).unwrap(),
+                a.allocate(&service(1)).unwrap()
+            ),
+            ("241.0.0.0".to_owned(), "241.0.0.2".to_owned())
+        );
         let mut tiny = Allocator::new("10.0.0.0/31").unwrap();
-        assert_eq!((tiny.allocate(&service(0)).is_some(), tiny.allocate(&service(1)).is_some(), tiny.allocate(&service(2))), (true, true, None));
+        assert_eq!(
+            (
+                tiny.allocate(&service(0)).is_some(),
+                tiny.allocate(&service(1)).is_some(),
+                tiny.allocate(&service(2))
+            ),
+            (true, true, None)
+        );
         for bad in ["", "10.0.0.0", "10.0.0.0/33", "x/8"] {
             assert!(Allocator::new(bad).is_err(), "{bad}");
         }
-        assert!(Allocator::new("255.255.255.255/32").unwrap().allocate(&service(0)).is_none_or(|v| v == "255.255.255.255"));
+        assert!(
+            Allocator::new("255.255.255.255/32")
+                .unwrap()
+                .allocate(&service(0))
+                .is_none_or(|v| v == "255.255.255.255")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Workloads, one for each value of the label `kuma.io/workload` of local Dataplanes, and how many proxies each has.
+//! Workloads, one for each value of the label `kuma.io/workload` of local Dataplanes, and how many
+//! proxies each has.
 
 use super::mesh_services::{is_local, proxy_facts};
 use ikada_model::{
@@ -20,10 +21,15 @@ pub fn workload_of(dataplane: &Resource) -> Option<&str> {
     dataplane.label(labels::WORKLOAD).filter(|w| !w.is_empty())
 }
 
-/// The name of a Dataplane's Workload. That of a Pod has a namespace, so it is no DNS label and is not created here.
+/// The name of a Dataplane's Workload. That of a Pod has a namespace, so it is no DNS label and is
+/// not created here.
 fn resource_name(dataplane: &Resource) -> Option<Arc<str>> {
     let workload = workload_of(dataplane)?;
-    Some(if dataplane.kubernetes_uid().is_some() { format!("{workload}.{}", dataplane.namespace()).into() } else { workload.into() })
+    Some(if dataplane.kubernetes_uid().is_some() {
+        format!("{workload}.{}", dataplane.namespace()).into()
+    } else {
+        workload.into()
+    })
 }
 
 /// Dataplanes of one mesh by their workload.
@@ -34,8 +40,14 @@ pub struct Workloads {
 }
 
 impl Workloads {
-    /// A Dataplane as it is now; `None` when it is gone. Gives the workloads that it was and is part of.
-    pub fn set(&mut self, name: &Arc<str>, now: Option<&Resource>, zone: &str) -> BTreeSet<Arc<str>> {
+    /// A Dataplane as it is now; `None` when it is gone. Gives the workloads that it was and is
+    /// part of.
+    pub fn set(
+        &mut self,
+        name: &Arc<str>,
+        now: Option<&Resource>,
+        zone: &str,
+    ) -> BTreeSet<Arc<str>> {
         let workload: Option<Arc<str>> = now.filter(|r| is_local(r, zone)).and_then(resource_name);
         let before = match &workload {
             Some(w) => self.by_dataplane.insert(name.clone(), w.clone()),
@@ -51,22 +63,41 @@ impl Workloads {
                 }
             }
             if let Some(w) = &workload {
-                self.dataplanes.entry(w.clone()).or_default().insert(name.clone());
+                self.dataplanes
+                    .entry(w.clone())
+                    .or_default()
+                    .insert(name.clone());
             }
         }
         before.into_iter().chain(workload).collect()
     }
 
-    /// What has to be written so that a Workload is there while it has proxies, and has their numbers.
-    pub fn plan(&self, world: &World, mesh: &Arc<Resource>, workload: &Arc<str>, zone: &str) -> Vec<Op> {
-        let key = Key { kind: Kind::Workload, mesh: mesh.key.name.clone(), name: workload.clone() };
+    /// What has to be written so that a Workload is there while it has proxies, and has their
+    /// numbers.
+    pub fn plan(
+        &self,
+        world: &World,
+        mesh: &Arc<Resource>,
+        workload: &Arc<str>,
+        zone: &str,
+    ) -> Vec<Op> {
+        let key = Key {
+            kind: Kind::Workload,
+            mesh: mesh.key.name.clone(),
+            name: workload.clone(),
+        };
         let stored = world.get(&key);
         if stored.is_some_and(|r| !is_local(r, zone)) {
             return Vec::new();
         }
         let mut proxies = DataplaneProxies::default();
         for name in self.dataplanes.get(workload).into_iter().flatten() {
-            let Some(dp) = world.find(Kind::Dataplane, mesh.name(), name).and_then(|r| r.view::<Dataplane>()) else { continue };
+            let Some(dp) = world
+                .find(Kind::Dataplane, mesh.name(), name)
+                .and_then(|r| r.view::<Dataplane>())
+            else {
+                continue;
+            };
             proxies.total += 1;
             proxies.healthy += u32::from(dp.networking.inbound.iter().any(|i| i.is_healthy()));
             let insight = world.find(Kind::DataplaneInsight, mesh.name(), name);
@@ -74,20 +105,41 @@ impl Workloads {
         }
         let mut ops = Vec::new();
         match stored {
-            None if proxies.total == 0 || !ident::dns1035_errors(workload).is_empty() => return ops,
+            None if proxies.total == 0 || !ident::dns1035_errors(workload).is_empty() => {
+                return ops;
+            }
             None => {
-                let own = [(labels::MESH, mesh.name()), (labels::MANAGED_BY, MANAGED_BY), (labels::ENV, "universal"), (labels::ZONE, zone)];
-                let own = own.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+                let own = [
+                    (labels::MESH, mesh.name()),
+                    (labels::MANAGED_BY, MANAGED_BY),
+                    (labels::ENV, "universal"),
+                    (labels::ZONE, zone),
+                ];
+                let own = own
+                    .into_iter()
+                    .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                    .collect();
                 let spec = Json::from_value(&serde_json::json!({}));
-                ops.push(Op::Put(Put { owner: Some(mesh.key.clone()), expect: Expect::Absent, ..Put::new(key.clone(), own, spec) }));
+                ops.push(Op::Put(Put {
+                    owner: Some(mesh.key.clone()),
+                    expect: Expect::Absent,
+                    ..Put::new(key.clone(), own, spec)
+                }));
             }
             // What somebody else wrote is his.
             Some(r) if proxies.total == 0 && r.label(labels::MANAGED_BY) == Some(MANAGED_BY) => {
-                return vec![Op::Delete { key, expect: Expect::Version(r.version) }];
+                return vec![Op::Delete {
+                    key,
+                    expect: Expect::Version(r.version),
+                }];
             }
             Some(_) => {}
         }
-        let status = serde_json::to_value(WorkloadStatus { dataplane_proxies: proxies }).map(|v| Json::from_value(&v)).unwrap_or_default();
+        let status = serde_json::to_value(WorkloadStatus {
+            dataplane_proxies: proxies,
+        })
+        .map(|v| Json::from_value(&v))
+        .unwrap_or_default();
         if world.status_overlay(&key) != Some(&status) {
             ops.push(Op::Status { key, status });
         }

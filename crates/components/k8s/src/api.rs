@@ -25,7 +25,8 @@ pub struct Collection {
 }
 
 pub const CONFIG_MAPS: Collection = Collection::new("v1", "ConfigMap", "configmaps");
-pub const ENDPOINT_SLICES: Collection = Collection::new("discovery.k8s.io/v1", "EndpointSlice", "endpointslices");
+pub const ENDPOINT_SLICES: Collection =
+    Collection::new("discovery.k8s.io/v1", "EndpointSlice", "endpointslices");
 pub const EVENTS: Collection = Collection::new("v1", "Event", "events");
 pub const JOBS: Collection = Collection::new("batch/v1", "Job", "jobs");
 pub const NAMESPACES: Collection = Collection::new("v1", "Namespace", "namespaces");
@@ -37,19 +38,39 @@ pub const SERVICES: Collection = Collection::new("v1", "Service", "services");
 
 impl Collection {
     pub const fn new(api_version: &'static str, kind: &'static str, plural: &'static str) -> Self {
-        Collection { api_version, kind, plural }
+        Collection {
+            api_version,
+            kind,
+            plural,
+        }
     }
 
     fn path(self, namespace: &str) -> String {
-        let root = if self.api_version.contains('/') { "apis" } else { "api" };
-        let scope = if namespace.is_empty() { String::new() } else { format!("/namespaces/{}", escaped(namespace)) };
+        let root = if self.api_version.contains('/') {
+            "apis"
+        } else {
+            "api"
+        };
+        let scope = if namespace.is_empty() {
+            String::new()
+        } else {
+            format!("/namespaces/{}", escaped(namespace))
+        };
         format!("/{root}/{}{scope}/{}", self.api_version, self.plural)
     }
 
-    /// Names come from annotations and requests, so one that would lead to another path is not found.
+    /// Names come from annotations and requests, so one that would lead to another path is not
+    /// found.
     fn object_path(self, namespace: &str, name: &str) -> Result<String, ApiError> {
-        if name.is_empty() || [namespace, name].iter().any(|part| matches!(*part, "." | "..") || part.contains('/')) {
-            return Err(ApiError::Status { code: 404, message: format!("{} {name:?} not found", self.plural) });
+        if name.is_empty()
+            || [namespace, name]
+                .iter()
+                .any(|part| matches!(*part, "." | "..") || part.contains('/'))
+        {
+            return Err(ApiError::Status {
+                code: 404,
+                message: format!("{} {name:?} not found", self.plural),
+            });
         }
         Ok(format!("{}/{}", self.path(namespace), escaped(name)))
     }
@@ -78,20 +99,29 @@ impl ApiError {
 
     /// Keeps the innermost cause, since the outer ones only name layers of the client.
     pub(crate) fn unreachable(error: &(dyn Error + 'static)) -> Self {
-        ApiError::Unreachable(std::iter::successors(Some(error), |&e| e.source()).last().map(ToString::to_string).unwrap_or_default())
+        ApiError::Unreachable(
+            std::iter::successors(Some(error), |&e| e.source())
+                .last()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+        )
     }
 }
 
 impl From<kube::Error> for ApiError {
     fn from(error: kube::Error) -> Self {
         match error {
-            kube::Error::Api(status) => ApiError::Status { code: status.code, message: status.message },
+            kube::Error::Api(status) => ApiError::Status {
+                code: status.code,
+                message: status.message,
+            },
             other => ApiError::unreachable(&other),
         }
     }
 }
 
-/// A client of one API server. An empty namespace means a cluster-scoped object, or all namespaces in a list.
+/// A client of one API server. An empty namespace means a cluster-scoped object, or all namespaces
+/// in a list.
 #[derive(Clone)]
 pub struct Api {
     pub(crate) client: kube::Client,
@@ -102,37 +132,73 @@ impl Api {
     pub async fn connect(kubeconfig: Option<&Path>) -> Result<Api, ApiError> {
         let mut config = match kubeconfig {
             Some(path) => {
-                let unusable = |reason: &dyn Display| ApiError::Unreachable(format!("runtime.kubernetes.kubeconfig: {}: {reason}", path.display()));
+                let unusable = |reason: &dyn Display| {
+                    ApiError::Unreachable(format!(
+                        "runtime.kubernetes.kubeconfig: {}: {reason}",
+                        path.display()
+                    ))
+                };
                 // The parser's error quotes the lines around a mistake, which may have a token.
                 let file = Kubeconfig::read_from(path).map_err(|e| match e {
                     kube::config::KubeconfigError::ReadConfig(cause, _) => unusable(&cause),
                     _ => unusable(&"it is not a kubeconfig"),
                 })?;
-                kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await.map_err(|e| unusable(&e))?
+                kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
+                    .await
+                    .map_err(|e| unusable(&e))?
             }
-            None => kube::Config::incluster()
-                .map_err(|e| ApiError::Unreachable(format!("this is not a Pod with a service account ({e}); set runtime.kubernetes.kubeconfig")))?,
+            None => kube::Config::incluster().map_err(|e| {
+                ApiError::Unreachable(format!(
+                    "this is not a Pod with a service account ({e}); set \
+                     runtime.kubernetes.kubeconfig"
+                ))
+            })?,
         };
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         // Each caller has its own backoff.
         config.default_retry = false;
-        Ok(Api { client: kube::Client::try_from(config)? })
+        Ok(Api {
+            client: kube::Client::try_from(config)?,
+        })
     }
 
-    async fn call(&self, method: &str, path: String, body: Option<(&str, &Value)>) -> Result<Value, ApiError> {
-        let request = http::Request::builder().method(method).uri(path).header("accept", "application/json, */*").header("user-agent", "ikada-cp");
+    async fn call(
+        &self,
+        method: &str,
+        path: String,
+        body: Option<(&str, &Value)>,
+    ) -> Result<Value, ApiError> {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header("accept", "application/json, */*")
+            .header("user-agent", "ikada-cp");
         let request = match body {
-            Some((content_type, body)) => request.header("content-type", content_type).body(body.to_string().into_bytes()),
+            Some((content_type, body)) => request
+                .header("content-type", content_type)
+                .body(body.to_string().into_bytes()),
             None => request.body(Vec::new()),
         };
-        let answer = Box::pin(self.client.request_text(request.map_err(|e| ApiError::unreachable(&e))?));
-        let text = tokio::time::timeout(TIMEOUT, answer).await.map_err(|_| ApiError::Unreachable(format!("no answer within {TIMEOUT:?}")))??;
+        let answer = Box::pin(
+            self.client
+                .request_text(request.map_err(|e| ApiError::unreachable(&e))?),
+        );
+        let text = tokio::time::timeout(TIMEOUT, answer)
+            .await
+            .map_err(|_| ApiError::Unreachable(format!("no answer within {TIMEOUT:?}")))??;
         serde_json::from_str(&text).map_err(|e| ApiError::unreachable(&e))
     }
 
     /// Returns `None` if there is no such object.
-    pub async fn get(&self, c: Collection, namespace: &str, name: &str) -> Result<Option<Value>, ApiError> {
-        let Ok(path) = c.object_path(namespace, name) else { return Ok(None) };
+    pub async fn get(
+        &self,
+        c: Collection,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        let Ok(path) = c.object_path(namespace, name) else {
+            return Ok(None);
+        };
         match self.call("GET", path, None).await {
             Err(e) if e.is(404) => Ok(None),
             other => other.map(Some),
@@ -144,38 +210,105 @@ impl Api {
         self.call("GET", path.to_owned(), None).await
     }
 
-    pub async fn list(&self, c: Collection, namespace: &str, label_selector: &str) -> Result<Vec<Value>, ApiError> {
-        let mut list = self.call("GET", format!("{}?labelSelector={}", c.path(namespace), escaped(label_selector)), None).await?;
-        Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
+    pub async fn list(
+        &self,
+        c: Collection,
+        namespace: &str,
+        label_selector: &str,
+    ) -> Result<Vec<Value>, ApiError> {
+        let mut list = self
+            .call(
+                "GET",
+                format!(
+                    "{}?labelSelector={}",
+                    c.path(namespace),
+                    escaped(label_selector)
+                ),
+                None,
+            )
+            .await?;
+        Ok(list
+            .get_mut("items")
+            .and_then(Value::as_array_mut)
+            .map(std::mem::take)
+            .unwrap_or_default())
     }
 
-    pub async fn create(&self, c: Collection, namespace: &str, object: &Value) -> Result<Value, ApiError> {
-        self.call("POST", c.path(namespace), Some((JSON, object))).await
+    pub async fn create(
+        &self,
+        c: Collection,
+        namespace: &str,
+        object: &Value,
+    ) -> Result<Value, ApiError> {
+        self.call("POST", c.path(namespace), Some((JSON, object)))
+            .await
     }
 
-    pub async fn replace(&self, c: Collection, namespace: &str, name: &str, object: &Value) -> Result<Value, ApiError> {
-        self.call("PUT", c.object_path(namespace, name)?, Some((JSON, object))).await
+    pub async fn replace(
+        &self,
+        c: Collection,
+        namespace: &str,
+        name: &str,
+        object: &Value,
+    ) -> Result<Value, ApiError> {
+        self.call("PUT", c.object_path(namespace, name)?, Some((JSON, object)))
+            .await
     }
 
     /// Sends a JSON merge patch.
-    pub async fn merge(&self, c: Collection, namespace: &str, name: &str, patch: &Value) -> Result<Value, ApiError> {
-        self.call("PATCH", c.object_path(namespace, name)?, Some((MERGE_PATCH, patch))).await
+    pub async fn merge(
+        &self,
+        c: Collection,
+        namespace: &str,
+        name: &str,
+        patch: &Value,
+    ) -> Result<Value, ApiError> {
+        self.call(
+            "PATCH",
+            c.object_path(namespace, name)?,
+            Some((MERGE_PATCH, patch)),
+        )
+        .await
     }
 
     /// Sends a JSON merge patch to the status subresource.
-    pub async fn merge_status(&self, c: Collection, namespace: &str, name: &str, patch: &Value) -> Result<Value, ApiError> {
-        self.call("PATCH", c.object_path(namespace, name)? + "/status", Some((MERGE_PATCH, patch))).await
+    pub async fn merge_status(
+        &self,
+        c: Collection,
+        namespace: &str,
+        name: &str,
+        patch: &Value,
+    ) -> Result<Value, ApiError> {
+        self.call(
+            "PATCH",
+            c.object_path(namespace, name)? + "/status",
+            Some((MERGE_PATCH, patch)),
+        )
+        .await
     }
 
     /// Applies an object on the server, and takes over the fields of other managers.
-    pub async fn apply(&self, c: Collection, namespace: &str, name: &str, object: &Value) -> Result<Value, ApiError> {
+    pub async fn apply(
+        &self,
+        c: Collection,
+        namespace: &str,
+        name: &str,
+        object: &Value,
+    ) -> Result<Value, ApiError> {
         let path = c.object_path(namespace, name)? + "?fieldManager=ikada&force=true";
-        self.call("PATCH", path, Some(("application/apply-patch+yaml", object))).await
+        self.call(
+            "PATCH",
+            path,
+            Some(("application/apply-patch+yaml", object)),
+        )
+        .await
     }
 
     /// Succeeds also if there is no such object.
     pub async fn delete(&self, c: Collection, namespace: &str, name: &str) -> Result<(), ApiError> {
-        let Ok(path) = c.object_path(namespace, name) else { return Ok(()) };
+        let Ok(path) = c.object_path(namespace, name) else {
+            return Ok(());
+        };
         match self.call("DELETE", path, None).await {
             Err(e) if !e.is(404) => Err(e),
             _ => Ok(()),
@@ -189,8 +322,17 @@ mod tests {
 
     #[test]
     fn a_name_cannot_leave_its_collection() {
-        assert_eq!(JOBS.object_path("shop", "a.b?c#d").unwrap(), "/apis/batch/v1/namespaces/shop/jobs/a.b%3Fc%23d");
-        for (namespace, name) in [("shop", ""), ("shop", ".."), ("shop", "../secrets/a"), ("..", "a"), ("a/b", "c")] {
+        assert_eq!(
+            JOBS.object_path("shop", "a.b?c#d").unwrap(),
+            "/apis/batch/v1/namespaces/shop/jobs/a.b%3Fc%23d"
+        );
+        for (namespace, name) in [
+            ("shop", ""),
+            ("shop", ".."),
+            ("shop", "../secrets/a"),
+            ("..", "a"),
+            ("a/b", "c"),
+        ] {
             assert!(PODS.object_path(namespace, name).unwrap_err().is(404));
         }
     }

@@ -1,7 +1,8 @@
 //! Verifies the tokens of Pods' service accounts with a TokenReview.
 //!
-//! While the API server does not answer, a token counts if one of the cluster's public keys has signed it for the API server. That cannot show
-//! that the Pod still exists, but the token opens only the stored resource that has the Pod's uid.
+//! While the API server does not answer, a token counts if one of the cluster's public keys has
+//! signed it for the API server. That cannot show that the Pod still exists, but the token opens
+//! only the stored resource that has the Pod's uid.
 
 use crate::{Api, ApiError, Collection};
 use async_trait::async_trait;
@@ -20,10 +21,13 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-const TOKEN_REVIEWS: Collection = Collection::new("authentication.k8s.io/v1", "TokenReview", "tokenreviews");
-/// How long an accepted token is not reviewed again, and how long the public keys are used before they are read again.
+const TOKEN_REVIEWS: Collection =
+    Collection::new("authentication.k8s.io/v1", "TokenReview", "tokenreviews");
+/// How long an accepted token is not reviewed again, and how long the public keys are used before
+/// they are read again.
 const ACCEPTED_FOR: Duration = Duration::from_secs(600);
-/// How long a rejection is cached, and how long the keys replace the API server after it has failed.
+/// How long a rejection is cached, and how long the keys replace the API server after it has
+/// failed.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How long a review may take if the keys can replace it.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +37,8 @@ const KEY_INTERVAL: Duration = Duration::from_secs(60);
 const CLOCK_SKEW: u64 = 60;
 const MAX_CACHED: usize = 65_536;
 const MAX_REVIEWS: usize = 32;
-/// Anybody can send a token that no known key has signed. Such tokens get one review in this time, after a burst.
+/// Anybody can send a token that no known key has signed. Such tokens get one review in this time,
+/// after a burst.
 const UNSIGNED_INTERVAL: Duration = Duration::from_millis(20);
 const UNSIGNED_BURST: u32 = 100;
 
@@ -46,7 +51,8 @@ struct State {
     answers: HashMap<[u8; 32], (Answer, Instant)>,
     keys: Arc<Vec<PublicKey>>,
     keys_read_at: Option<Instant>,
-    /// The audiences of the API server. A token for another audience was given to another service, which must not act as the Pod.
+    /// The audiences of the API server. A token for another audience was given to another service,
+    /// which must not act as the Pod.
     audiences: BTreeSet<String>,
     failed_at: Option<Instant>,
     /// When the reviews of unsigned tokens are earned back.
@@ -68,40 +74,65 @@ impl State {
     fn may_review_unsigned(&mut self, now: Instant) -> bool {
         let repaid_at = self.repaid_at.map_or(now, |at| at.max(now));
         let is_allowed = repaid_at < now + UNSIGNED_INTERVAL * UNSIGNED_BURST;
-        self.repaid_at = Some(if is_allowed { repaid_at + UNSIGNED_INTERVAL } else { repaid_at });
+        self.repaid_at = Some(if is_allowed {
+            repaid_at + UNSIGNED_INTERVAL
+        } else {
+            repaid_at
+        });
         is_allowed
     }
 
     fn is_for_api_server(&self, claims: &Value, now: u64) -> bool {
         let mut audiences = texts(&claims["aud"]).chain(claims["aud"].as_str());
-        audiences.any(|audience| self.audiences.contains(audience)) && claims["nbf"].as_u64().is_none_or(|start| start <= now + CLOCK_SKEW)
+        audiences.any(|audience| self.audiences.contains(audience))
+            && claims["nbf"]
+                .as_u64()
+                .is_none_or(|start| start <= now + CLOCK_SKEW)
     }
 }
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 fn claimed_pod(claims: &Value, now: u64) -> Result<Pod, &'static str> {
     let field = |path: &str| claims["kubernetes.io"].pointer(path)?.as_str();
-    let (Some(namespace), Some(name), Some(uid)) = (field("/namespace"), field("/pod/name"), field("/pod/uid")) else {
+    let (Some(namespace), Some(name), Some(uid)) =
+        (field("/namespace"), field("/pod/name"), field("/pod/uid"))
+    else {
         return Err("it is not bound to a Pod; use the token that the kubelet mounts");
     };
     if claims["exp"].as_u64().is_none_or(|end| end <= now) {
         return Err("it has expired");
     }
-    Ok(Pod { name: format!("{name}.{namespace}"), uid: uid.to_owned() })
+    Ok(Pod {
+        name: format!("{name}.{namespace}"),
+        uid: uid.to_owned(),
+    })
 }
 
 /// Reads the status of a TokenReview.
 fn reviewed_pod(status: &Value) -> Answer {
     if status["authenticated"] != true {
-        return Err(status["error"].as_str().unwrap_or("the API server does not accept it").to_owned());
+        return Err(status["error"]
+            .as_str()
+            .unwrap_or("the API server does not accept it")
+            .to_owned());
     }
-    let account = status["user"]["username"].as_str().and_then(|user| user.strip_prefix("system:serviceaccount:")?.split_once(':'));
-    let extra = |field: &str| status["user"]["extra"][format!("authentication.kubernetes.io/{field}")][0].as_str();
+    let account = status["user"]["username"]
+        .as_str()
+        .and_then(|user| user.strip_prefix("system:serviceaccount:")?.split_once(':'));
+    let extra = |field: &str| {
+        status["user"]["extra"][format!("authentication.kubernetes.io/{field}")][0].as_str()
+    };
     match (account, extra("pod-name"), extra("pod-uid")) {
-        (Some((namespace, _)), Some(name), Some(uid)) => Ok(Pod { name: format!("{name}.{namespace}"), uid: uid.to_owned() }),
+        (Some((namespace, _)), Some(name), Some(uid)) => Ok(Pod {
+            name: format!("{name}.{namespace}"),
+            uid: uid.to_owned(),
+        }),
         _ => Err("the API server names no Pod for it".to_owned()),
     }
 }
@@ -116,16 +147,30 @@ pub struct ServiceAccounts {
 
 impl ServiceAccounts {
     pub fn new(api: Api) -> Arc<ServiceAccounts> {
-        Arc::new(ServiceAccounts { api, state: Mutex::default(), reviews: Semaphore::new(MAX_REVIEWS), wants_keys: Notify::new() })
+        Arc::new(ServiceAccounts {
+            api,
+            state: Mutex::default(),
+            reviews: Semaphore::new(MAX_REVIEWS),
+            wants_keys: Notify::new(),
+        })
     }
 
-    /// Reads the cluster's public keys at once, and again when a new token finds them old or lacking. It never returns.
+    /// Reads the cluster's public keys at once, and again when a new token finds them old or
+    /// lacking. It never returns.
     pub async fn follow_keys(self: Arc<Self>) {
         loop {
             match self.read_keys().await {
                 Ok(()) => {}
-                Err(error @ ApiError::Status { code: 403 | 404, .. }) => {
-                    tracing::warn!(%error, "cannot read the cluster's public keys, so Pods cannot connect while the API server is down");
+                Err(
+                    error @ ApiError::Status {
+                        code: 403 | 404, ..
+                    },
+                ) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot read the cluster's public keys, so Pods cannot connect while the \
+                         API server is down"
+                    );
                 }
                 Err(_) => {
                     sleep(RETRY_AFTER).await;
@@ -138,31 +183,58 @@ impl ServiceAccounts {
     }
 
     async fn read_keys(&self) -> Result<(), ApiError> {
-        let (discovery, set) = (self.api.get_path("/.well-known/openid-configuration").await?, self.api.get_path("/openid/v1/jwks").await?);
+        let (discovery, set) = (
+            self.api
+                .get_path("/.well-known/openid-configuration")
+                .await?,
+            self.api.get_path("/openid/v1/jwks").await?,
+        );
         let mut state = self.state.lock();
-        state.keys = Arc::new(set["keys"].as_array().into_iter().flatten().filter_map(PublicKey::from_jwk).collect());
+        state.keys = Arc::new(
+            set["keys"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(PublicKey::from_jwk)
+                .collect(),
+        );
         state.keys_read_at = Some(Instant::now());
         // The issuer is the default audience. The first review names the real ones.
         if state.audiences.is_empty() {
-            state.audiences.extend(discovery["issuer"].as_str().map(str::to_owned));
+            state
+                .audiences
+                .extend(discovery["issuer"].as_str().map(str::to_owned));
         }
         Ok(())
     }
 
     async fn review(&self, token: &str) -> Result<Answer, ApiError> {
         let _permit = self.reviews.acquire().await;
-        let request = json!({"apiVersion": TOKEN_REVIEWS.api_version, "kind": TOKEN_REVIEWS.kind, "spec": {"token": token}});
+        let request = json!({
+            "apiVersion": TOKEN_REVIEWS.api_version,
+            "kind": TOKEN_REVIEWS.kind,
+            "spec": {"token": token},
+        });
         let review = self.api.create(TOKEN_REVIEWS, "", &request).await?;
         let answer = reviewed_pod(&review["status"]);
         if answer.is_ok() {
-            self.state.lock().audiences.extend(texts(&review["status"]["audiences"]).map(str::to_owned));
+            self.state
+                .lock()
+                .audiences
+                .extend(texts(&review["status"]["audiences"]).map(str::to_owned));
         }
         Ok(answer)
     }
 
-    /// Reviews a token that the keys have verified. The result is `None` if the API server does not answer in time, or has just failed to.
+    /// Reviews a token that the keys have verified. The result is `None` if the API server does not
+    /// answer in time, or has just failed to.
     async fn review_if_possible(&self, token: &str) -> Option<Answer> {
-        if self.state.lock().failed_at.is_some_and(|at| at.elapsed() < RETRY_AFTER) {
+        if self
+            .state
+            .lock()
+            .failed_at
+            .is_some_and(|at| at.elapsed() < RETRY_AFTER)
+        {
             return None;
         }
         let error = match timeout(SHORT_TIMEOUT, self.review(token)).await {
@@ -170,8 +242,18 @@ impl ServiceAccounts {
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {SHORT_TIMEOUT:?}"),
         };
-        if self.state.lock().failed_at.replace(Instant::now()).is_none_or(|at| at.elapsed() >= RETRY_AFTER) {
-            tracing::warn!(error, "a TokenReview failed, so the tokens of Pods are verified with the cluster's public keys");
+        if self
+            .state
+            .lock()
+            .failed_at
+            .replace(Instant::now())
+            .is_none_or(|at| at.elapsed() >= RETRY_AFTER)
+        {
+            tracing::warn!(
+                error,
+                "a TokenReview failed, so the tokens of Pods are verified with the cluster's \
+                 public keys"
+            );
         }
         None
     }
@@ -180,15 +262,32 @@ impl ServiceAccounts {
 #[async_trait]
 impl PodAuthenticator for ServiceAccounts {
     async fn verify(&self, token: &str) -> Result<Pod, AuthError> {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let (claims, hash) = (unverified_claims(token).unwrap_or_default(), ikada_pki::sha256(token.as_bytes()));
-        let claimed = claimed_pod(&claims, now).map_err(|reason| AuthError::ServiceAccount(reason.to_owned()))?;
+        let now = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs();
+        let (claims, hash) = (
+            unverified_claims(token).unwrap_or_default(),
+            ikada_pki::sha256(token.as_bytes()),
+        );
+        let claimed = claimed_pod(&claims, now)
+            .map_err(|reason| AuthError::ServiceAccount(reason.to_owned()))?;
         let (keys, are_old, is_for_api_server) = {
             let state = self.state.lock();
-            if let Some((answer, _)) = state.answers.get(&hash).filter(|(_, until)| *until > Instant::now()) {
+            if let Some((answer, _)) = state
+                .answers
+                .get(&hash)
+                .filter(|(_, until)| *until > Instant::now())
+            {
                 return answer.clone().map_err(AuthError::ServiceAccount);
             }
-            (state.keys.clone(), state.keys_read_at.is_none_or(|at| at.elapsed() > ACCEPTED_FOR), state.is_for_api_server(&claims, now))
+            (
+                state.keys.clone(),
+                state
+                    .keys_read_at
+                    .is_none_or(|at| at.elapsed() > ACCEPTED_FOR),
+                state.is_for_api_server(&claims, now),
+            )
         };
         let is_signed = signed_claims(token, &keys).is_ok();
         if are_old || !is_signed {
@@ -197,11 +296,19 @@ impl PodAuthenticator for ServiceAccounts {
         let reviewed = if is_signed && is_for_api_server {
             self.review_if_possible(token).await
         } else if is_signed || self.state.lock().may_review_unsigned(Instant::now()) {
-            Some(self.review(token).await.map_err(|error| AuthError::ApiServer(error.to_string()))?)
+            Some(
+                self.review(token)
+                    .await
+                    .map_err(|error| AuthError::ApiServer(error.to_string()))?,
+            )
         } else {
             return Err(AuthError::Overloaded);
         };
-        let lifetime = if matches!(reviewed, Some(Ok(_))) { ACCEPTED_FOR } else { RETRY_AFTER };
+        let lifetime = if matches!(reviewed, Some(Ok(_))) {
+            ACCEPTED_FOR
+        } else {
+            RETRY_AFTER
+        };
         let answer = reviewed.unwrap_or(Ok(claimed));
         self.state.lock().remember(hash, answer.clone(), lifetime);
         answer.map_err(AuthError::ServiceAccount)
@@ -214,11 +321,24 @@ mod tests {
 
     #[test]
     fn only_a_current_token_of_a_pod_for_the_api_server_can_count_without_a_review() {
-        let state = State { audiences: BTreeSet::from(["api".to_owned()]), ..State::default() };
+        let state = State {
+            audiences: BTreeSet::from(["api".to_owned()]),
+            ..State::default()
+        };
         let counts = |field: &str, value: Value| {
-            let mut claims = json!({"aud": ["api"], "nbf": 900, "exp": 1100, "kubernetes.io": {"namespace": "a", "pod": {"name": "b", "uid": "1"}}});
+            let mut claims = json!({
+                "aud": ["api"],
+                "nbf": 900,
+                "exp": 1100,
+                "kubernetes.io": {"namespace": "a", "pod": {"name": "b", "uid": "1"}},
+            });
             claims[field] = value;
-            claimed_pod(&claims, 1000) == Ok(Pod { name: "b.a".into(), uid: "1".into() }) && state.is_for_api_server(&claims, 1000)
+            claimed_pod(&claims, 1000)
+                == Ok(Pod {
+                    name: "b.a".into(),
+                    uid: "1".into(),
+                })
+                && state.is_for_api_server(&claims, 1000)
         };
         assert!(counts("aud", json!(["vault", "api"])) && counts("aud", json!("api")));
         for (field, value) in [
@@ -236,6 +356,9 @@ mod tests {
     fn unsigned_tokens_get_a_limited_rate_of_reviews() {
         let (mut state, now) = (State::default(), Instant::now());
         let mut allowed = |at: Instant| (0..1000).filter(|_| state.may_review_unsigned(at)).count();
-        assert_eq!((allowed(now), allowed(now + Duration::from_secs(1))), (100, 50));
+        assert_eq!(
+            (allowed(now), allowed(now + Duration::from_secs(1))),
+            (100, 50)
+        );
     }
 }

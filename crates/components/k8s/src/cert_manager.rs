@@ -1,4 +1,5 @@
-//! Makes the CertificateRequests of the CA backend `certmanager`. Each is deleted once it has been read.
+//! Makes the CertificateRequests of the CA backend `certmanager`. Each is deleted once it has been
+//! read.
 
 use crate::{Api, ApiError, Collection};
 use ikada_issuers::{
@@ -13,11 +14,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-const REQUESTS: Collection = Collection::new("cert-manager.io/v1", "CertificateRequest", "certificaterequests");
+const REQUESTS: Collection = Collection::new(
+    "cert-manager.io/v1",
+    "CertificateRequest",
+    "certificaterequests",
+);
 const LABEL: &str = "ikada.io/certificate-request";
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// A node looks this often for requests that a crash has left, while it makes some. No node waits for one that is this old.
+/// A node looks this often for requests that a crash has left, while it makes some. No node waits
+/// for one that is this old.
 const ABANDONED: Duration = Duration::from_secs(600);
 
 struct Client {
@@ -28,7 +34,11 @@ struct Client {
 
 /// Lets the external CAs of this process use the cluster. It makes no call.
 pub fn install(api: Api, system_namespace: &str) {
-    ikada_issuers::cert_manager::install(Arc::new(Client { api, namespace: system_namespace.to_owned(), swept: Mutex::default() }));
+    ikada_issuers::cert_manager::install(Arc::new(Client {
+        api,
+        namespace: system_namespace.to_owned(),
+        swept: Mutex::default(),
+    }));
 }
 
 /// Deletes a request when it is dropped, as it is at the caller's deadline.
@@ -42,9 +52,17 @@ struct Pending<'a> {
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         if let Some(reason) = &self.waits_for {
-            tracing::warn!(request = self.name, reason, "cert-manager has not finished a CertificateRequest");
+            tracing::warn!(
+                request = self.name,
+                reason,
+                "cert-manager has not finished a CertificateRequest"
+            );
         }
-        let (api, namespace, name) = (self.client.api.clone(), self.client.namespace.clone(), self.name.clone());
+        let (api, namespace, name) = (
+            self.client.api.clone(),
+            self.client.namespace.clone(),
+            self.name.clone(),
+        );
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { api.delete(REQUESTS, &namespace, &name).await });
         }
@@ -54,9 +72,18 @@ impl Drop for Pending<'_> {
 async fn sweep(api: Api, namespace: String) -> Result<(), ApiError> {
     for request in api.list(REQUESTS, &namespace, LABEL).await? {
         let metadata = &request["metadata"];
-        let created = metadata["creationTimestamp"].as_str().and_then(|time| Timestamp::parse(time).ok());
-        if created.is_some_and(|created| now().seconds() - created.seconds() > ABANDONED.as_secs().cast_signed()) {
-            api.delete(REQUESTS, &namespace, metadata["name"].as_str().unwrap_or_default()).await?;
+        let created = metadata["creationTimestamp"]
+            .as_str()
+            .and_then(|time| Timestamp::parse(time).ok());
+        if created.is_some_and(|created| {
+            now().seconds() - created.seconds() > ABANDONED.as_secs().cast_signed()
+        }) {
+            api.delete(
+                REQUESTS,
+                &namespace,
+                metadata["name"].as_str().unwrap_or_default(),
+            )
+            .await?;
         }
     }
     Ok(())
@@ -64,8 +91,13 @@ async fn sweep(api: Api, namespace: String) -> Result<(), ApiError> {
 
 fn failure(error: ApiError) -> IssueError {
     match error {
-        ApiError::Status { code: 404, .. } => IssueError::Unavailable("the cluster has no CertificateRequests: install cert-manager".to_owned()),
-        ApiError::Status { code: 400 | 406 | 422, .. } => IssueError::Refused(error.to_string()),
+        ApiError::Status { code: 404, .. } => IssueError::Unavailable(
+            "the cluster has no CertificateRequests: install cert-manager".to_owned(),
+        ),
+        ApiError::Status {
+            code: 400 | 406 | 422,
+            ..
+        } => IssueError::Refused(error.to_string()),
         _ => IssueError::Unavailable(error.to_string()),
     }
 }
@@ -87,17 +119,41 @@ impl Requests for Client {
         if self.is_sweep_due() {
             tokio::spawn(sweep(self.api.clone(), self.namespace.clone()));
         }
-        // The name is chosen here, so that the request is deleted also if the answer to its creation is lost.
-        let mut pending = Pending { client: self, name: format!("ikada-{:016x}", rand::random::<u64>()), waits_for: None };
+        // The name is chosen here, so that the request is deleted also if the answer to its
+        // creation is lost.
+        let mut pending = Pending {
+            client: self,
+            name: format!("ikada-{:016x}", rand::random::<u64>()),
+            waits_for: None,
+        };
         let metadata = json!({"name": pending.name, "labels": {LABEL: "true"}});
-        let request = json!({"apiVersion": REQUESTS.api_version, "kind": REQUESTS.kind, "metadata": metadata, "spec": spec});
-        let (mut request, mut pause) = (self.api.create(REQUESTS, &self.namespace, &request).await.map_err(failure)?, FIRST_PAUSE);
+        let request = json!({
+            "apiVersion": REQUESTS.api_version,
+            "kind": REQUESTS.kind,
+            "metadata": metadata,
+            "spec": spec,
+        });
+        let (mut request, mut pause) = (
+            self.api
+                .create(REQUESTS, &self.namespace, &request)
+                .await
+                .map_err(failure)?,
+            FIRST_PAUSE,
+        );
         while !is_final(&request["status"]) {
             pending.waits_for = Some(pending_reason(&request["status"]));
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
-            let found = self.api.get(REQUESTS, &self.namespace, &pending.name).await.map_err(failure)?;
-            request = found.ok_or_else(|| IssueError::Unavailable("the CertificateRequest was deleted before it was signed".to_owned()))?;
+            let found = self
+                .api
+                .get(REQUESTS, &self.namespace, &pending.name)
+                .await
+                .map_err(failure)?;
+            request = found.ok_or_else(|| {
+                IssueError::Unavailable(
+                    "the CertificateRequest was deleted before it was signed".to_owned(),
+                )
+            })?;
         }
         pending.waits_for = None;
         Ok(request["status"].clone())

@@ -1,4 +1,5 @@
-//! Creates the default Mesh, and the default policies of each Mesh, as custom resources. Each is created once, and is the user's from then on.
+//! Creates the default Mesh, and the default policies of each Mesh, as custom resources. Each is
+//! created once, and is the user's from then on.
 
 use crate::{
     api::ApiError,
@@ -14,43 +15,93 @@ use serde_json::{Value, json};
 const DEFAULT: &str = "default";
 
 fn unless_it_exists(created: Result<Value, ApiError>) -> Result<(), ApiError> {
-    created.map(drop).or_else(|error| if error.is(409) { Ok(()) } else { Err(error) })
+    created
+        .map(drop)
+        .or_else(|error| if error.is(409) { Ok(()) } else { Err(error) })
 }
 
 async fn create_mesh(leader: &Leader) -> Result<(), String> {
-    leader.until(|guard| guard.is_open() && guard.has_policies).await;
+    leader
+        .until(|guard| guard.is_open() && guard.has_policies)
+        .await;
     let (runtime, world) = (&leader.runtime, leader.runtime.store.world());
-    let Some(mut record) = Record::of(&world).filter(|record| !record.has_default_mesh) else { return Ok(()) };
+    let Some(mut record) = Record::of(&world).filter(|record| !record.has_default_mesh) else {
+        return Ok(());
+    };
     if runtime.creates_default_mesh && world.mesh(DEFAULT).is_none() {
-        let mesh = json!({"apiVersion": API_VERSION, "kind": MESHES.kind, "metadata": {"name": DEFAULT}, "spec": {}});
-        unless_it_exists(runtime.api.create(MESHES, "", &mesh).await).map_err(|error| error.to_string())?;
+        let mesh = json!({
+            "apiVersion": API_VERSION,
+            "kind": MESHES.kind,
+            "metadata": {"name": DEFAULT},
+            "spec": {},
+        });
+        unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)
+            .map_err(|error| error.to_string())?;
     }
     record.has_default_mesh = true;
-    record.write(&*runtime.store).await.map_err(|error| error.to_string())
+    record
+        .write(&*runtime.store)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 fn lacks_policies(leader: &Leader, mesh: &Value) -> bool {
-    !mesh.is_null() && mesh["metadata"]["annotations"][DEFAULTS_GENERATED] != "true" && !is_copy(&leader.zone, mesh)
+    !mesh.is_null()
+        && mesh["metadata"]["annotations"][DEFAULTS_GENERATED] != "true"
+        && !is_copy(&leader.zone, mesh)
 }
 
 async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
     leader.until(Guard::is_open).await;
     let api = &leader.runtime.api;
     // The watch may be behind, and a policy that its user has deleted since must not come back.
-    let Some(mesh) = api.get(MESHES, "", name).await?.filter(|mesh| lacks_policies(leader, mesh)) else { return Ok(()) };
+    let Some(mesh) = api
+        .get(MESHES, "", name)
+        .await?
+        .filter(|mesh| lacks_policies(leader, mesh))
+    else {
+        return Ok(());
+    };
     for mut policy in default_policies(&leader.zone, &mesh) {
-        let Some((kind, collection)) = key_of(&policy).and_then(|key| Some((key.kind, collection(key.kind)?))) else { continue };
+        let Some((kind, collection)) =
+            key_of(&policy).and_then(|key| Some((key.kind, collection(key.kind)?)))
+        else {
+            continue;
+        };
         // A mesh that the zone had before it served this cluster has them already.
-        if leader.runtime.store.world().find(kind, name, meta(&policy, "name")).is_some() {
+        if leader
+            .runtime
+            .store
+            .world()
+            .find(kind, name, meta(&policy, "name"))
+            .is_some()
+        {
             continue;
         }
-        policy["metadata"]["ownerReferences"] = json!([{"apiVersion": API_VERSION, "kind": MESHES.kind, "name": name, "uid": meta(&mesh, "uid")}]);
-        match unless_it_exists(api.create(collection, meta(&policy, "namespace"), &policy).await) {
-            Err(error) if error.is(422) => tracing::warn!(mesh = name, %error, "a default policy was not created"),
+        policy["metadata"]["ownerReferences"] = json!([{
+            "apiVersion": API_VERSION,
+            "kind": MESHES.kind,
+            "name": name,
+            "uid": meta(&mesh, "uid"),
+        }]);
+        match unless_it_exists(
+            api.create(collection, meta(&policy, "namespace"), &policy)
+                .await,
+        ) {
+            Err(error) if error.is(422) => {
+                tracing::warn!(mesh = name, %error, "a default policy was not created")
+            }
             other => other?,
         }
     }
-    api.merge(MESHES, "", name, &json!({"metadata": {"annotations": {DEFAULTS_GENERATED: "true"}}})).await.map(drop)
+    api.merge(
+        MESHES,
+        "",
+        name,
+        &json!({"metadata": {"annotations": {DEFAULTS_GENERATED: "true"}}}),
+    )
+    .await
+    .map(drop)
 }
 
 pub async fn run(leader: &Leader) {
@@ -68,7 +119,10 @@ pub async fn run(leader: &Leader) {
             _ => continue,
         };
         for mesh in meshes.iter().filter(|mesh| lacks_policies(leader, mesh)) {
-            retry("create the default policies", || create_policies(leader, meta(mesh, "name"))).await;
+            retry("create the default policies", || {
+                create_policies(leader, meta(mesh, "name"))
+            })
+            .await;
         }
     }
 }

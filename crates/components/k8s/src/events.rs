@@ -1,4 +1,5 @@
-//! Writes Events of type Warning. Nobody waits for them, and those that exceed the queue or fail are only logged.
+//! Writes Events of type Warning. Nobody waits for them, and those that exceed the queue or fail
+//! are only logged.
 
 use crate::{
     api::{Api, EVENTS},
@@ -25,7 +26,10 @@ impl Events {
         let (sender, mut receiver) = channel::<Value>(QUEUE);
         tokio::spawn(async move {
             while let Some(event) = receiver.recv().await.filter(|_| !receiver.is_closed()) {
-                if let Err(error) = api.create(EVENTS, crate::object::meta(&event, "namespace"), &event).await {
+                if let Err(error) = api
+                    .create(EVENTS, crate::object::meta(&event, "namespace"), &event)
+                    .await
+                {
                     tracing::debug!(%error, "an Event was not written");
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -36,15 +40,38 @@ impl Events {
 
     pub fn warn(&self, Reference { id, uid }: &Reference, reason: &str, message: &str) {
         let message = shortened(message);
-        tracing::warn!(kind = id.collection.kind, namespace = id.namespace, name = id.name, reason, "{message}");
+        tracing::warn!(
+            kind = id.collection.kind,
+            namespace = id.namespace,
+            name = id.name,
+            reason,
+            "{message}"
+        );
         let now = ikada_model::now().to_string();
         // Kubernetes keeps the Events of cluster-scoped objects in `default`.
-        let namespace = if id.namespace.is_empty() { "default" } else { &id.namespace };
+        let namespace = if id.namespace.is_empty() {
+            "default"
+        } else {
+            &id.namespace
+        };
         let event = json!({
-            "apiVersion": "v1", "kind": "Event", "type": "Warning", "reason": reason, "message": message,
+            "apiVersion": "v1",
+            "kind": "Event",
+            "type": "Warning",
+            "reason": reason,
+            "message": message,
             "metadata": {"generateName": "ikada-", "namespace": namespace},
-            "involvedObject": {"apiVersion": id.collection.api_version, "kind": id.collection.kind, "namespace": id.namespace, "name": id.name, "uid": uid},
-            "source": {"component": "ikada-cp"}, "firstTimestamp": now, "lastTimestamp": now, "count": 1,
+            "involvedObject": {
+                "apiVersion": id.collection.api_version,
+                "kind": id.collection.kind,
+                "namespace": id.namespace,
+                "name": id.name,
+                "uid": uid,
+            },
+            "source": {"component": "ikada-cp"},
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "count": 1,
         });
         self.0.try_send(event).ok();
     }

@@ -1,4 +1,5 @@
-//! Deploys MeshGatewayInstances and serves Gateway API. It makes the cluster follow the plans of `ikada-k8s-gateway`.
+//! Deploys MeshGatewayInstances and serves Gateway API. It makes the cluster follow the plans of
+//! `ikada-k8s-gateway`.
 
 use crate::{
     api::{ApiError, Collection},
@@ -22,13 +23,22 @@ use tokio::time::{Instant, sleep_until};
 const BATCH: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-pub const DISABLED: &str =
-    "this MeshGatewayInstance has no effect until you set the chart's gateways.enabled, or runtime.kubernetes.deployGateways on VMs";
+pub const DISABLED: &str = "this MeshGatewayInstance has no effect until you set the chart's \
+                            gateways.enabled, or runtime.kubernetes.deployGateways on VMs";
 
-/// Two watches follow Secrets, so one has a kind of its own. Only the plural is sent to the API server.
+/// Two watches follow Secrets, so one has a kind of its own. Only the plural is sent to the API
+/// server.
 fn collection(of: Type) -> Collection {
     let (api_version, kind, plural) = of.names();
-    Collection::new(api_version, if of == Type::Certificate { "Secret of type kubernetes.io/tls" } else { kind }, plural)
+    Collection::new(
+        api_version,
+        if of == Type::Certificate {
+            "Secret of type kubernetes.io/tls"
+        } else {
+            kind
+        },
+        plural,
+    )
 }
 
 fn watch_of(of: Type, system_namespace: &str) -> Watch {
@@ -38,12 +48,18 @@ fn watch_of(of: Type, system_namespace: &str) -> Watch {
         Type::MeshRoute => (system_namespace, String::new()),
         _ => ("", String::new()),
     };
-    Watch { collection: collection(of), namespace: namespace.to_owned(), fields }
+    Watch {
+        collection: collection(of),
+        namespace: namespace.to_owned(),
+        fields,
+    }
 }
 
 /// A value that changes whenever somebody changes what was applied.
 fn version(object: &Value) -> &Value {
-    object["metadata"].get("generation").unwrap_or(&object["metadata"]["resourceVersion"])
+    object["metadata"]
+        .get("generation")
+        .unwrap_or(&object["metadata"]["resourceVersion"])
 }
 
 #[derive(Default)]
@@ -71,7 +87,10 @@ impl Controller {
             Update::Missing => drop(self.lists.insert(of, None)),
             Update::Failed(error) => {
                 if self.errors.insert(error.clone()) {
-                    tracing::warn!(kind = collection(of).kind, "a watch for gateways has failed: {error}");
+                    tracing::warn!(
+                        kind = collection(of).kind,
+                        "a watch for gateways has failed: {error}"
+                    );
                 }
                 return false;
             }
@@ -81,15 +100,36 @@ impl Controller {
 
     /// Returns `None` unless every list has come, and from the zone's own cluster.
     async fn plan(&mut self, leader: &Leader) -> Option<Plan> {
-        let (world, zone, injector) = (leader.runtime.store.world(), leader.zone.clone(), leader.runtime.injector()?);
+        let (world, zone, injector) = (
+            leader.runtime.store.world(),
+            leader.zone.clone(),
+            leader.runtime.injector()?,
+        );
         let known = Record::of(&world)?.uid;
-        if self.lists.len() < Type::ALL.len() || self.lists.values().flatten().any(|cluster| *cluster != known) {
+        if self.lists.len() < Type::ALL.len()
+            || self
+                .lists
+                .values()
+                .flatten()
+                .any(|cluster| *cluster != known)
+        {
             return None;
         }
         let objects = std::mem::take(&mut self.objects);
         let planning = tokio::task::spawn_blocking(move || {
-            let container = |mesh: &str, annotations: &BTreeMap<String, String>| injector.proxy_container(mesh, annotations);
-            (plan(Input { zone: &zone, objects: &objects, world: &world, container: &container, now: ikada_model::now() }), objects)
+            let container = |mesh: &str, annotations: &BTreeMap<String, String>| {
+                injector.proxy_container(mesh, annotations)
+            };
+            (
+                plan(Input {
+                    zone: &zone,
+                    objects: &objects,
+                    world: &world,
+                    container: &container,
+                    now: ikada_model::now(),
+                }),
+                objects,
+            )
         });
         // After a panic the objects are lost, and an empty cluster must not be planned for.
         let (plan, objects) = planning.await.inspect_err(|_| self.lists.clear()).ok()?;
@@ -97,18 +137,27 @@ impl Controller {
         Some(plan)
     }
 
-    /// Writes what differs, and returns the failures. One object that is refused does not hold up the others.
+    /// Writes what differs, and returns the failures. One object that is refused does not hold up
+    /// the others.
     async fn carry_out(&mut self, leader: &Leader, plan: Plan) -> Vec<(Id, ApiError)> {
         let (api, mut failures) = (&leader.runtime.api, Vec::new());
         self.applied.retain(|id, _| plan.wanted.contains_key(id));
         for (id, wanted) in plan.wanted {
             let stored = self.objects.get(&id).map(version);
-            if self.applied.get(&id).is_some_and(|(object, version)| *object == wanted && Some(version) == stored) {
+            if self
+                .applied
+                .get(&id)
+                .is_some_and(|(object, version)| *object == wanted && Some(version) == stored)
+            {
                 continue;
             }
-            match api.apply(collection(id.of), &id.namespace, &id.name, &wanted).await {
+            match api
+                .apply(collection(id.of), &id.namespace, &id.name, &wanted)
+                .await
+            {
                 Ok(object) => {
-                    self.applied.insert(id.clone(), (wanted, version(&object).clone()));
+                    self.applied
+                        .insert(id.clone(), (wanted, version(&object).clone()));
                     self.objects.apply(id.of, object);
                 }
                 Err(error @ ApiError::Unreachable(_)) => return vec![(id, error)],
@@ -123,13 +172,30 @@ impl Controller {
         }
         let patch = |(id, status): (Id, Value)| {
             // Other controllers have entries in the status of a route.
-            let patch =
-                json!({"metadata": {"resourceVersion": self.objects.get(&id).map(|object| meta(object, "resourceVersion"))}, "status": status});
+            let patch = json!({
+                "metadata": {
+                    "resourceVersion": self.objects.get(&id).map(
+                        |object| meta(object, "resourceVersion")
+                    ),
+                },
+                "status": status,
+            });
             (id, patch)
         };
         let patches: Vec<(Id, Value)> = plan.statuses.into_iter().map(patch).collect();
-        let write = |(id, patch): (Id, Value)| async move { (api.merge_status(collection(id.of), &id.namespace, &id.name, &patch).await, id) };
-        for (written, id) in futures::stream::iter(patches).map(write).buffer_unordered(8).collect::<Vec<_>>().await {
+        let write = |(id, patch): (Id, Value)| async move {
+            (
+                api.merge_status(collection(id.of), &id.namespace, &id.name, &patch)
+                    .await,
+                id,
+            )
+        };
+        for (written, id) in futures::stream::iter(patches)
+            .map(write)
+            .buffer_unordered(8)
+            .collect::<Vec<_>>()
+            .await
+        {
             match written {
                 Ok(object) => drop(self.objects.apply(id.of, object)),
                 // The watch brings the newer object, or its deletion.
@@ -140,16 +206,28 @@ impl Controller {
         failures
     }
 
-    /// Reports each failure once, as an Event of the MeshGatewayInstance if it is about that one's objects.
+    /// Reports each failure once, as an Event of the MeshGatewayInstance if it is about that one's
+    /// objects.
     fn report(&mut self, leader: &Leader, failures: &[(Id, ApiError)]) {
         let mut errors = BTreeSet::new();
         for (id, error) in failures {
-            let message = format!("cannot write the {} {}/{}: {error}", collection(id.of).kind, id.namespace, id.name);
-            let instance = self.objects.get(&Id { of: Type::Instance, ..id.clone() });
+            let message = format!(
+                "cannot write the {} {}/{}: {error}",
+                collection(id.of).kind,
+                id.namespace,
+                id.name
+            );
+            let instance = self.objects.get(&Id {
+                of: Type::Instance,
+                ..id.clone()
+            });
             match instance.filter(|_| matches!(id.of, Type::Service | Type::Deployment)) {
                 _ if self.errors.contains(&message) => {}
                 Some(object) => {
-                    let reference = Reference { id: ObjectId::of(collection(Type::Instance), object), uid: meta(object, "uid").to_owned() };
+                    let reference = Reference {
+                        id: ObjectId::of(collection(Type::Instance), object),
+                        uid: meta(object, "uid").to_owned(),
+                    };
                     leader.events.warn(&reference, "FailedToDeploy", &message);
                 }
                 None => tracing::warn!("{message}"),
@@ -163,7 +241,10 @@ impl Controller {
 /// Gives each MeshGatewayInstance one Event. No webhook has warned of those that Kuma has left.
 async fn warn_instances(leader: &Leader) {
     let of = collection(Type::Instance);
-    let (mut updates, mut warned) = (watch::start(&leader.runtime.api, [Watch::all(of)]), BTreeSet::new());
+    let (mut updates, mut warned) = (
+        watch::start(&leader.runtime.api, [Watch::all(of)]),
+        BTreeSet::new(),
+    );
     while let Some((_, update)) = updates.recv().await {
         leader.until(Guard::is_open).await;
         let objects = match update {
@@ -175,8 +256,13 @@ async fn warn_instances(leader: &Leader) {
             }
             Update::Missing | Update::Failed(_) => continue,
         };
-        for object in objects.iter().filter(|object| warned.insert(meta(object, "uid").to_owned())) {
-            leader.events.warn(&Reference::of(of, object), "GatewaysDisabled", DISABLED);
+        for object in objects
+            .iter()
+            .filter(|object| warned.insert(meta(object, "uid").to_owned()))
+        {
+            leader
+                .events
+                .warn(&Reference::of(of, object), "GatewaysDisabled", DISABLED);
         }
     }
 }
@@ -186,7 +272,10 @@ pub async fn run(leader: &Leader) {
     if !runtime.deploys_gateways() {
         return warn_instances(leader).await;
     }
-    let mut updates = watch::start(&runtime.api, Type::ALL.map(|of| watch_of(of, &leader.zone.system_namespace)));
+    let mut updates = watch::start(
+        &runtime.api,
+        Type::ALL.map(|of| watch_of(of, &leader.zone.system_namespace)),
+    );
     let (mut changes, mut controller) = (runtime.store.subscribe(), Controller::default());
     let (mut due, mut backoff) = (None::<Instant>, FIRST_BACKOFF);
     loop {
@@ -196,7 +285,10 @@ pub async fn run(leader: &Leader) {
                 Type::ALL.into_iter().find(|of| collection(*of) == from).is_some_and(|of| controller.observe(of, update))
             }
             set = changes.recv() => {
-                set.ok().is_none_or(|set| set.policy.iter().filter_map(|change| change.key()).any(|key| matches!(key.kind, Kind::Mesh | Kind::MeshGateway)))
+                set.ok().is_none_or(|set| set.policy.iter().filter_map(|change| change.key()).any(|key| matches!(
+                    key.kind,
+                    Kind::Mesh | Kind::MeshGateway
+                )))
             }
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                 leader.until(Guard::is_open).await;

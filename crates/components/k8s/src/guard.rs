@@ -1,6 +1,8 @@
-//! Decides whether the leader may act on what it has listed: every list is complete, and all come from the cluster that the zone knows.
+//! Decides whether the leader may act on what it has listed: every list is complete, and all come
+//! from the cluster that the zone knows.
 //!
-//! An empty list from another cluster would otherwise delete every policy, and its Mesh would replace this zone's.
+//! An empty list from another cluster would otherwise delete every policy, and its Mesh would
+//! replace this zone's.
 
 use crate::{
     api::{Collection, NAMESPACES},
@@ -13,7 +15,8 @@ use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator, World};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// An annotation of the system namespace. Its value is the uid of the cluster that this one may replace.
+/// An annotation of the system namespace. Its value is the uid of the cluster that this one may
+/// replace.
 pub const REPLACES_CLUSTER: &str = "ikada.io/replaces-cluster";
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -36,13 +39,25 @@ impl Record {
 
     pub fn of(world: &World) -> Option<Record> {
         let stored = world.get(&Record::key())?;
-        Some(Record { version: Some(stored.version), ..serde_json::from_str(stored.spec.text()).unwrap_or_default() })
+        Some(Record {
+            version: Some(stored.version),
+            ..serde_json::from_str(stored.spec.text()).unwrap_or_default()
+        })
     }
 
     pub async fn write(&self, store: &dyn Replicator) -> Result<(), ProposeError> {
         let spec = Json::from_value(&serde_json::to_value(self).unwrap_or_default());
-        let put = Put { expect: self.version.map_or(Expect::Absent, Expect::Version), ..Put::new(Record::key(), Labels::new(), spec) };
-        store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await.map(drop)
+        let put = Put {
+            expect: self.version.map_or(Expect::Absent, Expect::Version),
+            ..Put::new(Record::key(), Labels::new(), spec)
+        };
+        store
+            .propose(Command {
+                id: store.new_id(),
+                ops: vec![Op::Put(put)],
+            })
+            .await
+            .map(drop)
     }
 }
 
@@ -50,7 +65,8 @@ impl Record {
 enum List {
     #[default]
     Pending,
-    /// The cluster lacks the kind. Nothing of it is deleted, and the other kinds do not wait for it.
+    /// The cluster lacks the kind. Nothing of it is deleted, and the other kinds do not wait for
+    /// it.
     Missing,
     /// It came from the cluster with this uid.
     Complete(String),
@@ -67,13 +83,17 @@ pub struct Guard {
     pub replaces: Option<String>,
     /// Why the listed cluster is not accepted.
     pub held: Option<String>,
-    /// The custom resources have been taken in once. Proxies must not get Dataplanes before their policies.
+    /// The custom resources have been taken in once. Proxies must not get Dataplanes before their
+    /// policies.
     pub has_policies: bool,
 }
 
 impl Guard {
     pub fn new(collections: impl Iterator<Item = Collection>) -> Guard {
-        Guard { lists: collections.map(|c| (c, List::Pending)).collect(), ..Guard::default() }
+        Guard {
+            lists: collections.map(|c| (c, List::Pending)).collect(),
+            ..Guard::default()
+        }
     }
 
     /// Marks a list as incomplete while its source takes in a new one.
@@ -81,20 +101,28 @@ impl Guard {
         self.lists.insert(collection, List::Pending);
     }
 
-    /// A failed watch keeps its last list, so that one kind cannot stop the endpoints of all services.
+    /// A failed watch keeps its last list, so that one kind cannot stop the endpoints of all
+    /// services.
     pub fn observe(&mut self, collection: Collection, update: &Update) {
         match update {
             Update::Listed { cluster, .. } => {
                 self.errors.remove(&collection);
-                self.lists.insert(collection, List::Complete(cluster.clone()));
+                self.lists
+                    .insert(collection, List::Complete(cluster.clone()));
             }
             Update::Missing => {
-                self.errors.insert(collection, "the cluster lacks its CustomResourceDefinition".to_owned());
+                self.errors.insert(
+                    collection,
+                    "the cluster lacks its CustomResourceDefinition".to_owned(),
+                );
                 self.lists.insert(collection, List::Missing);
             }
             Update::Failed(error) => {
                 if !self.errors.values().any(|known| known == error) {
-                    tracing::warn!(kind = collection.kind, "a watch has failed, and the store keeps what it has: {error}");
+                    tracing::warn!(
+                        kind = collection.kind,
+                        "a watch has failed, and the store keeps what it has: {error}"
+                    );
                 }
                 self.errors.insert(collection, error.clone());
             }
@@ -104,8 +132,12 @@ impl Guard {
 
     /// The cluster that all lists come from.
     fn listed_cluster(&self) -> Option<&str> {
-        let Some(List::Complete(uid)) = self.lists.get(&NAMESPACES) else { return None };
-        let agrees = |list: &List| matches!(list, List::Complete(other) if other == uid) || *list == List::Missing;
+        let Some(List::Complete(uid)) = self.lists.get(&NAMESPACES) else {
+            return None;
+        };
+        let agrees = |list: &List| {
+            matches!(list, List::Complete(other) if other == uid) || *list == List::Missing
+        };
         self.lists.values().all(agrees).then_some(uid)
     }
 
@@ -123,8 +155,16 @@ impl Guard {
 
     /// The kinds that are not being followed, each with the reason.
     pub fn incomplete(&self) -> Vec<String> {
-        let reason = |c: &Collection, list: &List| self.errors.get(c).map(String::as_str).or((*list == List::Pending).then_some("not listed yet"));
-        self.lists.iter().filter_map(|(c, list)| Some(format!("{}: {}", c.kind, reason(c, list)?))).collect()
+        let reason = |c: &Collection, list: &List| {
+            self.errors
+                .get(c)
+                .map(String::as_str)
+                .or((*list == List::Pending).then_some("not listed yet"))
+        };
+        self.lists
+            .iter()
+            .filter_map(|(c, list)| Some(format!("{}: {}", c.kind, reason(c, list)?)))
+            .collect()
     }
 }
 
@@ -134,12 +174,18 @@ pub async fn run(leader: &Leader) {
     loop {
         let (listed, replaces) = {
             let guard = changes.borrow_and_update();
-            (guard.listed_cluster().map(str::to_owned), guard.replaces.clone())
+            (
+                guard.listed_cluster().map(str::to_owned),
+                guard.replaces.clone(),
+            )
         };
         if let Some(listed) = listed
             && let Err(error) = decide(leader, listed, replaces).await
         {
-            tracing::warn!(%error, "the uid of the Kubernetes cluster was not stored, trying again");
+            tracing::warn!(
+                %error,
+                "the uid of the Kubernetes cluster was not stored, trying again"
+            );
             tokio::time::sleep(RETRY).await;
         } else if changes.changed().await.is_err() {
             return;
@@ -147,27 +193,61 @@ pub async fn run(leader: &Leader) {
     }
 }
 
-async fn decide(leader: &Leader, listed: String, replaces: Option<String>) -> Result<(), ProposeError> {
-    let (store, system) = (&*leader.runtime.store, &leader.runtime.settings.system_namespace);
+async fn decide(
+    leader: &Leader,
+    listed: String,
+    replaces: Option<String>,
+) -> Result<(), ProposeError> {
+    let (store, system) = (
+        &*leader.runtime.store,
+        &leader.runtime.settings.system_namespace,
+    );
     match Record::of(&*store.linearizable().await?) {
         Some(record) if record.uid == listed => {}
         Some(Record { uid, .. }) if replaces.as_ref() != Some(&uid) => {
             let why = format!(
-                "this is another Kubernetes cluster than the zone's, so nothing is taken from it and nothing is deleted. To replace the zone's custom \
-                 resources and Pods with this cluster's, run `kubectl annotate --overwrite namespace {system} {REPLACES_CLUSTER}={uid}`"
+                "this is another Kubernetes cluster than the zone's, so nothing is taken from it \
+                 and nothing is deleted. To replace the zone's custom resources and Pods with \
+                 this cluster's, run `kubectl annotate --overwrite namespace {system} \
+                 {REPLACES_CLUSTER}={uid}`"
             );
-            if leader.guard.send_if_modified(|guard| guard.held.replace(why.clone()).is_none()) {
-                let id = ObjectId { collection: NAMESPACES, namespace: String::new(), name: system.clone() };
-                leader.events.warn(&Reference { id, uid: String::new() }, "AnotherCluster", &why);
+            if leader
+                .guard
+                .send_if_modified(|guard| guard.held.replace(why.clone()).is_none())
+            {
+                let id = ObjectId {
+                    collection: NAMESPACES,
+                    namespace: String::new(),
+                    name: system.clone(),
+                };
+                leader.events.warn(
+                    &Reference {
+                        id,
+                        uid: String::new(),
+                    },
+                    "AnotherCluster",
+                    &why,
+                );
             }
             return Ok(());
         }
         former => {
-            Record { uid: listed.clone(), has_default_mesh: false, version: former.and_then(|record| record.version) }.write(store).await?;
-            tracing::info!(uid = listed, "the zone now belongs to this Kubernetes cluster");
+            Record {
+                uid: listed.clone(),
+                has_default_mesh: false,
+                version: former.and_then(|record| record.version),
+            }
+            .write(store)
+            .await?;
+            tracing::info!(
+                uid = listed,
+                "the zone now belongs to this Kubernetes cluster"
+            );
         }
     }
-    leader.guard.send_if_modified(|guard| guard.held.take().is_some() | (guard.known.replace(listed.clone()) != Some(listed)));
+    leader.guard.send_if_modified(|guard| {
+        guard.held.take().is_some() | (guard.known.replace(listed.clone()) != Some(listed))
+    });
     Ok(())
 }
 
@@ -178,8 +258,14 @@ mod tests {
 
     #[test]
     fn only_complete_lists_of_the_known_cluster_open_it() {
-        let listed = |cluster: &str| Update::Listed { objects: Vec::new(), cluster: cluster.to_owned() };
-        let mut guard = Guard { known: Some("a".to_owned()), ..Guard::new([NAMESPACES, PODS, MESHES].into_iter()) };
+        let listed = |cluster: &str| Update::Listed {
+            objects: Vec::new(),
+            cluster: cluster.to_owned(),
+        };
+        let mut guard = Guard {
+            known: Some("a".to_owned()),
+            ..Guard::new([NAMESPACES, PODS, MESHES].into_iter())
+        };
         for (collection, update, is_open) in [
             (NAMESPACES, listed("a"), false),
             (MESHES, Update::Missing, false),
@@ -194,6 +280,9 @@ mod tests {
         }
         assert_eq!(guard.listed_cluster(), Some("b"));
         assert!(!guard.is_complete(MESHES));
-        assert_eq!(guard.incomplete(), ["Mesh: the cluster lacks its CustomResourceDefinition"]);
+        assert_eq!(
+            guard.incomplete(),
+            ["Mesh: the cluster lacks its CustomResourceDefinition"]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! What a node does while it leads. All of it is dropped when the node stops leading, and the next leader lists the cluster again.
+//! What a node does while it leads. All of it is dropped when the node stops leading, and the next
+//! leader lists the cluster again.
 
 use crate::{
     Runtime, defaults,
@@ -40,7 +41,10 @@ pub struct Leader {
 }
 
 /// Repeats a call until it succeeds, and logs each new error.
-pub async fn retry<E: Display, F: Future<Output = Result<(), E>>>(what: &str, call: impl Fn() -> F) {
+pub async fn retry<E: Display, F: Future<Output = Result<(), E>>>(
+    what: &str,
+    call: impl Fn() -> F,
+) {
     let (mut backoff, mut logged) = (FIRST_BACKOFF, String::new());
     while let Err(error) = call().await.map_err(|error| error.to_string()) {
         if error != logged {
@@ -59,42 +63,77 @@ impl Leader {
     pub fn facts(&self) -> SourceFacts {
         let refused = |(key, Refused { object, message }): (&Key, &Refused)| {
             let (kind, (name, namespace)) = match object {
-                Some(Reference { id, .. }) => (id.collection.kind, (id.name.as_str(), id.namespace.as_str())),
-                None if matches!(key.kind, Kind::Mesh | Kind::Secret) => (key.kind.name(), (&*key.name, "")),
+                Some(Reference { id, .. }) => (
+                    id.collection.kind,
+                    (id.name.as_str(), id.namespace.as_str()),
+                ),
+                None if matches!(key.kind, Kind::Mesh | Kind::Secret) => {
+                    (key.kind.name(), (&*key.name, ""))
+                }
                 None => (key.kind.name(), split(&key.name).unwrap_or((&key.name, ""))),
             };
-            facts::Refused { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), reason: message.clone() }
+            facts::Refused {
+                kind: kind.to_owned(),
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+                reason: message.clone(),
+            }
         };
         let refused = self.refused.lock().iter().map(refused).collect();
         let sidecars = self.sidecars.lock().clone();
-        let pods = self.runtime.injector().map(|injector| sidecars.problems(&injector)).unwrap_or_default();
+        let pods = self
+            .runtime
+            .injector()
+            .map(|injector| sidecars.problems(&injector))
+            .unwrap_or_default();
         let guard = self.guard.borrow();
-        SourceFacts { incomplete: guard.incomplete(), held: guard.held.clone(), refused, pods }
+        SourceFacts {
+            incomplete: guard.incomplete(),
+            held: guard.held.clone(),
+            refused,
+            pods,
+        }
     }
 
     /// Returns when the zone has joined or left a global, which changes what the cluster may write.
     async fn mode_changed(&self) {
         let mut changes = self.runtime.store.subscribe();
         while self.runtime.zone().admission.mode == self.zone.admission.mode {
-            while changes.recv().await.is_ok_and(|set| !set.policy.iter().filter_map(|c| c.key()).any(|key| key.kind == Kind::Config)) {}
+            while changes.recv().await.is_ok_and(|set| {
+                !set.policy
+                    .iter()
+                    .filter_map(|c| c.key())
+                    .any(|key| key.kind == Kind::Config)
+            }) {}
         }
     }
 }
 
 /// Returns if the tasks have to start again.
 pub async fn lead(runtime: &Arc<Runtime>) {
-    let (of_users, of_pods) = (custom::watches(&runtime.settings.system_namespace), pods::watches(runtime));
+    let (of_users, of_pods) = (
+        custom::watches(&runtime.settings.system_namespace),
+        pods::watches(runtime),
+    );
     let leader = Arc::new(Leader {
         runtime: runtime.clone(),
         zone: runtime.zone(),
-        guard: tokio::sync::watch::Sender::new(Guard::new(of_users.iter().chain(&of_pods).map(|watch| watch.collection))),
+        guard: tokio::sync::watch::Sender::new(Guard::new(
+            of_users
+                .iter()
+                .chain(&of_pods)
+                .map(|watch| watch.collection),
+        )),
         events: Events::start(runtime.api.clone()),
         mirror: Mirror::default(),
         refused: Mutex::default(),
         sidecars: Mutex::default(),
     });
     *runtime.leader.lock() = Arc::downgrade(&leader);
-    let (users, pods) = (custom::CustomResources::new(leader.clone()), pods::Pods::new(leader.clone()));
+    let (users, pods) = (
+        custom::CustomResources::new(leader.clone()),
+        pods::Pods::new(leader.clone()),
+    );
     tokio::select! {
         () = source::run(leader.clone(), Box::new(users), watch::start(&runtime.api, of_users)) => {}
         () = source::run(leader.clone(), Box::new(pods), watch::start(&runtime.api, of_pods)) => {}

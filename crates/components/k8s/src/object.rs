@@ -6,15 +6,19 @@ use ikada_model::Kind;
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::LazyLock};
 
-pub const CONTAINER_PATCHES: Collection = Collection::new(API_VERSION, "ContainerPatch", "containerpatches");
+pub const CONTAINER_PATCHES: Collection =
+    Collection::new(API_VERSION, "ContainerPatch", "containerpatches");
 pub const MESHES: Collection = Collection::new(API_VERSION, "Mesh", "meshes");
 
 /// The collection that has the objects of a kind, if any has.
 pub fn collection(kind: Kind) -> Option<Collection> {
-    static PLURALS: LazyLock<BTreeMap<Kind, String>> = LazyLock::new(|| custom_kinds().map(|kind| (kind, plural(kind))).collect());
+    static PLURALS: LazyLock<BTreeMap<Kind, String>> =
+        LazyLock::new(|| custom_kinds().map(|kind| (kind, plural(kind))).collect());
     match kind {
         Kind::Secret | Kind::GlobalSecret => Some(SECRETS),
-        _ => PLURALS.get(&kind).map(|plural| Collection::new(API_VERSION, kind.name(), plural)),
+        _ => PLURALS
+            .get(&kind)
+            .map(|plural| Collection::new(API_VERSION, kind.name(), plural)),
     }
 }
 
@@ -33,7 +37,11 @@ pub struct ObjectId {
 
 impl ObjectId {
     pub fn of(collection: Collection, object: &Value) -> ObjectId {
-        ObjectId { collection, namespace: meta(object, "namespace").to_owned(), name: meta(object, "name").to_owned() }
+        ObjectId {
+            collection,
+            namespace: meta(object, "namespace").to_owned(),
+            name: meta(object, "name").to_owned(),
+        }
     }
 }
 
@@ -46,6 +54,9 @@ pub struct Reference {
 
 impl Reference {
     pub fn of(collection: Collection, object: &Value) -> Reference {
-        Reference { id: ObjectId::of(collection, object), uid: meta(object, "uid").to_owned() }
+        Reference {
+            id: ObjectId::of(collection, object),
+            uid: meta(object, "uid").to_owned(),
+        }
     }
 }

@@ -54,10 +54,25 @@ pub struct Runtime {
 impl Runtime {
     /// # Errors
     /// A setting of the injector is wrong.
-    pub fn new(config: &Config, Options { api, store, settings, admission, webhook_ca, mut proxy_ca }: Options) -> Result<Arc<Runtime>, String> {
+    pub fn new(
+        config: &Config,
+        Options {
+            api,
+            store,
+            settings,
+            admission,
+            webhook_ca,
+            mut proxy_ca,
+        }: Options,
+    ) -> Result<Arc<Runtime>, String> {
         let effective = config.effective();
-        if let Some(path) = effective["runtime"]["kubernetes"]["injector"]["caCertFile"].as_str().filter(|path| !path.is_empty()) {
-            let pem = std::fs::read_to_string(path).map_err(|e| format!("runtime.kubernetes.injector.caCertFile: cannot read {path}: {e}"))?;
+        if let Some(path) = effective["runtime"]["kubernetes"]["injector"]["caCertFile"]
+            .as_str()
+            .filter(|path| !path.is_empty())
+        {
+            let pem = std::fs::read_to_string(path).map_err(|e| {
+                format!("runtime.kubernetes.injector.caCertFile: cannot read {path}: {e}")
+            })?;
             proxy_ca = Box::new(move || Some(pem.clone()));
         }
         crate::cert_manager::install(api.clone(), &settings.system_namespace);
@@ -79,7 +94,10 @@ impl Runtime {
     pub(crate) fn zone(&self) -> Zone {
         let mode = ikada_zone_state::zones::mode(self.admission.mode, &self.store.world());
         Zone {
-            admission: ikada_admission::Settings { mode, ..self.admission.clone() },
+            admission: ikada_admission::Settings {
+                mode,
+                ..self.admission.clone()
+            },
             system_namespace: self.settings.system_namespace.clone(),
             allowed_users: self.settings.allowed_users.clone(),
             disallow_multiple_meshes_per_namespace: self.settings.one_mesh_per_namespace,
@@ -92,19 +110,38 @@ impl Runtime {
 
     /// Returns `None` until the DP server has a certificate.
     pub(crate) fn injector(&self) -> Option<Injector> {
-        let (system_namespace, control_plane_url) = (self.settings.system_namespace.clone(), self.settings.control_plane_url.clone());
-        Some(Injector { settings: self.injection.clone(), system_namespace, control_plane_url, ca_pem: (self.proxy_ca)()? })
+        let (system_namespace, control_plane_url) = (
+            self.settings.system_namespace.clone(),
+            self.settings.control_plane_url.clone(),
+        );
+        Some(Injector {
+            settings: self.injection.clone(),
+            system_namespace,
+            control_plane_url,
+            ca_pem: (self.proxy_ca)()?,
+        })
     }
 
     /// What `ikadactl check` reports. It examines every Pod, so call it on the blocking pool.
     pub fn facts(&self) -> KubernetesFacts {
         /// A node that gets no further request cannot learn that the API server is back.
         const REMEMBERED: Duration = Duration::from_secs(60);
-        let unreachable = self.unreachable.lock().clone().filter(|(_, at)| at.elapsed() < REMEMBERED).map(|(error, _)| error);
+        let unreachable = self
+            .unreachable
+            .lock()
+            .clone()
+            .filter(|(_, at)| at.elapsed() < REMEMBERED)
+            .map(|(error, _)| error);
         let leader = self.leader.lock().upgrade();
         let source = leader.map(|leader| leader.facts());
-        let of_watch = source.iter().flat_map(|source| &source.incomplete).find_map(|why| why.get(why.find(crate::api::UNREACHABLE)?..));
-        KubernetesFacts { unreachable: of_watch.map(str::to_owned).or(unreachable), source }
+        let of_watch = source
+            .iter()
+            .flat_map(|source| &source.incomplete)
+            .find_map(|why| why.get(why.find(crate::api::UNREACHABLE)?..));
+        KubernetesFacts {
+            unreachable: of_watch.map(str::to_owned).or(unreachable),
+            source,
+        }
     }
 
     /// Runs the leader's tasks whenever this node leads.

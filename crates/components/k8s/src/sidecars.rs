@@ -1,4 +1,5 @@
-//! Keeps what is needed to find the Pods that lack their sidecar, or have another one than they would get now.
+//! Keeps what is needed to find the Pods that lack their sidecar, or have another one than they
+//! would get now.
 
 use crate::{
     api::{CONFIG_MAPS, NAMESPACES, PODS},
@@ -31,24 +32,46 @@ impl Sidecars {
         let object = Some(object).filter(|object| !object.is_null());
         if id.collection == PODS {
             let pods = self.pods.entry(id.namespace.clone()).or_default();
-            set(pods, &id.name, object.and_then(RunningPod::of).map(Arc::new));
+            set(
+                pods,
+                &id.name,
+                object.and_then(RunningPod::of).map(Arc::new),
+            );
             if pods.is_empty() {
                 self.pods.remove(&id.namespace);
             }
         } else if id.collection == NAMESPACES {
-            set(&mut self.namespaces, &id.name, object.map(|namespace| Arc::new(json!({"metadata": namespace["metadata"]}))));
+            set(
+                &mut self.namespaces,
+                &id.name,
+                object.map(|namespace| Arc::new(json!({"metadata": namespace["metadata"]}))),
+            );
         } else if id.collection == CONTAINER_PATCHES {
-            set(&mut self.patches, &id.name, object.map(|patch| patch["spec"].clone()));
+            set(
+                &mut self.patches,
+                &id.name,
+                object.map(|patch| patch["spec"].clone()),
+            );
         } else if id.collection == CONFIG_MAPS {
-            self.redirect_config = object.and_then(|map| map["data"]["config.yaml"].as_str()).map(str::to_owned);
+            self.redirect_config = object
+                .and_then(|map| map["data"]["config.yaml"].as_str())
+                .map(str::to_owned);
         }
     }
 
     pub fn problems(self, injector: &Injector) -> Vec<PodProblem> {
-        let (mut context, mut problems) =
-            (Context { patches: self.patches, redirect_config: self.redirect_config, ..Context::default() }, Vec::new());
+        let (mut context, mut problems) = (
+            Context {
+                patches: self.patches,
+                redirect_config: self.redirect_config,
+                ..Context::default()
+            },
+            Vec::new(),
+        );
         for (name, pods) in &self.pods {
-            let Some(namespace) = self.namespaces.get(name) else { continue };
+            let Some(namespace) = self.namespaces.get(name) else {
+                continue;
+            };
             context.namespace = Value::clone(namespace);
             for pod in pods.values() {
                 let outdated = match injector.audit(pod, &context) {
@@ -56,7 +79,12 @@ impl Sidecars {
                     Some(Drift::Missing) => None,
                     Some(Drift::Outdated(why)) => Some(why),
                 };
-                problems.push(PodProblem { namespace: name.clone(), workload: pod.workload.clone(), pod: pod.name.clone(), outdated });
+                problems.push(PodProblem {
+                    namespace: name.clone(),
+                    workload: pod.workload.clone(),
+                    pod: pod.name.clone(),
+                    outdated,
+                });
             }
         }
         problems

@@ -16,7 +16,8 @@ use tokio::{
 
 /// The updates that may wait for their receiver. Further ones wait in the API server.
 const QUEUE: usize = 256;
-/// The API server ends a watch after this many seconds, and the next one resumes it. Only that reveals a connection whose packets are dropped.
+/// The API server ends a watch after this many seconds, and the next one resumes it. Only that
+/// reveals a connection whose packets are dropped.
 const RENEWAL: u32 = 45;
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
@@ -34,7 +35,11 @@ pub struct Watch {
 impl Watch {
     /// All objects of a collection.
     pub fn all(collection: Collection) -> Watch {
-        Watch { collection, namespace: String::new(), fields: String::new() }
+        Watch {
+            collection,
+            namespace: String::new(),
+            fields: String::new(),
+        }
     }
 
     fn object(&self, mut object: DynamicObject) -> Value {
@@ -42,11 +47,18 @@ impl Watch {
         if let Some(annotations) = &mut object.metadata.annotations {
             annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
         }
-        let mut fields = if let Value::Object(fields) = object.data { fields } else { serde_json::Map::new() };
+        let mut fields = if let Value::Object(fields) = object.data {
+            fields
+        } else {
+            serde_json::Map::new()
+        };
         // The items of a list of a built-in kind lack their type.
         fields.insert("apiVersion".to_owned(), self.collection.api_version.into());
         fields.insert("kind".to_owned(), self.collection.kind.into());
-        fields.insert("metadata".to_owned(), serde_json::to_value(object.metadata).unwrap_or_default());
+        fields.insert(
+            "metadata".to_owned(),
+            serde_json::to_value(object.metadata).unwrap_or_default(),
+        );
         Value::Object(fields)
     }
 }
@@ -70,7 +82,10 @@ pub enum Update {
 type Updates = Sender<(Collection, Update)>;
 
 /// Starts watches that end when the receiver is dropped.
-pub(crate) fn start(api: &Api, watches: impl IntoIterator<Item = Watch>) -> Receiver<(Collection, Update)> {
+pub(crate) fn start(
+    api: &Api,
+    watches: impl IntoIterator<Item = Watch>,
+) -> Receiver<(Collection, Update)> {
     let (sender, receiver) = channel(QUEUE);
     for watch in watches {
         tokio::spawn(run(api.clone(), watch, sender.clone()));
@@ -78,16 +93,25 @@ pub(crate) fn start(api: &Api, watches: impl IntoIterator<Item = Watch>) -> Rece
     receiver
 }
 
-/// Lists and watches until the receiver is dropped. After an error it lists again, because another cluster may answer by then.
+/// Lists and watches until the receiver is dropped. After an error it lists again, because another
+/// cluster may answer by then.
 async fn run(api: Api, watch: Watch, updates: Updates) {
     let retried = async {
         let mut backoff = FIRST_BACKOFF;
         loop {
             let began = Instant::now();
             let error = follow(&api, &watch, &updates).await;
-            let update = if error.is(404) { Update::Missing } else { Update::Failed(error.to_string()) };
+            let update = if error.is(404) {
+                Update::Missing
+            } else {
+                Update::Failed(error.to_string())
+            };
             updates.send((watch.collection, update)).await.ok();
-            backoff = if began.elapsed() > 2 * MAX_BACKOFF { FIRST_BACKOFF } else { MAX_BACKOFF.min(backoff * 2) };
+            backoff = if began.elapsed() > 2 * MAX_BACKOFF {
+                FIRST_BACKOFF
+            } else {
+                MAX_BACKOFF.min(backoff * 2)
+            };
             tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
         }
     };
@@ -98,22 +122,41 @@ async fn run(api: Api, watch: Watch, updates: Updates) {
 }
 
 pub(crate) async fn cluster_uid(api: &Api) -> Result<String, ApiError> {
-    let namespace = api.get(NAMESPACES, "", "kube-system").await?.unwrap_or_default();
-    namespace["metadata"]["uid"].as_str().map(str::to_owned).ok_or_else(|| ApiError::Unreachable("it has no namespace kube-system yet".to_owned()))
+    let namespace = api
+        .get(NAMESPACES, "", "kube-system")
+        .await?
+        .unwrap_or_default();
+    namespace["metadata"]["uid"]
+        .as_str()
+        .map(str::to_owned)
+        .ok_or_else(|| ApiError::Unreachable("it has no namespace kube-system yet".to_owned()))
 }
 
 /// Returns the first error.
 async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
-    let Collection { api_version, kind, plural } = watch.collection;
+    let Collection {
+        api_version,
+        kind,
+        plural,
+    } = watch.collection;
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let resource =
-        ApiResource { group: group.into(), version: version.into(), api_version: api_version.into(), kind: kind.into(), plural: plural.into() };
+    let resource = ApiResource {
+        group: group.into(),
+        version: version.into(),
+        api_version: api_version.into(),
+        kind: kind.into(),
+        plural: plural.into(),
+    };
     let objects: kube::Api<DynamicObject> = match watch.namespace.as_str() {
         "" => kube::Api::all_with(api.client.clone(), &resource),
         namespace => kube::Api::namespaced_with(api.client.clone(), namespace, &resource),
     };
     let field_selector = Some(watch.fields.clone()).filter(|f| !f.is_empty());
-    let config = watcher::Config { field_selector, timeout: Some(RENEWAL), ..watcher::Config::default() };
+    let config = watcher::Config {
+        field_selector,
+        timeout: Some(RENEWAL),
+        ..watcher::Config::default()
+    };
     let (mut events, mut listed) = (watcher::watcher(objects, config).boxed(), Vec::new());
     loop {
         let update = match events.next().await {
@@ -126,14 +169,21 @@ async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
                 continue;
             }
             Some(Ok(Event::InitDone)) => match cluster_uid(api).await {
-                Ok(cluster) => Update::Listed { objects: std::mem::take(&mut listed), cluster },
+                Ok(cluster) => Update::Listed {
+                    objects: std::mem::take(&mut listed),
+                    cluster,
+                },
                 Err(error) => return error,
             },
             Some(Ok(Event::Apply(object))) => Update::Applied(watch.object(object)),
             Some(Ok(Event::Delete(object))) => Update::Deleted(watch.object(object)),
             // The version has expired, and the watcher lists again.
             Some(Err(watcher::Error::WatchError(status))) if status.code == 410 => continue,
-            Some(Err(watcher::Error::InitialListFailed(e) | watcher::Error::WatchStartFailed(e) | watcher::Error::WatchFailed(e))) => {
+            Some(Err(
+                watcher::Error::InitialListFailed(e)
+                | watcher::Error::WatchStartFailed(e)
+                | watcher::Error::WatchFailed(e),
+            )) => {
                 return e.into();
             }
             Some(Err(other)) => return ApiError::Unreachable(other.to_string()),

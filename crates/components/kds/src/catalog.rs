@@ -1,4 +1,5 @@
-//! All that a cluster has for the other side, kept once for all links. Following a world costs what has changed in it.
+//! All that a cluster has for the other side, kept once for all links. Following a world costs what
+//! has changed in it.
 
 use crate::{
     export::{Entry, Exporter, FEATURES, is_disabled},
@@ -24,21 +25,31 @@ use std::{
 pub struct Snapshot {
     origin: Origin,
     pub(crate) entries: OrdMap<Key, Arc<Entry>>,
-    /// Resources that are not sent because another one gets the same name on the other side: by that name, the one that is sent comes first.
+    /// Resources that are not sent because another one gets the same name on the other side: by
+    /// that name, the one that is sent comes first.
     pub(crate) shadowed: OrdMap<Key, Arc<[Key]>>,
     /// On a global: the bytes of all that the zones have sent.
     pub(crate) zone_bytes: usize,
     /// [`DataOwner::cluster`].
     pub(crate) cluster: Option<Arc<str>>,
-    /// All zones, each with its [`Peer::heard_by`] if that was during the current history, else with "".
+    /// All zones, each with its [`Peer::heard_by`] if that was during the current history, else
+    /// with "".
     heard_by: Arc<[(String, String)]>,
 }
 
 impl Snapshot {
     /// One reason for each resource that is not sent to this zone, or from it.
     pub fn not_sent<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = String> + 'a {
-        let applies = move |name: &Key| self.entries.get(name).is_some_and(|entry| entry.audience.includes(zone, &FEATURES));
-        let groups = self.shadowed.iter().filter(move |(name, _)| applies(name)).filter_map(|(_, sources)| sources.split_first());
+        let applies = move |name: &Key| {
+            self.entries
+                .get(name)
+                .is_some_and(|entry| entry.audience.includes(zone, &FEATURES))
+        };
+        let groups = self
+            .shadowed
+            .iter()
+            .filter(move |(name, _)| applies(name))
+            .filter_map(|(_, sources)| sources.split_first());
         groups.flat_map(|(sent, others)| others.iter().map(move |other| shadowed(other, sent)))
     }
 
@@ -60,9 +71,13 @@ impl Snapshot {
         self.origin.last_change()
     }
 
-    /// The zones whose resources this cluster has from themselves, and not from a backup or a stale disk.
+    /// The zones whose resources this cluster has from themselves, and not from a backup or a stale
+    /// disk.
     pub(crate) fn heard(&self, cluster: &str) -> impl Iterator<Item = &str> {
-        self.heard_by.iter().filter(move |(_, by)| by == cluster).map(|(zone, _)| zone.as_str())
+        self.heard_by
+            .iter()
+            .filter(move |(_, by)| by == cluster)
+            .map(|(zone, _)| zone.as_str())
     }
 
     pub(crate) fn has_heard_all(&self, cluster: &str) -> bool {
@@ -70,29 +85,49 @@ impl Snapshot {
     }
 
     pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Entry>> {
-        self.entries.range(Key::new(kind, "", "")..).take_while(move |(key, _)| key.kind == kind).map(|(_, entry)| entry)
+        self.entries
+            .range(Key::new(kind, "", "")..)
+            .take_while(move |(key, _)| key.kind == kind)
+            .map(|(_, entry)| entry)
     }
 
-    /// What is different for a receiver that `gets` some of the entries; `None` for what it has to remove.
-    pub(crate) fn changes_since(&self, before: &Snapshot, gets: impl Fn(&Entry) -> bool) -> Vec<(Key, Option<Arc<Entry>>)> {
-        let sides = before.entries.diff(&self.entries).map(|difference| match difference {
-            DiffItem::Add(key, new) => (key, None, Some(new)),
-            DiffItem::Update { old, new } => (new.0, Some(old.1), Some(new.1)),
-            DiffItem::Remove(key, old) => (key, Some(old), None),
-        });
-        let seen = sides.map(|(key, old, new)| (key, old.is_some_and(|e| gets(e)), new.filter(|e| gets(e))));
-        seen.filter(|(_, had, new)| *had || new.is_some()).map(|(key, _, new)| (key.clone(), new.cloned())).collect()
+    /// What is different for a receiver that `gets` some of the entries; `None` for what it has to
+    /// remove.
+    pub(crate) fn changes_since(
+        &self,
+        before: &Snapshot,
+        gets: impl Fn(&Entry) -> bool,
+    ) -> Vec<(Key, Option<Arc<Entry>>)> {
+        let sides = before
+            .entries
+            .diff(&self.entries)
+            .map(|difference| match difference {
+                DiffItem::Add(key, new) => (key, None, Some(new)),
+                DiffItem::Update { old, new } => (new.0, Some(old.1), Some(new.1)),
+                DiffItem::Remove(key, old) => (key, Some(old), None),
+            });
+        let seen = sides
+            .map(|(key, old, new)| (key, old.is_some_and(|e| gets(e)), new.filter(|e| gets(e))));
+        seen.filter(|(_, had, new)| *had || new.is_some())
+            .map(|(key, _, new)| (key.clone(), new.cloned()))
+            .collect()
     }
 }
 
 fn shadowed(other: &Key, sent: &Key) -> String {
-    format!("{other} has the same kuma.io/display-name as {sent}: delete the one whose label is wrong, and apply it without that label")
+    format!(
+        "{other} has the same kuma.io/display-name as {sent}: delete the one whose label is \
+         wrong, and apply it without that label"
+    )
 }
 
 /// What a resource on a global counts against the storage limit of all zones.
 fn zone_bytes(r: Option<&Resource>) -> usize {
-    let is_from_zone = |r: &&Resource| Direction::ToGlobal.carries(r.kind()) && r.label(labels::ORIGIN) == Some("zone");
-    r.filter(is_from_zone).map_or(0, |r| size_of(r, Direction::ToGlobal))
+    let is_from_zone = |r: &&Resource| {
+        Direction::ToGlobal.carries(r.kind()) && r.label(labels::ORIGIN) == Some("zone")
+    };
+    r.filter(is_from_zone)
+        .map_or(0, |r| size_of(r, Direction::ToGlobal))
 }
 
 /// Follows the worlds of a node.
@@ -107,10 +142,21 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Of a global ([`Direction::ToZone`]), or of the zone with this name. Labels with one of the prefixes are not sent.
+    /// Of a global ([`Direction::ToZone`]), or of the zone with this name. Labels with one of the
+    /// prefixes are not sent.
     pub fn new(direction: Direction, zone: &str, skip_prefixes: Vec<String>) -> Catalog {
-        let exporter = Exporter { direction, zone: zone.to_owned(), skip_prefixes };
-        Catalog { exporter, world: World::empty(), names: HashMap::new(), sources: HashMap::new(), snapshot: Snapshot::default() }
+        let exporter = Exporter {
+            direction,
+            zone: zone.to_owned(),
+            skip_prefixes,
+        };
+        Catalog {
+            exporter,
+            world: World::empty(),
+            names: HashMap::new(),
+            sources: HashMap::new(),
+            snapshot: Snapshot::default(),
+        }
     }
 
     /// Of the last world.
@@ -126,34 +172,67 @@ impl Catalog {
         for change in changes.policy.iter().chain(&changes.status) {
             if self.exporter.direction == Direction::ToZone {
                 let total = self.snapshot.zone_bytes + zone_bytes(change.after.as_deref());
-                self.snapshot.zone_bytes = total.saturating_sub(zone_bytes(change.before.as_deref()));
+                self.snapshot.zone_bytes =
+                    total.saturating_sub(zone_bytes(change.before.as_deref()));
             }
             let Some(key) = change.key() else { continue };
             if key.kind == Kind::Zone {
-                switched |= change.before.as_deref().is_some_and(is_disabled) != change.after.as_deref().is_some_and(is_disabled);
+                switched |= change.before.as_deref().is_some_and(is_disabled)
+                    != change.after.as_deref().is_some_and(is_disabled);
             } else if self.exporter.direction.carries(key.kind) {
                 touched.insert(key);
             }
         }
         if switched {
-            touched.extend(Kind::all().filter(|kind| has_flags(*kind, kds::SYNCED_ACROSS_ZONES)).flat_map(|kind| world.list(kind)).map(|r| &r.key));
+            touched.extend(
+                Kind::all()
+                    .filter(|kind| has_flags(*kind, kds::SYNCED_ACROSS_ZONES))
+                    .flat_map(|kind| world.list(kind))
+                    .map(|r| &r.key),
+            );
         }
-        let renewed: Vec<Key> = touched.into_iter().flat_map(|key| self.renew(world, key)).flatten().collect();
+        let renewed: Vec<Key> = touched
+            .into_iter()
+            .flat_map(|key| self.renew(world, key))
+            .flatten()
+            .collect();
         self.world = world.clone();
-        let is_handed_over =
-            changes.policy.iter().filter_map(|change| change.key()).any(|key| matches!(key.kind, Kind::Config | Kind::Zone)) && self.follow_records();
+        let is_handed_over = changes
+            .policy
+            .iter()
+            .filter_map(|change| change.key())
+            .any(|key| matches!(key.kind, Kind::Config | Kind::Zone))
+            && self.follow_records();
         let is_changed = renewed.iter().filter(|name| self.publish(name)).count() > 0;
-        let published = renewed.iter().map(|name| (before.get(name), self.snapshot.entries.get(name)));
-        self.snapshot.origin.advance(self.exporter.direction, world, &changes, published) || is_changed || is_handed_over
+        let published = renewed
+            .iter()
+            .map(|name| (before.get(name), self.snapshot.entries.get(name)));
+        self.snapshot
+            .origin
+            .advance(self.exporter.direction, world, &changes, published)
+            || is_changed
+            || is_handed_over
     }
 
     /// True: another cluster may send to Kuma than before, or other zones have been heard.
     fn follow_records(&mut self) -> bool {
         let current = history::version(&self.world);
-        let heard_by = |zone: &str| Peer::read(&self.world, Some(zone)).filter(|peer| peer.heard_in == current).unwrap_or_default().heard_by;
-        let heard_by = self.world.list(Kind::Zone).map(|zone| (zone.name().to_owned(), heard_by(zone.name()))).collect();
+        let heard_by = |zone: &str| {
+            Peer::read(&self.world, Some(zone))
+                .filter(|peer| peer.heard_in == current)
+                .unwrap_or_default()
+                .heard_by
+        };
+        let heard_by = self
+            .world
+            .list(Kind::Zone)
+            .map(|zone| (zone.name().to_owned(), heard_by(zone.name())))
+            .collect();
         let heard_before = std::mem::replace(&mut self.snapshot.heard_by, heard_by);
-        let before = std::mem::replace(&mut self.snapshot.cluster, DataOwner::read(&self.world).map(|own| own.cluster.into()));
+        let before = std::mem::replace(
+            &mut self.snapshot.cluster,
+            DataOwner::read(&self.world).map(|own| own.cluster.into()),
+        );
         before != self.snapshot.cluster || heard_before != self.snapshot.heard_by
     }
 
@@ -163,35 +242,70 @@ impl Catalog {
         if let Some(sources) = old.as_ref().and_then(|name| self.sources.get_mut(name)) {
             sources.retain(|(source, _)| source != key);
         }
-        let new = world.get(key).and_then(|r| self.exporter.entry(world, r)).map(|entry| {
-            let name = entry.item.key.clone();
-            let entry = self.snapshot.entries.get(&name).filter(|known| ***known == entry).cloned().unwrap_or_else(|| Arc::new(entry));
-            self.names.insert(key.clone(), name.clone());
-            self.sources.entry(name.clone()).or_insert_with(|| Vec::with_capacity(1)).push((key.clone(), entry));
-            name
-        });
+        let new = world
+            .get(key)
+            .and_then(|r| self.exporter.entry(world, r))
+            .map(|entry| {
+                let name = entry.item.key.clone();
+                let entry = self
+                    .snapshot
+                    .entries
+                    .get(&name)
+                    .filter(|known| ***known == entry)
+                    .cloned()
+                    .unwrap_or_else(|| Arc::new(entry));
+                self.names.insert(key.clone(), name.clone());
+                self.sources
+                    .entry(name.clone())
+                    .or_insert_with(|| Vec::with_capacity(1))
+                    .push((key.clone(), entry));
+                name
+            });
         [old, new]
     }
 
-    /// Decides what is sent under a name, alike on every node. No zone takes the place of the global's own, and no label the
-    /// place of a resource that has this name. True: something else than before.
+    /// Decides what is sent under a name, alike on every node. No zone takes the place of the
+    /// global's own, and no label the place of a resource that has this name. True: something else
+    /// than before.
     fn publish(&mut self, name: &Key) -> bool {
-        let sources = self.sources.get(name).map(Vec::as_slice).unwrap_or_default();
-        let is_renamed = |source: &Key, entry: &Entry| entry.item.labels.get(labels::DISPLAY_NAME).is_some_and(|shown| **shown != *source.name);
-        let Some((source, entry)) =
-            sources.iter().min_by_key(|(source, entry)| (entry.audience.is_from_a_zone(), source != name, is_renamed(source, entry), source))
-        else {
+        let sources = self
+            .sources
+            .get(name)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let is_renamed = |source: &Key, entry: &Entry| {
+            entry
+                .item
+                .labels
+                .get(labels::DISPLAY_NAME)
+                .is_some_and(|shown| **shown != *source.name)
+        };
+        let Some((source, entry)) = sources.iter().min_by_key(|(source, entry)| {
+            (
+                entry.audience.is_from_a_zone(),
+                source != name,
+                is_renamed(source, entry),
+                source,
+            )
+        }) else {
             self.sources.remove(name);
             self.snapshot.shadowed.remove(name);
             return self.snapshot.entries.remove(name).is_some();
         };
-        let mut others: Vec<&Key> = sources.iter().map(|(other, _)| other).filter(|other| *other != source).collect();
+        let mut others: Vec<&Key> = sources
+            .iter()
+            .map(|(other, _)| other)
+            .filter(|other| *other != source)
+            .collect();
         others.sort();
-        let group: Option<Arc<[Key]>> = (!others.is_empty()).then(|| [source].into_iter().chain(others).cloned().collect());
+        let group: Option<Arc<[Key]>> =
+            (!others.is_empty()).then(|| [source].into_iter().chain(others).cloned().collect());
         let is_regrouped = self.snapshot.shadowed.get(name) != group.as_ref();
         match group.filter(|_| is_regrouped) {
             Some(group) => {
-                group.iter().skip(1).for_each(|other| tracing::warn!("a resource is not synced: {}", shadowed(other, source)));
+                group.iter().skip(1).for_each(|other| {
+                    tracing::warn!("a resource is not synced: {}", shadowed(other, source))
+                });
                 self.snapshot.shadowed.insert(name.clone(), group);
             }
             None if is_regrouped => _ = self.snapshot.shadowed.remove(name),

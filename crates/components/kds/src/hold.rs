@@ -1,11 +1,14 @@
 //! Decides which changes of the other side wait. There are four rules:
 //!
 //! 1. A zone takes nothing from another global than its own.
-//! 2. If the global has lost a change that the zone had applied, the zone freezes: it takes nothing that is written on the global. The freeze ends
-//!    when both sides are equal, when the global has that change again, or when an operator confirms.
-//! 3. After any loss on the global, and after a join, a zone keeps what it knows of another zone until that zone has synced with the global.
-//! 4. A global holds back nothing of a zone. The exception is a zone of an earlier version that comes back as another cluster: it cannot show that it
-//!    is the same zone, so its deletions wait for an operator.
+//! 2. If the global has lost a change that the zone had applied, the zone freezes: it takes nothing
+//!    that is written on the global. The freeze ends when both sides are equal, when the global has
+//!    that change again, or when an operator confirms.
+//! 3. After any loss on the global, and after a join, a zone keeps what it knows of another zone
+//!    until that zone has synced with the global.
+//! 4. A global holds back nothing of a zone. The exception is a zone of an earlier version that
+//!    comes back as another cluster: it cannot show that it is the same zone, so its deletions wait
+//!    for an operator.
 
 use crate::{
     item::Item,
@@ -23,8 +26,10 @@ use ikada_zone_state::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an operator does about a frozen zone.
-pub(crate) const CHOOSE: &str = "Compare both with `ikadactl zone diff --global GLOBAL` against the zone. Then keep the state of the zone with \
-                                 `ikadactl zone restore-global --global GLOBAL`, or take that of the global with `ikadactl zone confirm`";
+pub(crate) const CHOOSE: &str = "Compare both with `ikadactl zone diff --global GLOBAL` against \
+                                 the zone. Then keep the state of the zone with `ikadactl zone \
+                                 restore-global --global GLOBAL`, or take that of the global with \
+                                 `ikadactl zone confirm`";
 /// Zones that are remembered as synced: more than a global takes.
 const MAX_ZONES: usize = 10_000;
 
@@ -37,24 +42,39 @@ pub(crate) struct Source {
     pub deployment: String,
     /// Its log lacks some entry up to the position that was stored here.
     pub diverged: bool,
-    /// Its log lacks the last change of meshes, keys or policies that was applied here. `None`: one side keeps no histories.
+    /// Its log lacks the last change of meshes, keys or policies that was applied here. `None`: one
+    /// side keeps no histories.
     pub lost_change: Option<bool>,
 }
 
-/// Whether a global with this `kuma-cluster-id` is neither the zone's own, nor one that an operator has accepted in its place.
+/// Whether a global with this `kuma-cluster-id` is neither the zone's own, nor one that an operator
+/// has accepted in its place.
 pub(crate) fn is_other_global(world: &World, deployment: &str) -> bool {
-    let is_accepted = |known: &Peer| known.confirmed && !deployment.is_empty() && known.stranger == deployment;
-    Peer::read(world, None).is_some_and(|known| !known.deployment.is_empty() && known.deployment != deployment && !is_accepted(&known))
+    let is_accepted =
+        |known: &Peer| known.confirmed && !deployment.is_empty() && known.stranger == deployment;
+    Peer::read(world, None).is_some_and(|known| {
+        !known.deployment.is_empty() && known.deployment != deployment && !is_accepted(&known)
+    })
 }
 
-/// Notes which other global has answered, so that an operator can accept just that one, and ends the stream.
+/// Notes which other global has answered, so that an operator can accept just that one, and ends
+/// the stream.
 pub(crate) fn refuse(world: &World, other: &str) -> Result<Step, LinkError> {
     match Peer::read(world, None).filter(|known| known.stranger != other) {
-        Some(known) => Ok(Step::Propose(vec![Peer { stranger: other.to_owned(), confirmed: false, ..known }.write(world, None)])),
+        Some(known) => Ok(Step::Propose(vec![
+            Peer {
+                stranger: other.to_owned(),
+                confirmed: false,
+                ..known
+            }
+            .write(world, None),
+        ])),
         None => Err(LinkError(format!(
-            "this is another global than before (kuma-cluster-id {other}), so nothing is synced with it. Check that multizone.zone.globalAddress and DNS \
-             lead to the right global. If it was set up again, restore it from a backup; or give it this zone's meshes with `ikadactl zone leave` and \
-             `ikadactl zone join`; or replace them by its own with `ikadactl zone confirm`"
+            "this is another global than before (kuma-cluster-id {other}), so nothing is synced \
+             with it. Check that multizone.zone.globalAddress and DNS lead to the right global. \
+             If it was set up again, restore it from a backup; or give it this zone's meshes with \
+             `ikadactl zone leave` and `ikadactl zone join`; or replace them by its own with \
+             `ikadactl zone confirm`"
         ))),
     }
 }
@@ -80,7 +100,13 @@ pub(crate) struct Hold {
 
 fn add_zones<'a>(known: &mut BTreeSet<String>, zones: impl IntoIterator<Item = &'a str>) {
     let room = MAX_ZONES.saturating_sub(known.len());
-    known.extend(zones.into_iter().filter(|zone| zone.len() <= ident::MAX_LEN).take(room).map(str::to_owned));
+    known.extend(
+        zones
+            .into_iter()
+            .filter(|zone| zone.len() <= ident::MAX_LEN)
+            .take(room)
+            .map(str::to_owned),
+    );
 }
 
 fn authority<'a>(world: &'a World, key: &Key, item: Option<&'a Item>) -> Authority<'a> {
@@ -95,7 +121,17 @@ fn authority<'a>(world: &'a World, key: &Key, item: Option<&'a Item>) -> Authori
 impl Hold {
     pub fn new(direction: Direction) -> Hold {
         let (offered, synced, waiting) = Default::default();
-        Hold { direction, source: None, is_first_sync: None, is_judged: false, is_complete: false, reason: None, offered, synced, waiting }
+        Hold {
+            direction,
+            source: None,
+            is_first_sync: None,
+            is_judged: false,
+            is_complete: false,
+            reason: None,
+            offered,
+            synced,
+            waiting,
+        }
     }
 
     /// Nothing is stored before this.
@@ -142,27 +178,48 @@ impl Hold {
     /// Begins a review: gives the record with the verdict about the sender.
     pub fn judge(&mut self, world: &World, known: &Peer, record: &Key) -> Peer {
         let mut next = known.clone();
-        let Some(source) = &self.source else { return next };
+        let Some(source) = &self.source else {
+            return next;
+        };
         // An operator has accepted it: nothing else gets this far.
-        let is_new_global = !known.deployment.is_empty() && !source.deployment.is_empty() && known.deployment != source.deployment;
-        let is_first = *self.is_first_sync.get_or_insert_with(|| is_new_global || position::read(world, record).is_none());
-        let is_other_cluster = !known.cluster.is_empty() && !source.cluster.is_empty() && known.cluster != source.cluster;
+        let is_new_global = !known.deployment.is_empty()
+            && !source.deployment.is_empty()
+            && known.deployment != source.deployment;
+        let is_first = *self
+            .is_first_sync
+            .get_or_insert_with(|| is_new_global || position::read(world, record).is_none());
+        let is_other_cluster = !known.cluster.is_empty()
+            && !source.cluster.is_empty()
+            && known.cluster != source.cluster;
         let was_frozen = known.hold.filter(|reason| reason.freezes());
         match self.direction {
             _ if self.is_judged => {}
             _ if is_new_global => (next.hold, next.confirmed) = (None, false),
-            Direction::ToZone if is_first => next.hold = zones::membership(world).map(|_| HoldReason::AwaitingZones),
+            Direction::ToZone if is_first => {
+                next.hold = zones::membership(world).map(|_| HoldReason::AwaitingZones)
+            }
             Direction::ToZone => {
-                let is_set_back = source.diverged || (is_other_cluster && source.lost_change.is_none());
-                let cause = if is_other_cluster { HoldReason::Restored } else { HoldReason::StaleDisk };
-                // A machine that was set back with its memory keeps its history. Only times showed that loss, and the stored position has the new times now.
+                let is_set_back =
+                    source.diverged || (is_other_cluster && source.lost_change.is_none());
+                let cause = if is_other_cluster {
+                    HoldReason::Restored
+                } else {
+                    HoldReason::StaleDisk
+                };
+                // A machine that was set back with its memory keeps its history. Only times showed
+                // that loss, and the stored position has the new times now.
                 let is_same_loss = was_frozen == Some(HoldReason::StaleDisk) && !is_set_back;
-                next.hold = if is_same_loss || source.lost_change.unwrap_or(is_set_back || was_frozen.is_some()) {
+                next.hold = if is_same_loss
+                    || source
+                        .lost_change
+                        .unwrap_or(is_set_back || was_frozen.is_some())
+                {
                     was_frozen.or(Some(cause))
                 } else {
                     (is_set_back || known.hold.is_some()).then_some(HoldReason::AwaitingZones)
                 };
-                // The operator has agreed to what was shown then, and not to a later loss or to another global.
+                // The operator has agreed to what was shown then, and not to a later loss or to
+                // another global.
                 next.confirmed &= !is_set_back && known.stranger.is_empty();
             }
             Direction::ToGlobal if is_other_cluster && !known.lineage.contains(&source.cluster) => {
@@ -172,12 +229,19 @@ impl Hold {
         }
         // A Kuma does not tell of a restore. But it deletes no mesh in which it knows proxies.
         let is_in_use = |mesh: &Key| world.list_in(Kind::Dataplane, &mesh.name).next().is_some();
-        let lacks_mesh = || self.waiting.iter().any(|(key, item)| key.kind == Kind::Mesh && item.is_none() && is_in_use(key));
+        let lacks_mesh = || {
+            self.waiting
+                .iter()
+                .any(|(key, item)| key.kind == Kind::Mesh && item.is_none() && is_in_use(key))
+        };
         if source.cluster.is_empty() && !is_first && was_frozen.is_none() && lacks_mesh() {
             (next.hold, next.confirmed) = (Some(HoldReason::Incomplete), false);
         }
         // Without histories, a stale disk also claims that its zones have synced.
-        if next.hold == Some(HoldReason::StaleDisk) && source.lost_change.is_none() && !source.cluster.is_empty() {
+        if next.hold == Some(HoldReason::StaleDisk)
+            && source.lost_change.is_none()
+            && !source.cluster.is_empty()
+        {
             self.offered.clear();
         }
         if !source.deployment.is_empty() {
@@ -194,15 +258,19 @@ impl Hold {
         }
         match authority(world, key, item) {
             Authority::Global => self.is_frozen(),
-            // The global updates its copy of a zone's CAs a moment after the zone has synced. That update comes as a change of its own.
+            // The global updates its copy of a zone's CAs a moment after the zone has synced. That
+            // update comes as a change of its own.
             Authority::Zone(zone) => {
-                self.reason.is_some() && !self.offered.contains(zone) && (key.kind == Kind::MeshTrust || !self.synced.contains(zone))
+                self.reason.is_some()
+                    && !self.offered.contains(zone)
+                    && (key.kind == Kind::MeshTrust || !self.synced.contains(zone))
             }
             Authority::Computed => false,
         }
     }
 
-    /// Whether a change that has just come has to wait. Of a zone's resources only the first state can be from a backup: later changes are its own.
+    /// Whether a change that has just come has to wait. Of a zone's resources only the first state
+    /// can be from a backup: later changes are its own.
     pub fn stops(&self, world: &World, key: &Key, item: Option<&Item>) -> bool {
         let is_first_state = !self.is_judged && item.is_some();
         self.reason.is_some()
@@ -211,7 +279,8 @@ impl Hold {
             && self.must_wait(world, key, item)
     }
 
-    /// Ends a review: takes the changes that were stopped, and gives those that wait no longer. The hold ends when nothing waits.
+    /// Ends a review: takes the changes that were stopped, and gives those that wait no longer. The
+    /// hold ends when nothing waits.
     pub fn exchange(
         &mut self,
         world: &World,
@@ -222,11 +291,17 @@ impl Hold {
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.extend(stopped);
         let waits = |key: &Key, item: &Option<Item>| {
-            would_change(key, item) && (self.must_wait(world, key, item.as_ref()) || (item.is_none() && !self.is_complete))
+            would_change(key, item)
+                && (self.must_wait(world, key, item.as_ref())
+                    || (item.is_none() && !self.is_complete))
         };
-        let released = waiting.extract_if(.., |key, item| !waits(key, item)).collect();
+        let released = waiting
+            .extract_if(.., |key, item| !waits(key, item))
+            .collect();
         if self.is_complete {
-            let differs = |(key, item): (&Key, &Option<Item>)| authority(world, key, item.as_ref()) == Authority::Global;
+            let differs = |(key, item): (&Key, &Option<Item>)| {
+                authority(world, key, item.as_ref()) == Authority::Global
+            };
             if waiting.is_empty() {
                 self.reason = None;
             } else if self.is_frozen() && !waiting.iter().any(differs) {
@@ -238,12 +313,21 @@ impl Hold {
         released
     }
 
-    /// What the command after a review does with the state of the global. `known`: the record before the review.
+    /// What the command after a review does with the state of the global. `known`: the record
+    /// before the review.
     pub fn applying(&self, known: &Peer, deletes: bool) -> Applying {
-        // A loss that leaves both sides equal freezes nothing, but the zone has to forget the lost change.
-        let has_lost_change = self.source.as_ref().is_some_and(|source| source.lost_change == Some(true));
+        // A loss that leaves both sides equal freezes nothing, but the zone has to forget the lost
+        // change.
+        let has_lost_change = self
+            .source
+            .as_ref()
+            .is_some_and(|source| source.lost_change == Some(true));
         let starts_over = !self.is_judged && (self.is_first_sync == Some(true) || has_lost_change);
-        match (self.is_frozen(), starts_over || known.hold.is_some_and(HoldReason::freezes), deletes) {
+        match (
+            self.is_frozen(),
+            starts_over || known.hold.is_some_and(HoldReason::freezes),
+            deletes,
+        ) {
             (true, ..) => Applying::Nothing,
             (_, true, _) => Applying::Everything,
             (.., true) => Applying::Deletions,

@@ -1,7 +1,8 @@
-//! From what the other side sends to commands, whatever the protocol: admitted, attributed, bounded, and as few writes as there are differences.
+//! From what the other side sends to commands, whatever the protocol: admitted, attributed,
+//! bounded, and as few writes as there are differences.
 //!
-//! A stream first writes its session into the record of the peer, and each of its commands requires that record. So what an earlier stream, on
-//! whichever node, still proposes has no effect.
+//! A stream first writes its session into the record of the peer, and each of its commands requires
+//! that record. So what an earlier stream, on whichever node, still proposes has no effect.
 
 use crate::{
     copies,
@@ -23,9 +24,11 @@ use ikada_zone_state::{
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes of a command, and so of one resource: below the limit of the store. What is more is applied in several.
+/// Bytes of a command, and so of one resource: below the limit of the store. What is more is
+/// applied in several.
 pub(crate) const MAX_COMMAND: usize = ikada_admission::limits::MAX_SYNCED_BYTES;
-/// Bytes of all that one zone has on the global. What goes on to all other zones counts several times.
+/// Bytes of all that one zone has on the global. What goes on to all other zones counts several
+/// times.
 const MAX_STORED: usize = 256 * 1024 * 1024;
 const SHARED_WEIGHT: usize = 8;
 /// Bytes that a zone takes from its global at once.
@@ -38,7 +41,8 @@ pub(crate) struct Sent {
     pub status: Value,
 }
 
-/// Where a change is too large for one command, a mesh comes after its keys and policies, and deletions come last.
+/// Where a change is too large for one command, a mesh comes after its keys and policies, and
+/// deletions come last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Secrets,
@@ -56,7 +60,11 @@ fn stage(kind: Kind) -> Stage {
 }
 
 fn weight(kind: Kind) -> usize {
-    if has_flags(kind, kds::SYNCED_ACROSS_ZONES) { SHARED_WEIGHT } else { 1 }
+    if has_flags(kind, kds::SYNCED_ACROSS_ZONES) {
+        SHARED_WEIGHT
+    } else {
+        1
+    }
 }
 
 /// What holds once the last proposal has taken effect.
@@ -118,7 +126,9 @@ impl Intake {
     /// The kind of something that has come; `None` for one of a later version.
     pub fn kind(&self, name: &str) -> Result<Option<Kind>, LinkError> {
         match Kind::by_name(name) {
-            Some(kind) if !self.end.direction.carries(kind) => Err(LinkError(format!("{name:?} was not asked for"))),
+            Some(kind) if !self.end.direction.carries(kind) => {
+                Err(LinkError(format!("{name:?} was not asked for")))
+            }
             kind => Ok(kind),
         }
     }
@@ -160,8 +170,15 @@ impl Intake {
     }
 
     fn enqueue(&mut self, place: (Stage, Key), item: Option<Item>) -> Result<(), LinkError> {
-        let limit = if self.sender().is_some() { MAX_STORED } else { MAX_FROM_GLOBAL };
-        self.queued_bytes.add(item.as_ref().map_or_else(|| key_size(&place.1), Item::size), limit)?;
+        let limit = if self.sender().is_some() {
+            MAX_STORED
+        } else {
+            MAX_FROM_GLOBAL
+        };
+        self.queued_bytes.add(
+            item.as_ref().map_or_else(|| key_size(&place.1), Item::size),
+            limit,
+        )?;
         self.queue.insert(place, item);
         Ok(())
     }
@@ -182,28 +199,60 @@ impl Intake {
         Ok(())
     }
 
-    fn admit(&mut self, key: &Key, Sent { mut labels, spec, status }: Sent) -> Result<Item, String> {
+    fn admit(
+        &mut self,
+        key: &Key,
+        Sent {
+            mut labels,
+            spec,
+            status,
+        }: Sent,
+    ) -> Result<Item, String> {
         if !may_cross(key) {
             return Err("each control plane has its own".to_owned());
         }
         labels.remove(labels::KUBERNETES_UID);
-        labels.insert(labels::ORIGIN.to_owned(), self.end.direction.origin().to_owned());
-        let admitted = admit_blocking(Context::offline(), WriteRequest::copied(Origin::Sync, key, &labels, &spec));
+        labels.insert(
+            labels::ORIGIN.to_owned(),
+            self.end.direction.origin().to_owned(),
+        );
+        let admitted = admit_blocking(
+            Context::offline(),
+            WriteRequest::copied(Origin::Sync, key, &labels, &spec),
+        );
         let mut spec = admitted.map_err(|e| e.to_string())?.put.spec;
         if let Some(zone) = self.sender() {
-            let named_other = labels.insert(labels::ZONE.to_owned(), zone.to_owned()).is_some_and(|named| named != zone);
+            let named_other = labels
+                .insert(labels::ZONE.to_owned(), zone.to_owned())
+                .is_some_and(|named| named != zone);
             // Only the specs of proxies name a zone, so the others need not be parsed again.
             let mut parsed = key.kind.descriptor().is_proxy().then(|| spec.parsed());
-            if parsed.as_mut().is_some_and(|parsed| attribute(key.kind, parsed, zone)) || named_other {
+            if parsed
+                .as_mut()
+                .is_some_and(|parsed| attribute(key.kind, parsed, zone))
+                || named_other
+            {
                 self.events.push(Event::Reattributed(key.kind));
             }
             spec = parsed.as_ref().map_or(spec, Json::from_value);
         }
-        let status =
-            self.end.direction.carries_status(key.kind).then(|| if status.is_object() { Json::from_value(&status) } else { Json::default() });
-        let item = Item { key: key.clone(), labels, spec, status };
+        let status = self.end.direction.carries_status(key.kind).then(|| {
+            if status.is_object() {
+                Json::from_value(&status)
+            } else {
+                Json::default()
+            }
+        });
+        let item = Item {
+            key: key.clone(),
+            labels,
+            spec,
+            status,
+        };
         match item.size() {
-            size if size > MAX_COMMAND => Err(format!("has {size} bytes, the limit is {MAX_COMMAND}")),
+            size if size > MAX_COMMAND => {
+                Err(format!("has {size} bytes, the limit is {MAX_COMMAND}"))
+            }
             _ => Ok(item),
         }
     }
@@ -222,14 +271,28 @@ impl Intake {
 
     /// What was refused since the last call.
     pub fn take_refusals(&mut self) -> BTreeMap<Kind, Vec<String>> {
-        self.events.extend(self.newly_refused.keys().map(|kind| Event::Refused(*kind)));
+        self.events
+            .extend(self.newly_refused.keys().map(|kind| Event::Refused(*kind)));
         std::mem::take(&mut self.newly_refused)
     }
 
     pub fn report(&self) -> Report {
-        let held = self.hold.report(|key| self.planned.as_ref().is_some_and(|world| world.get(key).is_some()));
-        let refused = self.unsynced.reasons().chain(self.passed_over.iter().cloned()).take(EXAMPLES).collect();
-        Report { refused, refused_count: (self.unsynced.count() + self.passed_over.len()) as u64, held }
+        let held = self.hold.report(|key| {
+            self.planned
+                .as_ref()
+                .is_some_and(|world| world.get(key).is_some())
+        });
+        let refused = self
+            .unsynced
+            .reasons()
+            .chain(self.passed_over.iter().cloned())
+            .take(EXAMPLES)
+            .collect();
+        Report {
+            refused,
+            refused_count: (self.unsynced.count() + self.passed_over.len()) as u64,
+            held,
+        }
     }
 
     fn may_replace(&self, stored: &Resource, item: &Item) -> bool {
@@ -241,79 +304,157 @@ impl Intake {
                 (Direction::ToZone, _) => stored.spec == item.spec,
                 // No zone keeps another one out by taking its names first.
                 (Direction::ToGlobal, _) => {
-                    stored.label(labels::ORIGIN) == Some("zone") && is_rightful(&item.key, &item.labels) && !is_rightful(&stored.key, &stored.labels)
+                    stored.label(labels::ORIGIN) == Some("zone")
+                        && is_rightful(&item.key, &item.labels)
+                        && !is_rightful(&stored.key, &stored.labels)
                 }
             }
     }
 
-    /// A zone's own list of revoked tokens keeps its name, so it takes the entries of the global's list. Gives its new spec.
+    /// A zone's own list of revoked tokens keeps its name, so it takes the entries of the global's
+    /// list. Gives its new spec.
     fn merged(&self, world: &World, item: &Item) -> Option<Json> {
-        let own = world.get(&item.key).filter(|stored| self.sender().is_none() && !self.may_replace(stored, item))?;
+        let own = world
+            .get(&item.key)
+            .filter(|stored| self.sender().is_none() && !self.may_replace(stored, item))?;
         revocations::merged(own, &item.spec)
     }
 
     fn claim(&self, world: &World) -> Result<Vec<Op>, LinkError> {
-        let mut claim = Peer { session: self.end.session.clone(), ..Peer::read(world, self.sender()).unwrap_or_default() };
+        let mut claim = Peer {
+            session: self.end.session.clone(),
+            ..Peer::read(world, self.sender()).unwrap_or_default()
+        };
         if self.sender().is_some() && !self.end.lineage.is_empty() {
             if !claim.allows("", &self.end.lineage) {
                 return Err("the name of this zone belongs to another cluster".into());
             }
             claim.lineage.clone_from(&self.end.lineage);
         }
-        if let Some(incarnation) = self.end.incarnation.as_ref().filter(|incarnation| self.sender().is_none() || incarnation.is_recovery) {
+        if let Some(incarnation) = self
+            .end
+            .incarnation
+            .as_ref()
+            .filter(|incarnation| self.sender().is_none() || incarnation.is_recovery)
+        {
             claim.incarnation = Some(incarnation.clone());
         }
-        Ok(self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim.write(world, self.sender())]).collect())
+        Ok(self
+            .sender()
+            .and_then(|zone| create_zone(world, zone))
+            .into_iter()
+            .chain([claim.write(world, self.sender())])
+            .collect())
     }
 
-    /// Takes out of the queue what has to wait, and puts back what may go on. Gives the record as it has to be now.
+    /// Takes out of the queue what has to wait, and puts back what may go on. Gives the record as
+    /// it has to be now.
     fn review(&mut self, world: &World, known: &Peer) -> Peer {
-        let (mut hold, mut queue) = (std::mem::replace(&mut self.hold, Hold::new(self.end.direction)), std::mem::take(&mut self.queue));
+        let (mut hold, mut queue) = (
+            std::mem::replace(&mut self.hold, Hold::new(self.end.direction)),
+            std::mem::take(&mut self.queue),
+        );
         let mut next = hold.judge(world, known, &Peer::key(self.sender()));
         let would_change = |key: &Key, item: &Option<Item>| match (world.get(key), item) {
-            (Some(stored), Some(item)) => self.may_replace(stored, item) && !item.is_stored_as(stored) || self.merged(world, item).is_some(),
+            (Some(stored), Some(item)) => {
+                self.may_replace(stored, item) && !item.is_stored_as(stored)
+                    || self.merged(world, item).is_some()
+            }
             (Some(stored), None) => self.owns(stored),
             (None, item) => item.is_some(),
         };
-        let stopped: Vec<_> = queue.extract_if(.., |(_, key), item| hold.stops(world, key, item.as_ref()) && would_change(key, item)).collect();
-        for (key, item) in hold.exchange(world, &mut next, stopped.into_iter().map(|((_, key), item)| (key, item)), would_change) {
-            queue.insert((if item.is_some() { stage(key.kind) } else { Stage::Deletions }, key), item);
+        let stopped: Vec<_> = queue
+            .extract_if(.., |(_, key), item| {
+                hold.stops(world, key, item.as_ref()) && would_change(key, item)
+            })
+            .collect();
+        for (key, item) in hold.exchange(
+            world,
+            &mut next,
+            stopped.into_iter().map(|((_, key), item)| (key, item)),
+            would_change,
+        ) {
+            queue.insert(
+                (
+                    if item.is_some() {
+                        stage(key.kind)
+                    } else {
+                        Stage::Deletions
+                    },
+                    key,
+                ),
+                item,
+            );
         }
         (self.hold, self.queue) = (hold, queue);
         next
     }
 
-    /// Takes the bytes for a resource of this size from the zone's limit and from that of all zones. A write that adds nothing always fits.
-    fn reserve(&self, budget: &mut Proposed, size: usize, kind: Kind, stored: Option<&Resource>) -> Result<(), Obstacle> {
+    /// Takes the bytes for a resource of this size from the zone's limit and from that of all
+    /// zones. A write that adds nothing always fits.
+    fn reserve(
+        &self,
+        budget: &mut Proposed,
+        size: usize,
+        kind: Kind,
+        stored: Option<&Resource>,
+    ) -> Result<(), Obstacle> {
         let before = stored.map_or(0, |r| size_of(r, self.end.direction));
         let total = (budget.stored + size * weight(kind)).saturating_sub(before * weight(kind));
         if self.sender().is_some() {
             if total > MAX_STORED.max(budget.stored) {
                 return Err(Obstacle::ZoneLimit);
             }
-            budget.room = budget.room.checked_sub(size.saturating_sub(before)).ok_or(Obstacle::TotalLimit)?;
+            budget.room = budget
+                .room
+                .checked_sub(size.saturating_sub(before))
+                .ok_or(Obstacle::TotalLimit)?;
         }
         budget.stored = total;
         Ok(())
     }
 
-    /// Queues the deferred resources whose obstacle is gone. Errors if their contents were not kept: the next stream sends them again.
+    /// Queues the deferred resources whose obstacle is gone. Errors if their contents were not
+    /// kept: the next stream sends them again.
     fn unblock(&mut self, world: &World) -> Result<(), LinkError> {
-        let mut budget = Proposed { stored: self.stored_bytes.unwrap_or(0), room: self.room, ..Proposed::default() };
+        let mut budget = Proposed {
+            stored: self.stored_bytes.unwrap_or(0),
+            room: self.room,
+            ..Proposed::default()
+        };
         let free = self.unsynced.deferred().filter(|(key, deferred)| {
             let stored = world.get(key).map(|r| &**r);
-            let is_name_free = stored.is_none_or(|r| deferred.item.as_ref().map_or_else(|| self.owns(r), |item| self.may_replace(r, item)));
-            let can_merge = || deferred.item.as_ref().is_some_and(|item| self.merged(world, item).is_some());
-            (is_name_free || can_merge()) && self.reserve(&mut budget, deferred.size, key.kind, stored).is_ok()
+            let is_name_free = stored.is_none_or(|r| {
+                deferred
+                    .item
+                    .as_ref()
+                    .map_or_else(|| self.owns(r), |item| self.may_replace(r, item))
+            });
+            let can_merge = || {
+                deferred
+                    .item
+                    .as_ref()
+                    .is_some_and(|item| self.merged(world, item).is_some())
+            };
+            (is_name_free || can_merge())
+                && self
+                    .reserve(&mut budget, deferred.size, key.kind, stored)
+                    .is_ok()
         });
-        let free: Vec<(Key, bool)> = free.map(|(key, deferred)| (key.clone(), deferred.item.is_some())).collect();
+        let free: Vec<(Key, bool)> = free
+            .map(|(key, deferred)| (key.clone(), deferred.item.is_some()))
+            .collect();
         for (key, _) in free.iter().filter(|(_, is_kept)| *is_kept) {
             if let Some(item) = self.unsynced.forget(key).and_then(|deferred| deferred.item) {
-                self.queue.insert((stage(key.kind), key.clone()), Some(item));
+                self.queue
+                    .insert((stage(key.kind), key.clone()), Some(item));
             }
         }
         if self.queue.is_empty() && (!free.is_empty() || self.unsynced.has_only_dropped()) {
-            return Err("resources that were refused can be stored now; the zone reconnects to sync them".into());
+            return Err(
+                "resources that were refused can be stored now; the zone reconnects to sync them"
+                    .into(),
+            );
         }
         Ok(())
     }
@@ -329,7 +470,10 @@ impl Intake {
         if let Some(own) = stored.filter(|r| !self.may_replace(r, item)) {
             self.defer(item, Obstacle::NameTaken);
             let spec = self.merged(world, item)?;
-            return Some(Op::Put(Put { expect: Expect::Version(own.version), ..Put::new(key.clone(), own.labels.clone(), spec) }));
+            return Some(Op::Put(Put {
+                expect: Expect::Version(own.version),
+                ..Put::new(key.clone(), own.labels.clone(), spec)
+            }));
         }
         // An earlier plan, whose command lost a race, may have deferred it.
         self.unsynced.forget(key);
@@ -343,7 +487,11 @@ impl Intake {
             return self.defer(item, obstacle);
         }
         // Not the version: the zone writes the status of the same resource meanwhile.
-        let expect = if stored.is_some() { Expect::Exists } else { Expect::Absent };
+        let expect = if stored.is_some() {
+            Expect::Exists
+        } else {
+            Expect::Absent
+        };
         Some(Op::Put(Put {
             status: item.status.clone(),
             owner: self.owner(),
@@ -354,28 +502,54 @@ impl Intake {
 
     /// A copy that was loaded from a bundle would not go with its Zone.
     pub fn lacks_owner(&self, r: &Resource) -> bool {
-        self.sender().is_some() && r.owner.as_ref().is_none_or(|owner| owner.kind != Kind::Zone)
+        self.sender().is_some()
+            && r.owner
+                .as_ref()
+                .is_none_or(|owner| owner.kind != Kind::Zone)
     }
 
     fn delete(&mut self, world: &World, key: &Key) -> Option<Op> {
         let stored = world.get(key).filter(|r| self.owns(r))?;
-        self.proposed.stored = self.proposed.stored.saturating_sub(size_of(stored, self.end.direction) * weight(key.kind));
+        self.proposed.stored = self
+            .proposed
+            .stored
+            .saturating_sub(size_of(stored, self.end.direction) * weight(key.kind));
         if key.kind == Kind::Mesh {
             copies::warn_of_orphans(world, key);
         }
-        Some(Op::Delete { key: key.clone(), expect: Expect::Any })
+        Some(Op::Delete {
+            key: key.clone(),
+            expect: Expect::Any,
+        })
     }
 
     /// As much of the queue as one command takes.
     fn changes(&mut self, world: &World) -> Vec<Op> {
-        let End { direction, zone, .. } = &self.end;
-        let count =
-            || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction) * weight(r.kind())).sum();
-        self.proposed = Proposed { queued: 0, written: BTreeSet::new(), stored: *self.stored_bytes.get_or_insert_with(count), room: self.room };
+        let End {
+            direction, zone, ..
+        } = &self.end;
+        let count = || {
+            direction
+                .kinds()
+                .flat_map(|kind| direction.copies(zone, world, kind))
+                .map(|r| size_of(r, *direction) * weight(r.kind()))
+                .sum()
+        };
+        self.proposed = Proposed {
+            queued: 0,
+            written: BTreeSet::new(),
+            stored: *self.stored_bytes.get_or_insert_with(count),
+            room: self.room,
+        };
         let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
         'queue: for ((_, key), item) in &queue {
-            let is_deleted_mesh = item.is_none() && key.kind == Kind::Mesh && self.sender().is_none();
-            for own in is_deleted_mesh.then(|| copies::own_resources(world, key)).into_iter().flatten() {
+            let is_deleted_mesh =
+                item.is_none() && key.kind == Kind::Mesh && self.sender().is_none();
+            for own in is_deleted_mesh
+                .then(|| copies::own_resources(world, key))
+                .into_iter()
+                .flatten()
+            {
                 let size = size_of(own, Direction::ToZone);
                 if !ops.is_empty() && bytes + size > MAX_COMMAND {
                     break 'queue;
@@ -385,7 +559,10 @@ impl Intake {
                     ops.push(copies::detach(own));
                 }
             }
-            let merged = item.as_ref().and_then(|item| self.merged(world, item)).map_or(0, |spec| spec.text().len());
+            let merged = item
+                .as_ref()
+                .and_then(|item| self.merged(world, item))
+                .map_or(0, |spec| spec.text().len());
             let size = item.as_ref().map_or_else(|| key_size(key), Item::size) + merged;
             if !ops.is_empty() && bytes + size > MAX_COMMAND {
                 break;
@@ -405,10 +582,13 @@ impl Intake {
         ops
     }
 
-    /// The record of the peer and its version, for as long as this stream is the one that may write.
+    /// The record of the peer and its version, for as long as this stream is the one that may
+    /// write.
     pub fn record(&self, world: &World) -> Result<(Peer, u64), LinkError> {
         let version = world.get(&Peer::key(self.sender())).map(|r| r.version);
-        let (known, version) = Peer::read(world, self.sender()).zip(version).ok_or("the zone was deleted, or has rejoined")?;
+        let (known, version) = Peer::read(world, self.sender())
+            .zip(version)
+            .ok_or("the zone was deleted, or has rejoined")?;
         match known.session.as_str() {
             own if own == self.end.session => Ok((known, version)),
             "" => Err("the zone has rejoined".into()),
@@ -427,9 +607,14 @@ impl Intake {
         let record = Peer::key(self.sender());
         let (known, version) = self.record(world)?;
         if self.sender().is_none()
-            && let Some(key) = self.planned.replace(world.clone()).and_then(|before| copies::tampered(&before, world, &self.proposed.written))
+            && let Some(key) = self
+                .planned
+                .replace(world.clone())
+                .and_then(|before| copies::tampered(&before, world, &self.proposed.written))
         {
-            return Err(LinkError(format!("{key} is the global's, and was changed in this zone: a new link brings it back")));
+            return Err(LinkError(format!(
+                "{key} is the global's, and was changed in this zone: a new link brings it back"
+            )));
         }
         if !self.hold.knows_sender() {
             return Ok(None);
@@ -438,20 +623,41 @@ impl Intake {
         self.unblock(world)?;
         let mut next = self.review(world, &known);
         let changes = self.changes(world);
-        // Of a first batch that takes several commands, with the last: until then the rest is as a backup had it.
+        // Of a first batch that takes several commands, with the last: until then the rest is as a
+        // backup had it.
         if self.is_complete() && self.proposed.queued == self.queue.len() {
             next.heard_by.clone_from(&self.end.cluster);
-            next.heard_in = if self.sender().is_some() { history::version(world) } else { 0 };
+            next.heard_in = if self.sender().is_some() {
+                history::version(world)
+            } else {
+                0
+            };
         }
-        let deletes = self.queue.iter().any(|((_, key), item)| item.is_none() && copies::is_written_on_global(world, key));
-        let position = self.position.write(world, &record, self.hold.applying(&known, deletes), !changes.is_empty());
+        let deletes = self
+            .queue
+            .iter()
+            .any(|((_, key), item)| item.is_none() && copies::is_written_on_global(world, key));
+        let position = self.position.write(
+            world,
+            &record,
+            self.hold.applying(&known, deletes),
+            !changes.is_empty(),
+        );
         if changes.is_empty() && next == known && position.is_none() {
             self.committed();
             return Ok(None);
         }
-        let fence =
-            if next == known { Op::Require { key: record.clone(), expect: Expect::Version(version) } } else { next.write(world, self.sender()) };
-        Ok(Some([fence].into_iter().chain(position).chain(changes).collect()))
+        let fence = if next == known {
+            Op::Require {
+                key: record.clone(),
+                expect: Expect::Version(version),
+            }
+        } else {
+            next.write(world, self.sender())
+        };
+        Ok(Some(
+            [fence].into_iter().chain(position).chain(changes).collect(),
+        ))
     }
 
     pub fn committed(&mut self) {
@@ -470,8 +676,15 @@ impl Intake {
 
 /// A zone appears when it connects.
 pub(crate) fn create_zone(world: &World, zone: &str) -> Option<Op> {
-    let put = Put::new(Key::new(Kind::Zone, "", zone), Labels::new(), Json::from_value(&json!({"enabled": true})));
-    world.get(&put.key).is_none().then_some(Op::Put(Put { expect: Expect::Absent, ..put }))
+    let put = Put::new(
+        Key::new(Kind::Zone, "", zone),
+        Labels::new(),
+        Json::from_value(&json!({"enabled": true})),
+    );
+    world.get(&put.key).is_none().then_some(Op::Put(Put {
+        expect: Expect::Absent,
+        ..put
+    }))
 }
 
 /// Reads JSON of the other side; nothing is `null`.

@@ -21,21 +21,45 @@ pub struct Item {
 
 fn fingerprint(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -> u64 {
     let mut digest = Sha256::new();
-    let fixed = [key.kind.name(), &key.mesh, &key.name, spec.text(), status.map_or("", Json::text)];
-    for part in fixed.into_iter().chain(labels.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()])) {
+    let fixed = [
+        key.kind.name(),
+        &key.mesh,
+        &key.name,
+        spec.text(),
+        status.map_or("", Json::text),
+    ];
+    for part in fixed.into_iter().chain(
+        labels
+            .iter()
+            .flat_map(|(name, value)| [name.as_str(), value.as_str()]),
+    ) {
         digest.update((part.len() as u64).to_le_bytes());
         digest.update(part);
     }
-    digest.finalize().first_chunk().copied().map_or(0, u64::from_le_bytes)
+    digest
+        .finalize()
+        .first_chunk()
+        .copied()
+        .map_or(0, u64::from_le_bytes)
 }
 
 /// That of the item which a stored copy came from.
 pub(crate) fn fingerprint_of(r: &Resource, direction: Direction) -> u64 {
-    fingerprint(&r.key, &r.labels, &r.spec, direction.carries_status(r.kind()).then_some(&r.status))
+    fingerprint(
+        &r.key,
+        &r.labels,
+        &r.spec,
+        direction.carries_status(r.kind()).then_some(&r.status),
+    )
 }
 
 pub(crate) fn size_of(r: &Resource, direction: Direction) -> usize {
-    size(&r.key, &r.labels, &r.spec, direction.carries_status(r.kind()).then_some(&r.status))
+    size(
+        &r.key,
+        &r.labels,
+        &r.spec,
+        direction.carries_status(r.kind()).then_some(&r.status),
+    )
 }
 
 impl Item {
@@ -48,7 +72,12 @@ impl Item {
     }
 
     pub(crate) fn is_stored_as(&self, r: &Resource) -> bool {
-        r.labels == self.labels && self.spec == r.spec && self.status.as_ref().is_none_or(|status| *status == r.status)
+        r.labels == self.labels
+            && self.spec == r.spec
+            && self
+                .status
+                .as_ref()
+                .is_none_or(|status| *status == r.status)
     }
 }
 

@@ -15,7 +15,10 @@ const TEXT: usize = 600;
 
 /// A text of the other side, fit to be stored and shown.
 pub(crate) fn shortened(text: &str) -> String {
-    text.chars().take(TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.chars()
+        .take(TEXT)
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
 }
 
 /// Why a stream ends. The zone then makes a new link.
@@ -55,7 +58,8 @@ pub struct End {
     pub zone: String,
     /// Id of this Raft cluster.
     pub cluster: String,
-    /// Ids of the Raft clusters that have had the data of the zone, on both ends. Empty if the zone names none.
+    /// Ids of the Raft clusters that have had the data of the zone, on both ends. Empty if the zone
+    /// names none.
     pub lineage: Vec<String>,
     /// Of a receiver: the incarnation that the sender has announced.
     pub incarnation: Option<ikada_zone_state::zones::Incarnation>,
@@ -72,12 +76,17 @@ pub struct End {
 impl End {
     /// The kinds that a receiver asks for.
     pub(crate) fn kinds(&self) -> impl Iterator<Item = Kind> {
-        self.direction.kinds().filter(|kind| self.capabilities.has(Capability::Kind(*kind)))
+        self.direction
+            .kinds()
+            .filter(|kind| self.capabilities.has(Capability::Kind(*kind)))
     }
 
-    /// A received resource without the fields that a member lacks. Kuma and earlier releases do not heed the announcement.
+    /// A received resource without the fields that a member lacks. Kuma and earlier releases do not
+    /// heed the announcement.
     pub(crate) fn readable(&self, kind: Kind, mut sent: Sent) -> Sent {
-        self.capabilities.missing_fields(kind).for_each(|field| field.fall_back(&mut sent.spec));
+        self.capabilities
+            .missing_fields(kind)
+            .for_each(|field| field.fall_back(&mut sent.spec));
         sent
     }
 }
@@ -144,9 +153,11 @@ pub struct Progress {
     pub steps: u64,
     /// What the receiver has said.
     pub report: Report,
-    /// Nothing is sent until an operator confirms: this cluster was restored, and the receiver would not notice.
+    /// Nothing is sent until an operator confirms: this cluster was restored, and the receiver
+    /// would not notice.
     pub is_withheld: bool,
-    /// The number of resources that are left out or made stricter because the receiver cannot read them, and examples with their reasons.
+    /// The number of resources that are left out or made stricter because the receiver cannot read
+    /// them, and examples with their reasons.
     pub adapted: (usize, Vec<String>),
 }
 
@@ -161,14 +172,16 @@ pub(crate) fn contents(first: Option<&Key>, count: usize, otherwise: &str) -> St
 
 /// Sends what its cluster has.
 ///
-/// Its worlds and snapshots must hold every write that was acknowledged before the first message came. A receiver sends that one when no earlier
-/// stream can write any more: so it never gets an older state than it has, whichever node it reaches.
+/// Its worlds and snapshots must hold every write that was acknowledged before the first message
+/// came. A receiver sends that one when no earlier stream can write any more: so it never gets an
+/// older state than it has, whichever node it reaches.
 pub trait Sender: Send {
     /// Takes a message of the receiver.
     fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError>;
     /// The next message, if there is one to send now.
     fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes>;
-    /// Sends again what the receiver has rejected, where the receiver does not retry by itself. Returns whether there was anything.
+    /// Sends again what the receiver has rejected, where the receiver does not retry by itself.
+    /// Returns whether there was anything.
     fn retry(&mut self) -> bool {
         false
     }
@@ -185,7 +198,8 @@ pub trait Sender: Send {
 /// What a receiver wants done.
 #[derive(Debug)]
 pub enum Step {
-    /// Propose this, and call [`Receiver::committed`] if it took effect. When the outcome is unknown the stream has to end.
+    /// Propose this, and call [`Receiver::committed`] if it took effect. When the outcome is
+    /// unknown the stream has to end.
     Propose(Vec<Op>),
     /// Send this.
     Send(Bytes),

@@ -1,7 +1,10 @@
 //! Metrics of the sync between zones and their global.
 
 use crate::{machine::Event, net::methods, rules::Direction};
-use ikada_metrics::{MOST_LABELS, Metrics, OTHER, Plain, Timed, bytes_histogram, generation_histogram, number, propagation_histogram};
+use ikada_metrics::{
+    MOST_LABELS, Metrics, OTHER, Plain, Timed, bytes_histogram, generation_histogram, number,
+    propagation_histogram,
+};
 use parking_lot::Mutex;
 use prometheus_client::metrics::{
     counter::Counter,
@@ -17,7 +20,8 @@ fn labels<const N: usize>(pairs: [(&'static str, &str); N]) -> Labels<N> {
     pairs.map(|(name, value)| (name, value.to_owned()))
 }
 
-/// The work that all zones share. Prometheus drops empty labels, so this is the series that earlier versions had.
+/// The work that all zones share. Prometheus drops empty labels, so this is the series that earlier
+/// versions had.
 fn shared_generation() -> Labels<3> {
     labels([("reason", ""), ("result", ""), ("zone_name", "")])
 }
@@ -65,28 +69,92 @@ impl KdsMetrics {
             held: Family::default(),
             zones: Mutex::default(),
         };
-        registry.register("kds_delta_responses_sent", "Messages with resources of a kind, sent to other control planes", m.responses.clone());
-        registry.register("kds_delta_responses_sent_bytes", "Bytes of a kind in such a message, before gzip", m.response_bytes.clone());
-        registry.register("kds_delta_requests_received", "ACKs and NACKs of those messages", m.requests.clone());
-        registry.register("kds_delta_streams_active", "Streams on which this node sends resources", m.streams.clone());
-        registry.register("kds_delta_delivery", "Milliseconds from a message to its answer", m.delivery.clone());
-        registry.register("kds_delta_generation", "Milliseconds to prepare a change for one zone, or without labels for all", m.generation.clone());
-        registry.register("kds_delta_generation_errors", "Failures to prepare a change", m.generation_errors.clone());
+        registry.register(
+            "kds_delta_responses_sent",
+            "Messages with resources of a kind, sent to other control planes",
+            m.responses.clone(),
+        );
+        registry.register(
+            "kds_delta_responses_sent_bytes",
+            "Bytes of a kind in such a message, before gzip",
+            m.response_bytes.clone(),
+        );
+        registry.register(
+            "kds_delta_requests_received",
+            "ACKs and NACKs of those messages",
+            m.requests.clone(),
+        );
+        registry.register(
+            "kds_delta_streams_active",
+            "Streams on which this node sends resources",
+            m.streams.clone(),
+        );
+        registry.register(
+            "kds_delta_delivery",
+            "Milliseconds from a message to its answer",
+            m.delivery.clone(),
+        );
+        registry.register(
+            "kds_delta_generation",
+            "Milliseconds to prepare a change for one zone, or without labels for all",
+            m.generation.clone(),
+        );
+        registry.register(
+            "kds_delta_generation_errors",
+            "Failures to prepare a change",
+            m.generation_errors.clone(),
+        );
         drop(m.generation.get_or_create(&shared_generation()));
-        registry.register("kds_resources_sync", "Seconds to commit what the other side has sent", m.stored.clone());
-        registry.register("kds_zone_active_connections", "KDS streams, two per connection", m.connections.clone());
-        registry.register("kds_nack", "Messages of which this node has refused something", m.refusals.clone());
-        registry.register("kds_zone_attribution_rewrites", "Resources in which a zone named another as their own", m.rewrites.clone());
-        registry.register("ikada_kds_stalls", "KDS connections that were closed because they made no progress", m.stalls.clone());
-        registry.register("ikada_kds_behind_resources", "Resources that the other side has not acknowledged", m.behind.clone());
-        registry.register("ikada_kds_lag_seconds", "How long the oldest message has waited for its answer", m.lag.clone());
-        registry.register("ikada_kds_held_deletions", "Changes of the other side that are held back here", m.held.clone());
+        registry.register(
+            "kds_resources_sync",
+            "Seconds to commit what the other side has sent",
+            m.stored.clone(),
+        );
+        registry.register(
+            "kds_zone_active_connections",
+            "KDS streams, two per connection",
+            m.connections.clone(),
+        );
+        registry.register(
+            "kds_nack",
+            "Messages of which this node has refused something",
+            m.refusals.clone(),
+        );
+        registry.register(
+            "kds_zone_attribution_rewrites",
+            "Resources in which a zone named another as their own",
+            m.rewrites.clone(),
+        );
+        registry.register(
+            "ikada_kds_stalls",
+            "KDS connections that were closed because they made no progress",
+            m.stalls.clone(),
+        );
+        registry.register(
+            "ikada_kds_behind_resources",
+            "Resources that the other side has not acknowledged",
+            m.behind.clone(),
+        );
+        registry.register(
+            "ikada_kds_lag_seconds",
+            "How long the oldest message has waited for its answer",
+            m.lag.clone(),
+        );
+        registry.register(
+            "ikada_kds_held_deletions",
+            "Changes of the other side that are held back here",
+            m.held.clone(),
+        );
         m
     }
 
     fn told_apart<'a>(&self, zone: &'a str) -> &'a str {
         let mut zones = self.zones.lock();
-        if zones.contains(zone) || zones.len() < MOST_LABELS && zones.insert(zone.to_owned()) { zone } else { OTHER }
+        if zones.contains(zone) || zones.len() < MOST_LABELS && zones.insert(zone.to_owned()) {
+            zone
+        } else {
+            OTHER
+        }
     }
 
     /// Something has happened on the link of a zone.
@@ -94,21 +162,51 @@ impl KdsMetrics {
         let zone = self.told_apart(zone);
         let of_zone = labels([("zone_name", zone)]);
         let count_stream = |direction, by: i64| {
-            self.streams.inc_by(if (direction == Direction::ToZone) == is_global { by } else { 0 });
+            self.streams
+                .inc_by(if (direction == Direction::ToZone) == is_global {
+                    by
+                } else {
+                    0
+                });
             self.connections.get_or_create(&of_zone).inc_by(by) + by
         };
         match event {
             Event::Sent(kind, bytes) => {
                 let of_kind = labels([("type_url", kind.name())]);
                 self.responses.get_or_create(&of_kind).inc();
-                self.response_bytes.get_or_create(&of_kind).observe(bytes as f64);
+                self.response_bytes
+                    .get_or_create(&of_kind)
+                    .observe(bytes as f64);
             }
             Event::Answered(kind, is_taken) => {
-                let (confirmation, error) = if is_taken { ("ACK", "no_error") } else { ("NACK", "other") };
-                self.requests.get_or_create(&labels([("type_url", kind.name()), ("confirmation", confirmation), ("error_type", error)])).inc();
+                let (confirmation, error) = if is_taken {
+                    ("ACK", "no_error")
+                } else {
+                    ("NACK", "other")
+                };
+                self.requests
+                    .get_or_create(&labels([
+                        ("type_url", kind.name()),
+                        ("confirmation", confirmation),
+                        ("error_type", error),
+                    ]))
+                    .inc();
             }
-            Event::Refused(kind) => _ = self.refusals.get_or_create(&labels([("zone_name", zone), ("resource_type", kind.name())])).inc(),
-            Event::Reattributed(kind) => _ = self.rewrites.get_or_create(&labels([("resource_type", kind.name())])).inc(),
+            Event::Refused(kind) => {
+                _ = self
+                    .refusals
+                    .get_or_create(&labels([
+                        ("zone_name", zone),
+                        ("resource_type", kind.name()),
+                    ]))
+                    .inc()
+            }
+            Event::Reattributed(kind) => {
+                _ = self
+                    .rewrites
+                    .get_or_create(&labels([("resource_type", kind.name())]))
+                    .inc()
+            }
             Event::Opened(direction) => _ = count_stream(direction, 1),
             Event::Closed(direction) => {
                 // The node that gets the link next tells these.
@@ -119,12 +217,26 @@ impl KdsMetrics {
                 }
             }
             Event::Stalled => _ = self.stalls.get_or_create(&of_zone).inc(),
-            Event::Generated(took) => self.generation.get_or_create(&shared_generation()).observe(took.as_secs_f64() * 1e3),
+            Event::Generated(took) => self
+                .generation
+                .get_or_create(&shared_generation())
+                .observe(took.as_secs_f64() * 1e3),
             Event::GenerationFailed => self.generation_errors.inc(),
-            Event::Compared { is_resync, is_changed, took } => {
-                let (reason, result) = (if is_resync { "resync" } else { "event" }, if is_changed { "changed" } else { "no_changes" });
+            Event::Compared {
+                is_resync,
+                is_changed,
+                took,
+            } => {
+                let (reason, result) = (
+                    if is_resync { "resync" } else { "event" },
+                    if is_changed { "changed" } else { "no_changes" },
+                );
                 self.generation
-                    .get_or_create(&labels([("reason", reason), ("result", result), ("zone_name", zone)]))
+                    .get_or_create(&labels([
+                        ("reason", reason),
+                        ("result", result),
+                        ("zone_name", zone),
+                    ]))
                     .observe(took.as_secs_f64() * 1e3);
             }
             Event::Delivered(took) => self.delivery.observe(took.as_secs_f64() * 1e3),
@@ -133,7 +245,12 @@ impl KdsMetrics {
                 self.behind.get_or_create(&of_zone).set(number(resources));
                 self.lag.get_or_create(&of_zone).set(lag.as_secs_f64());
             }
-            Event::Held(count) => _ = self.held.get_or_create(&of_zone).set(i64::try_from(count).unwrap_or(i64::MAX)),
+            Event::Held(count) => {
+                _ = self
+                    .held
+                    .get_or_create(&of_zone)
+                    .set(i64::try_from(count).unwrap_or(i64::MAX))
+            }
         }
     }
 }

@@ -27,8 +27,12 @@ impl Protocol {
     /// The gRPC method of a stream.
     pub fn path(self, direction: Direction) -> &'static str {
         match (self, direction) {
-            (Protocol::Kuma, Direction::ToZone) => "/kuma.mesh.v1alpha1.KDSSyncService/GlobalToZoneSync",
-            (Protocol::Kuma, Direction::ToGlobal) => "/kuma.mesh.v1alpha1.KDSSyncService/ZoneToGlobalSync",
+            (Protocol::Kuma, Direction::ToZone) => {
+                "/kuma.mesh.v1alpha1.KDSSyncService/GlobalToZoneSync"
+            }
+            (Protocol::Kuma, Direction::ToGlobal) => {
+                "/kuma.mesh.v1alpha1.KDSSyncService/ZoneToGlobalSync"
+            }
             (Protocol::Ikada, Direction::ToZone) => "/ikada.sync.v1.ZoneSync/GlobalToZone",
             (Protocol::Ikada, Direction::ToGlobal) => "/ikada.sync.v1.ZoneSync/ZoneToGlobal",
         }

@@ -28,7 +28,9 @@ impl Direction {
     /// Whether resources of a kind go this way.
     pub fn carries(self, kind: Kind) -> bool {
         match self {
-            Direction::ToZone => has_flags(kind, kds::G2Z) || has_flags(kind, kds::SYNCED_ACROSS_ZONES),
+            Direction::ToZone => {
+                has_flags(kind, kds::G2Z) || has_flags(kind, kds::SYNCED_ACROSS_ZONES)
+            }
             Direction::ToGlobal => has_flags(kind, kds::Z2G),
         }
     }
@@ -40,7 +42,10 @@ impl Direction {
 
     /// The kinds and fields that go this way and that a receiver lacks.
     pub(crate) fn missing(self, receiver: &Capabilities) -> impl Iterator<Item = &Capability> {
-        receiver.missing().iter().filter(move |missing| missing.kind().is_some_and(|kind| self.carries(kind)))
+        receiver
+            .missing()
+            .iter()
+            .filter(move |missing| missing.kind().is_some_and(|kind| self.carries(kind)))
     }
 
     pub(crate) fn kind(self, name: &str) -> Option<Kind> {
@@ -65,13 +70,23 @@ impl Direction {
         let came = r.label(labels::ORIGIN) == Some(self.origin());
         match self {
             // A zone computes a ServiceInsight of its own.
-            Direction::ToZone => may_cross(&r.key) && (came || !(has_flags(r.kind(), kds::PROVIDED_BY_ZONE) || r.kind().descriptor().insight)),
+            Direction::ToZone => {
+                may_cross(&r.key)
+                    && (came
+                        || !(has_flags(r.kind(), kds::PROVIDED_BY_ZONE)
+                            || r.kind().descriptor().insight))
+            }
             Direction::ToGlobal => came && r.zone() == zone,
         }
     }
 
     /// All of those of a kind.
-    pub(crate) fn copies<'a>(self, zone: &'a str, world: &'a World, kind: Kind) -> impl Iterator<Item = &'a Arc<Resource>> {
+    pub(crate) fn copies<'a>(
+        self,
+        zone: &'a str,
+        world: &'a World,
+        kind: Kind,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> {
         world.list(kind).filter(move |r| self.owns(zone, r))
     }
 }
@@ -79,12 +94,21 @@ impl Direction {
 /// The name on the other side of a resource with these labels.
 pub(crate) fn hashed_name(key: &Key, all: &Labels) -> String {
     let label = |name| all.get(name).map(String::as_str);
-    kri::synced_name(&key.mesh, label(labels::DISPLAY_NAME).unwrap_or(&key.name), label(labels::ZONE), label(labels::NAMESPACE))
+    kri::synced_name(
+        &key.mesh,
+        label(labels::DISPLAY_NAME).unwrap_or(&key.name),
+        label(labels::ZONE),
+        label(labels::NAMESPACE),
+    )
 }
 
 /// The id that all control planes of a deployment share; empty before it is made.
 pub(crate) fn deployment(world: &World) -> String {
-    world.find(Kind::Config, "", CLUSTER_ID).and_then(|r| r.spec.value().get("config")?.as_str()).unwrap_or_default().to_owned()
+    world
+        .find(Kind::Config, "", CLUSTER_ID)
+        .and_then(|r| r.spec.value().get("config")?.as_str())
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Writes the zone into a canonical spec wherever it names one. True: it named another.
@@ -108,7 +132,10 @@ pub(crate) fn attribute(kind: Kind, spec: &mut Value, zone: &str) -> bool {
             Some(part) => std::slice::from_mut(part),
             None => continue,
         };
-        parts.iter_mut().filter_map(|part| part.get_mut("tags")?.get_mut(labels::ZONE)).for_each(&mut set);
+        parts
+            .iter_mut()
+            .filter_map(|part| part.get_mut("tags")?.get_mut(labels::ZONE))
+            .for_each(&mut set);
     }
     other
 }

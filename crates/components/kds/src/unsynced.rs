@@ -1,6 +1,8 @@
-//! The resources that a receiver has not stored. Each is counted until the peer replaces or deletes it.
+//! The resources that a receiver has not stored. Each is counted until the peer replaces or deletes
+//! it.
 //!
-//! A resource that is invalid stays refused. One that only met an [`Obstacle`] is stored as soon as the obstacle is gone.
+//! A resource that is invalid stays refused. One that only met an [`Obstacle`] is stored as soon as
+//! the obstacle is gone.
 
 use crate::{
     item::{Item, hash_of},
@@ -14,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_REASONS: usize = 1000;
 /// The number of further resources that are counted.
 const MAX_COUNTED: usize = 100_000;
-/// The bytes of deferred resources that one stream keeps in memory. Beyond it only keys are kept, and a new stream fetches the contents.
+/// The bytes of deferred resources that one stream keeps in memory. Beyond it only keys are kept,
+/// and a new stream fetches the contents.
 const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
 
 /// Why a valid resource cannot be stored at the moment.
@@ -31,10 +34,20 @@ pub(crate) enum Obstacle {
 impl Obstacle {
     pub fn describe(self, key: &Key) -> String {
         match self {
-            Obstacle::NameTaken => Rejection { key: key.clone(), reason: Reason::AlreadyExists }.to_string(),
-            Obstacle::ZoneLimit => format!("{key}: the zone has reached its storage limit on the global (docs/reference/limits.md)"),
+            Obstacle::NameTaken => Rejection {
+                key: key.clone(),
+                reason: Reason::AlreadyExists,
+            }
+            .to_string(),
+            Obstacle::ZoneLimit => format!(
+                "{key}: the zone has reached its storage limit on the global \
+                 (docs/reference/limits.md)"
+            ),
             Obstacle::TotalLimit => {
-                format!("{key}: all zones together have used up the room on the global; raise multizone.global.kds.maxStoredBytes")
+                format!(
+                    "{key}: all zones together have used up the room on the global; raise \
+                     multizone.global.kds.maxStoredBytes"
+                )
             }
         }
     }
@@ -65,7 +78,11 @@ impl Unsynced {
             self.counted.remove(&hash_of(key));
         }
         let deferred = self.deferred.remove(key)?;
-        self.kept_bytes -= if deferred.item.is_some() { deferred.size } else { 0 };
+        self.kept_bytes -= if deferred.item.is_some() {
+            deferred.size
+        } else {
+            0
+        };
         Some(deferred)
     }
 
@@ -77,7 +94,8 @@ impl Unsynced {
 
     pub fn reject(&mut self, key: &Key, reason: &str) {
         self.forget(key);
-        if self.invalid.len() < MAX_REASONS && key.name.len().max(key.mesh.len()) <= ident::MAX_LEN {
+        if self.invalid.len() < MAX_REASONS && key.name.len().max(key.mesh.len()) <= ident::MAX_LEN
+        {
             self.invalid.insert(key.clone(), shortened(reason));
         } else {
             self.count_only(key);
@@ -93,7 +111,14 @@ impl Unsynced {
         let size = item.size();
         let kept = (self.kept_bytes + size <= MAX_KEPT_BYTES).then(|| item.clone());
         self.kept_bytes += kept.as_ref().map_or(0, |_| size);
-        self.deferred.insert(item.key.clone(), Deferred { obstacle, size, item: kept });
+        self.deferred.insert(
+            item.key.clone(),
+            Deferred {
+                obstacle,
+                size,
+                item: kept,
+            },
+        );
     }
 
     pub fn deferred(&self) -> impl Iterator<Item = (&Key, &Deferred)> {
@@ -110,6 +135,10 @@ impl Unsynced {
     }
 
     pub fn reasons(&self) -> impl Iterator<Item = String> {
-        self.invalid.values().cloned().chain(self.deferred.iter().map(|(key, deferred)| deferred.obstacle.describe(key)))
+        self.invalid.values().cloned().chain(
+            self.deferred
+                .iter()
+                .map(|(key, deferred)| deferred.obstacle.describe(key)),
+        )
     }
 }

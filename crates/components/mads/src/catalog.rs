@@ -14,7 +14,8 @@ pub struct Catalog {
     /// `None` before the first update.
     revision: Option<u64>,
     meshes: BTreeMap<Arc<str>, MeshTargets>,
-    /// The lists that were requested since the targets last changed. The keys are clients that a MeshMetric names, and the default client.
+    /// The lists that were requested since the targets last changed. The keys are clients that a
+    /// MeshMetric names, and the default client.
     lists: HashMap<String, Arc<List>>,
 }
 
@@ -34,7 +35,10 @@ struct Proxy {
 impl Catalog {
     /// The list of a client, if it needs no work.
     pub fn cached(&self, world: &World, client: &str) -> Option<Arc<List>> {
-        self.lists.get(self.known(client)).filter(|_| self.revision == Some(world.revision())).cloned()
+        self.lists
+            .get(self.known(client))
+            .filter(|_| self.revision == Some(world.revision()))
+            .cloned()
     }
 
     /// The list of a client in this world.
@@ -44,15 +48,33 @@ impl Catalog {
         }
         let (client, meshes) = (self.known(client), &self.meshes);
         let build = || {
-            let all = meshes.values().flat_map(|mesh| mesh.proxies.values()).flat_map(|proxy| &proxy.assignments);
-            Arc::new(List::new(all.filter(|(of, _)| of == client).map(|(_, assignment)| assignment.clone()).collect()))
+            let all = meshes
+                .values()
+                .flat_map(|mesh| mesh.proxies.values())
+                .flat_map(|proxy| &proxy.assignments);
+            Arc::new(List::new(
+                all.filter(|(of, _)| of == client)
+                    .map(|(_, assignment)| assignment.clone())
+                    .collect(),
+            ))
         };
-        self.lists.entry(client.to_owned()).or_insert_with(build).clone()
+        self.lists
+            .entry(client.to_owned())
+            .or_insert_with(build)
+            .clone()
     }
 
     /// A client that no MeshMetric names is the default client.
     fn known<'a>(&self, client: &'a str) -> &'a str {
-        if self.meshes.values().any(|mesh| mesh.clients.contains(client)) { client } else { DEFAULT_CLIENT }
+        if self
+            .meshes
+            .values()
+            .any(|mesh| mesh.clients.contains(client))
+        {
+            client
+        } else {
+            DEFAULT_CLIENT
+        }
     }
 
     fn update(&mut self, world: &World) {
@@ -70,10 +92,14 @@ impl Catalog {
 }
 
 impl MeshTargets {
-    /// Returns whether a list may have changed. Worlds share the resources that they have in common, so this compares pointers.
+    /// Returns whether a list may have changed. Worlds share the resources that they have in
+    /// common, so this compares pointers.
     fn update(&mut self, world: &World, mesh: &str) -> bool {
         let inputs = scrape::inputs(world, mesh);
-        let has_same_inputs = inputs.iter().map(|input| Arc::as_ptr(*input)).eq(self.inputs.iter().map(Arc::as_ptr));
+        let has_same_inputs = inputs
+            .iter()
+            .map(|input| Arc::as_ptr(*input))
+            .eq(self.inputs.iter().map(Arc::as_ptr));
         let mut has_changed = false;
         if !has_same_inputs {
             self.inputs = inputs.into_iter().cloned().collect();
@@ -85,13 +111,28 @@ impl MeshTargets {
         for dataplane in world.list_in(Kind::Dataplane, mesh) {
             count += 1;
             let known = self.proxies.get(dataplane.name());
-            if has_same_inputs && known.is_some_and(|known| Arc::ptr_eq(&known.dataplane, dataplane)) {
+            if has_same_inputs
+                && known.is_some_and(|known| Arc::ptr_eq(&known.dataplane, dataplane))
+            {
                 continue;
             }
-            let targets = finder.get_or_insert_with(|| Finder::new(world, mesh)).targets(dataplane);
-            let assignments: Vec<_> = targets.into_iter().map(|(client, target)| (client, Arc::new(Assignment::new(dataplane, &target)))).collect();
-            has_changed |= known.map_or(!assignments.is_empty(), |known| known.assignments != assignments);
-            self.proxies.insert(dataplane.key.name.clone(), Proxy { dataplane: dataplane.clone(), assignments });
+            let targets = finder
+                .get_or_insert_with(|| Finder::new(world, mesh))
+                .targets(dataplane);
+            let assignments: Vec<_> = targets
+                .into_iter()
+                .map(|(client, target)| (client, Arc::new(Assignment::new(dataplane, &target))))
+                .collect();
+            has_changed |= known.map_or(!assignments.is_empty(), |known| {
+                known.assignments != assignments
+            });
+            self.proxies.insert(
+                dataplane.key.name.clone(),
+                Proxy {
+                    dataplane: dataplane.clone(),
+                    assignments,
+                },
+            );
         }
         if self.proxies.len() > count {
             self.proxies.retain(|name, proxy| {

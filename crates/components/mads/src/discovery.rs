@@ -21,10 +21,17 @@ pub struct Discovery {
 
 impl Discovery {
     pub fn new(store: Arc<dyn Replicator>, refresh_interval: Duration) -> Discovery {
-        Discovery { store, catalog: Arc::default(), follower: Mutex::new(()), updates: watch::Sender::new(()), refresh_interval }
+        Discovery {
+            store,
+            catalog: Arc::default(),
+            follower: Mutex::new(()),
+            updates: watch::Sender::new(()),
+            refresh_interval,
+        }
     }
 
-    /// The client's list in this node's latest world. One request at a time computes, off the threads that serve connections.
+    /// The client's list in this node's latest world. One request at a time computes, off the
+    /// threads that serve connections.
     pub async fn list(&self, client: &str) -> Result<Arc<List>, JoinError> {
         let mut catalog = self.catalog.clone().lock_owned().await;
         let world = self.store.world();
@@ -57,7 +64,9 @@ impl Discovery {
     async fn follow(&self) -> Infallible {
         let _follower = self.follower.lock().await;
         let mut changes = self.store.subscribe();
-        let is_relevant = |change: &Change| change.key().is_some_and(|key| KINDS.contains(&key.kind)) && change.is_material();
+        let is_relevant = |change: &Change| {
+            change.key().is_some_and(|key| KINDS.contains(&key.kind)) && change.is_material()
+        };
         loop {
             // The first round covers what changed while no request followed the store.
             self.updates.send_replace(());

@@ -1,7 +1,9 @@
-//! Tells Prometheus which proxies to scrape: through Kuma's Monitoring Assignment Discovery Service (MADS), and through HTTP service discovery.
+//! Tells Prometheus which proxies to scrape: through Kuma's Monitoring Assignment Discovery Service
+//! (MADS), and through HTTP service discovery.
 //!
-//! There is no background task. A request brings the `catalog` up to date, which recomputes only the Dataplanes whose inputs have changed.
-//! A list's version is the hash of its content, so a client that moves to another node is not sent what it has.
+//! There is no background task. A request brings the `catalog` up to date, which recomputes only
+//! the Dataplanes whose inputs have changed. A list's version is the hash of its content, so a
+//! client that moves to another node is not sent what it has.
 #![forbid(unsafe_code)]
 
 mod catalog;

@@ -35,7 +35,8 @@ pub struct Options {
     pub refresh_interval: Duration,
     /// How long a request without `fetch-timeout` waits for a change.
     pub default_fetch_timeout: Duration,
-    /// How many requests may wait at a time. Further ones get their 304 at once, and so fall back to polling.
+    /// How many requests may wait at a time. Further ones get their 304 at once, and so fall back
+    /// to polling.
     pub waiters: usize,
 }
 
@@ -57,21 +58,45 @@ struct Failure {
 
 impl Failure {
     fn bad_request(title: &'static str, detail: impl Display) -> Failure {
-        Failure { status: StatusCode::BAD_REQUEST, title, detail: detail.to_string() }
+        Failure {
+            status: StatusCode::BAD_REQUEST,
+            title,
+            detail: detail.to_string(),
+        }
     }
 }
 
 impl From<JoinError> for Failure {
     fn from(e: JoinError) -> Failure {
-        Failure { status: StatusCode::INTERNAL_SERVER_ERROR, title: "Could not list the targets", detail: e.to_string() }
+        Failure {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            title: "Could not list the targets",
+            detail: e.to_string(),
+        }
     }
 }
 
 impl Server {
-    /// Creates a server that costs nothing until it is asked. Waiting requests get a 304 when `stop` is cancelled.
-    pub fn new(store: Arc<dyn Replicator>, options: Options, load: Load, stop: CancellationToken) -> Server {
-        let Options { refresh_interval, default_fetch_timeout, waiters } = options;
-        Server { discovery: Discovery::new(store, refresh_interval), default_fetch_timeout, waiters: Semaphore::new(waiters), load, stop }
+    /// Creates a server that costs nothing until it is asked. Waiting requests get a 304 when
+    /// `stop` is cancelled.
+    pub fn new(
+        store: Arc<dyn Replicator>,
+        options: Options,
+        load: Load,
+        stop: CancellationToken,
+    ) -> Server {
+        let Options {
+            refresh_interval,
+            default_fetch_timeout,
+            waiters,
+        } = options;
+        Server {
+            discovery: Discovery::new(store, refresh_interval),
+            default_fetch_timeout,
+            waiters: Semaphore::new(waiters),
+            load,
+            stop,
+        }
     }
 
     /// Answers a request.
@@ -83,41 +108,87 @@ impl Server {
         let (head, body) = request.into_parts();
         let answer = match head.uri.path() {
             MADS_PATH if head.method != Method::POST => Ok(only("POST")),
-            MADS_PATH if !has_json(&head) => Ok(response(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "415: Unsupported Media Type")),
-            MADS_PATH => match read_body(&self.load, &head.headers, body, SMALL, BODY_TIMEOUT).await {
-                Ok(body) => self.mads(&head.uri, &body.bytes).await,
-                Err(e) => Err(Failure { status: e.status(), title: "Could not read request body", detail: e.to_string() }),
-            },
+            MADS_PATH if !has_json(&head) => Ok(response(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                TEXT,
+                "415: Unsupported Media Type",
+            )),
+            MADS_PATH => {
+                match read_body(&self.load, &head.headers, body, SMALL, BODY_TIMEOUT).await {
+                    Ok(body) => self.mads(&head.uri, &body.bytes).await,
+                    Err(e) => Err(Failure {
+                        status: e.status(),
+                        title: "Could not read request body",
+                        detail: e.to_string(),
+                    }),
+                }
+            }
             HTTP_SD_PATH if head.method != Method::GET => Ok(only("GET")),
             HTTP_SD_PATH => self.http_sd(&head.uri).await,
             _ => Ok(response(StatusCode::NOT_FOUND, TEXT, "404: Page Not Found")),
         };
-        answer.unwrap_or_else(|Failure { status, title, detail }| {
-            response(status, JSON, json!({"type": "", "status": 0, "title": title, "detail": detail, "details": detail}).to_string())
-        })
+        answer.unwrap_or_else(
+            |Failure {
+                 status,
+                 title,
+                 detail,
+             }| {
+                response(
+                    status,
+                    JSON,
+                    json!({
+                        "type": "",
+                        "status": 0,
+                        "title": title,
+                        "detail": detail,
+                        "details": detail,
+                    })
+                    .to_string(),
+                )
+            },
+        )
     }
 
     async fn mads(&self, uri: &Uri, body: &[u8]) -> Result<Response<Bytes>, Failure> {
-        let request = DiscoveryRequest::parse(body).map_err(|e| Failure::bad_request("Could not parse request body", e))?;
+        let request = DiscoveryRequest::parse(body)
+            .map_err(|e| Failure::bad_request("Could not parse request body", e))?;
         let wait = self.fetch_timeout(uri)?;
         let mut list = self.discovery.list(&request.client).await?;
         if list.version == request.version {
-            let Some(_waiter) = self.waiters.try_acquire().ok().filter(|_| !wait.is_zero()) else { return Ok(not_modified()) };
+            let Some(_waiter) = self.waiters.try_acquire().ok().filter(|_| !wait.is_zero()) else {
+                return Ok(not_modified());
+            };
             // A waiting request must not keep an outdated list in memory.
             drop(list);
-            let next = timeout(wait, self.discovery.next_list(&request.client, &request.version));
-            let Some(Ok(next)) = self.stop.run_until_cancelled(next).await else { return Ok(not_modified()) };
+            let next = timeout(
+                wait,
+                self.discovery.next_list(&request.client, &request.version),
+            );
+            let Some(Ok(next)) = self.stop.run_until_cancelled(next).await else {
+                return Ok(not_modified());
+            };
             list = next?;
         }
         // Kuma sends this JSON as plain text too.
-        Ok(response(StatusCode::OK, TEXT, list.mads(&request.resource_names)))
+        Ok(response(
+            StatusCode::OK,
+            TEXT,
+            list.mads(&request.resource_names),
+        ))
     }
 
     fn fetch_timeout(&self, uri: &Uri) -> Result<Duration, Failure> {
-        let given = parameters(uri).into_iter().find(|(name, _)| name == "fetch-timeout").filter(|(_, value)| !value.is_empty());
+        let given = parameters(uri)
+            .into_iter()
+            .find(|(name, _)| name == "fetch-timeout")
+            .filter(|(_, value)| !value.is_empty());
         let nanos = given.map(|(_, text)| go::parse_duration(&text)).transpose();
         let nanos = nanos.map_err(|e| Failure::bad_request("Could not parse fetch-timeout", e))?;
-        Ok(nanos.map_or(self.default_fetch_timeout, |nanos| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))).min(MAX_FETCH_TIMEOUT))
+        Ok(nanos
+            .map_or(self.default_fetch_timeout, |nanos| {
+                Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
+            })
+            .min(MAX_FETCH_TIMEOUT))
     }
 
     async fn http_sd(&self, uri: &Uri) -> Result<Response<Bytes>, Failure> {
@@ -125,29 +196,56 @@ impl Server {
         for (name, value) in parameters(uri) {
             // A mistyped name would silently give the default client's targets.
             if name != "client_id" {
-                return Err(Failure::bad_request("Could not parse the query", format!("unknown parameter {name:?}: the only one is client_id")));
+                return Err(Failure::bad_request(
+                    "Could not parse the query",
+                    format!("unknown parameter {name:?}: the only one is client_id"),
+                ));
             }
             client = value;
         }
-        Ok(response(StatusCode::OK, JSON, self.discovery.list(&client).await?.http_sd()))
+        Ok(response(
+            StatusCode::OK,
+            JSON,
+            self.discovery.list(&client).await?.http_sd(),
+        ))
     }
 }
 
 fn parameters(uri: &Uri) -> Vec<(String, String)> {
-    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
-    let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).map(|(name, value)| (decode(name), decode(value))).collect()
+    let decode = |text: &str| {
+        percent_decode_str(&text.replace('+', " "))
+            .decode_utf8_lossy()
+            .into_owned()
+    };
+    let pairs = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .filter(|pair| !pair.is_empty());
+    pairs
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .map(|(name, value)| (decode(name), decode(value)))
+        .collect()
 }
 
 fn has_json(head: &Parts) -> bool {
-    let media_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let media_type = head
+        .headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok()?.split(';').next());
     media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON))
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
+fn response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -158,7 +256,13 @@ fn not_modified() -> Response<Bytes> {
 }
 
 fn only(method: &'static str) -> Response<Bytes> {
-    let mut response = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "405: Method Not Allowed");
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static(method));
+    let mut response = response(
+        StatusCode::METHOD_NOT_ALLOWED,
+        TEXT,
+        "405: Method Not Allowed",
+    );
+    response
+        .headers_mut()
+        .insert(ALLOW, HeaderValue::from_static(method));
     response
 }

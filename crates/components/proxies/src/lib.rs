@@ -2,7 +2,8 @@
 //!
 //! - [`authentication`] decides whether a stream may act as a proxy.
 //! - [`connect`] opens a stream, registers its Dataplane, and cleans up when it closes.
-//! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It also resolves DNS names.
+//! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It
+//!   also resolves DNS names.
 //! - [`certificates`] issues and renews their certificates.
 //! - [`progress`] tracks acknowledgements, for DataplaneInsights and `/propagation`.
 //! - [`health`] receives Envoy's health checks of the application (HDS).
@@ -18,7 +19,8 @@ mod structs;
 mod tests;
 
 pub use authentication::{
-    Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, RenewalRejection, Required, SigningError, Verified,
+    Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, RenewalRejection,
+    Required, SigningError, Verified,
 };
 pub use certificates::ExternalCaState;
 pub use connect::{liveness::Liveness, open::ProxySource};
@@ -28,7 +30,10 @@ use ikada_envoy::{Assignments, FirstUse, Settings};
 use ikada_metrics::Metrics;
 #[cfg(test)]
 use ikada_model::now;
-use ikada_model::{DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight};
+use ikada_model::{
+    DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription,
+    kinds::zone_proxy_insight::ZoneProxyInsight,
+};
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
 use ikada_xds::{Snapshot, StreamHandle};
@@ -64,7 +69,8 @@ pub struct ProxiesOptions {
     pub settings: Settings,
     /// The shortest time between two pushes to one proxy.
     pub refresh_interval: Duration,
-    /// How long a change of endpoints waits for others before it goes to the proxies that have not loaded its service.
+    /// How long a change of endpoints waits for others before it goes to the proxies that have not
+    /// loaded its service.
     pub batch_interval: Duration,
     /// The settings for insights.
     pub insights: ikada_config::Insights,
@@ -104,7 +110,8 @@ pub struct Proxy {
     /// The port from which it connects.
     peer_port: u16,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
-    /// The proxy has registered its own Dataplane, which is therefore deleted after the stream closes.
+    /// The proxy has registered its own Dataplane, which is therefore deleted after the stream
+    /// closes.
     registered: bool,
     certificates: Arc<certificates::Holder>,
     /// What its token allows. The stream ends when that is withdrawn.
@@ -153,10 +160,15 @@ impl Proxy {
 
 impl Proxies {
     /// Proxies authenticate with the tokens of this control plane.
-    pub fn new(store: Arc<dyn Replicator>, options: ProxiesOptions, metrics: Arc<Metrics>) -> Arc<Self> {
+    pub fn new(
+        store: Arc<dyn Replicator>,
+        options: ProxiesOptions,
+        metrics: Arc<Metrics>,
+    ) -> Arc<Self> {
         Proxies::with_authenticator(store, options, metrics, |tokens| tokens)
     }
-    /// `wrap` gets the authenticator of this control plane's tokens, and returns the one that verifies all credentials.
+    /// `wrap` gets the authenticator of this control plane's tokens, and returns the one that
+    /// verifies all credentials.
     pub fn with_authenticator(
         store: Arc<dyn Replicator>,
         options: ProxiesOptions,
@@ -178,9 +190,11 @@ impl Proxies {
             stopping: AtomicBool::new(false),
         })
     }
-    /// Closes all streams because the process is stopping. Proxies keep their configuration and are not deregistered.
+    /// Closes all streams because the process is stopping. Proxies keep their configuration and are
+    /// not deregistered.
     pub fn begin_stop(&self) {
-        self.stopping.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.stopping
+            .store(true, std::sync::atomic::Ordering::Relaxed);
         for proxy in self.all() {
             proxy.handle.end(stopping());
         }
@@ -205,12 +219,18 @@ impl Proxies {
 /// The streams in the insight of a proxy of any type, oldest first.
 fn subscriptions(insight: &Resource) -> &[Subscription] {
     let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
-    insight.view::<DataplaneInsight>().map(|i| &i.subscriptions[..]).or_else(of_zone_proxy).unwrap_or_default()
+    insight
+        .view::<DataplaneInsight>()
+        .map(|i| &i.subscriptions[..])
+        .or_else(of_zone_proxy)
+        .unwrap_or_default()
 }
 
 /// The decoded `data` of a secret.
 fn secret_data(secret: &Resource) -> Option<Vec<u8>> {
-    STANDARD.decode(secret.spec.value().get("data")?.as_str()?).ok()
+    STANDARD
+        .decode(secret.spec.value().get("data")?.as_str()?)
+        .ok()
 }
 
 fn stopping() -> Status {

@@ -1,7 +1,8 @@
 //! Hands the leader's own writes to openraft in batches.
 //!
-//! Each append costs a sync, a message to each follower and several wake-ups, however few entries it has. Writes that arrive while a batch is being
-//! replicated therefore wait, and form the next one. A write that finds no batch under way does not wait.
+//! Each append costs a sync, a message to each follower and several wake-ups, however few entries
+//! it has. Writes that arrive while a batch is being replicated therefore wait, and form the next
+//! one. A write that finds no batch under way does not wait.
 
 use crate::{
     forward::{Written, done_many},
@@ -13,7 +14,8 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout};
 
-/// The longest time for which a batch holds up the next. With slow disks or a long round trip, several batches are under way.
+/// The longest time for which a batch holds up the next. With slow disks or a long round trip,
+/// several batches are under way.
 const HOLD: Duration = Duration::from_millis(5);
 
 struct Waiting {
@@ -27,12 +29,19 @@ pub(crate) struct Batcher(Mutex<Option<Vec<Waiting>>>);
 
 impl Batcher {
     /// `limit` bounds the time for which a batch's outcomes are awaited.
-    pub(crate) async fn write(self: &Arc<Self>, raft: &RaftNode, proposal: Proposal, limit: Duration) -> Written {
+    pub(crate) async fn write(
+        self: &Arc<Self>,
+        raft: &RaftNode,
+        proposal: Proposal,
+        limit: Duration,
+    ) -> Written {
         let (answer, outcome) = oneshot::channel();
         let is_first = {
             let mut queue = self.0.lock();
             let is_first = queue.is_none();
-            queue.get_or_insert_default().push(Waiting { proposal, answer });
+            queue
+                .get_or_insert_default()
+                .push(Waiting { proposal, answer });
             is_first
         };
         if is_first {
@@ -66,10 +75,17 @@ impl Batcher {
 
 /// An answer that is dropped leaves the outcome unknown.
 async fn replicate(raft: RaftNode, batch: Vec<Waiting>) {
-    let (proposals, answers): (Vec<_>, Vec<_>) = batch.into_iter().map(|waiting| (waiting.proposal, waiting.answer)).unzip();
-    let Ok(mut results) = raft.client_write_many(proposals).await else { return };
+    let (proposals, answers): (Vec<_>, Vec<_>) = batch
+        .into_iter()
+        .map(|waiting| (waiting.proposal, waiting.answer))
+        .unzip();
+    let Ok(mut results) = raft.client_write_many(proposals).await else {
+        return;
+    };
     for answer in answers {
-        let Some(Ok(result)) = results.next().await else { return };
+        let Some(Ok(result)) = results.next().await else {
+            return;
+        };
         answer.send(done_many(result)).ok();
     }
 }

@@ -1,15 +1,18 @@
 //! Keeps the state cache near the applied world, off the path of writes.
 //!
-//! Written is what the newest world has different from the one that was written last, so a resource that changes a hundred times a second is
-//! written once, and applying an entry notes nothing. The cache holds the whole state of one position or it is thrown away: snapshot and log
-//! have everything.
+//! Written is what the newest world has different from the one that was written last, so a resource
+//! that changes a hundred times a second is written once, and applying an entry notes nothing. The
+//! cache holds the whole state of one position or it is thrown away: snapshot and log have
+//! everything.
 
 use crate::{
     record::{self, RecordError, WorldBuilder},
     types::{LogId, Membership, Position, log_id},
 };
 use ikada_model::{Key, Resource};
-use ikada_store::{Identity, Keyring, SledState, StateBatch, StateImage, StateMark, StateStore, StoreError};
+use ikada_store::{
+    Identity, Keyring, SledState, StateBatch, StateImage, StateMark, StateStore, StoreError,
+};
 use ikada_world::{
     CommandId, World,
     record::{OutcomeRecordV1, ResourceRecordV1},
@@ -21,10 +24,11 @@ use tokio::sync::{Notify, watch};
 
 /// How long changes are collected before they are written. There is no timer while nothing changes.
 const COLLECT: Duration = Duration::from_secs(1);
-/// Writing takes at most one part in so many of the time: under load it is the replication that needs the processor, and what changed
-/// twice meanwhile is written once.
+/// Writing takes at most one part in so many of the time: under load it is the replication that
+/// needs the processor, and what changed twice meanwhile is written once.
 const SHARE: u32 = 100;
-/// But no later than this: until then the world that was written last stays in memory, and a stop has to write all of it.
+/// But no later than this: until then the world that was written last stays in memory, and a stop
+/// has to write all of it.
 const LONGEST: Duration = Duration::from_secs(60);
 /// sled never gives space back: above both, its files are deleted and it is written anew.
 const BLOAT_FACTOR: u64 = 4;
@@ -73,11 +77,18 @@ const VERSIONS_KEY: &[u8] = b"H";
 type PlacedEdit<'a> = ((u64, u32), &'a Arc<Edit>);
 
 fn placed_edits(world: &World) -> impl Iterator<Item = PlacedEdit<'_>> {
-    world.versions().edits().scan((0, 0), |(revision, position), edit| {
-        *position = if *revision == edit.revision { *position + 1 } else { 0 };
-        *revision = edit.revision;
-        Some(((*revision, *position), edit))
-    })
+    world
+        .versions()
+        .edits()
+        .scan((0, 0), |(revision, position), edit| {
+            *position = if *revision == edit.revision {
+                *position + 1
+            } else {
+                0
+            };
+            *revision = edit.revision;
+            Some(((*revision, *position), edit))
+        })
 }
 
 /// The keys of edits sort as the edits do.
@@ -85,12 +96,20 @@ fn edit_key((revision, position): (u64, u32)) -> Vec<u8> {
     [&b"h"[..], &revision.to_be_bytes(), &position.to_be_bytes()].concat()
 }
 
-/// Returns the edits that are new or different since an earlier world, and the keys of those that were dropped.
+/// Returns the edits that are new or different since an earlier world, and the keys of those that
+/// were dropped.
 fn changed_edits<'a>(before: &World, world: &'a World) -> (Vec<PlacedEdit<'a>>, Vec<Vec<u8>>) {
-    let (mut earlier, mut changed, mut dropped) = (placed_edits(before).peekable(), Vec::new(), Vec::new());
+    let (mut earlier, mut changed, mut dropped) =
+        (placed_edits(before).peekable(), Vec::new(), Vec::new());
     for (place, edit) in placed_edits(world) {
-        dropped.extend(std::iter::from_fn(|| earlier.next_if(|(at, _)| *at < place)).map(|(at, _)| edit_key(at)));
-        if !earlier.next_if(|(at, _)| *at == place).is_some_and(|(_, was)| Arc::ptr_eq(was, edit)) {
+        dropped.extend(
+            std::iter::from_fn(|| earlier.next_if(|(at, _)| *at < place))
+                .map(|(at, _)| edit_key(at)),
+        );
+        if !earlier
+            .next_if(|(at, _)| *at == place)
+            .is_some_and(|(_, was)| Arc::ptr_eq(was, edit))
+        {
             changed.push((place, edit));
         }
     }
@@ -101,7 +120,10 @@ fn changed_edits<'a>(before: &World, world: &'a World) -> (Vec<PlacedEdit<'a>>, 
 impl Pending {
     /// For a cache that will be written.
     pub(crate) fn for_cache() -> Self {
-        Pending { newest: Mutex::new(Newest::Written), changed: Notify::new() }
+        Pending {
+            newest: Mutex::new(Newest::Written),
+            changed: Notify::new(),
+        }
     }
 
     /// Notes where the applied state is.
@@ -117,7 +139,9 @@ impl Pending {
                 }
                 return;
             }
-            written @ Newest::Written => *written = Newest::At(position.world.clone(), last, position.membership.clone()),
+            written @ Newest::Written => {
+                *written = Newest::At(position.world.clone(), last, position.membership.clone())
+            }
         }
         self.changed.notify_one();
     }
@@ -126,7 +150,9 @@ impl Pending {
 /// Reads the cache of this node. `None` when it is empty.
 pub(crate) fn load(store: &dyn StateStore, owner: Identity) -> Result<Option<Position>, String> {
     let text = |e: StoreError| e.to_string();
-    let Some(StateImage { mark, values }) = store.load().map_err(text)? else { return Ok(None) };
+    let Some(StateImage { mark, values }) = store.load().map_err(text)? else {
+        return Ok(None);
+    };
     let (found, meta) = record::decode_cache(&mark.meta).map_err(|e| e.to_string())?;
     if found != owner {
         return Err(format!("it belongs to {found}"));
@@ -136,7 +162,11 @@ pub(crate) fn load(store: &dyn StateStore, owner: Identity) -> Result<Option<Pos
         let mut builder = WorldBuilder::default();
         values.values().try_for_each(|bytes| builder.push(bytes))?;
         let world = Arc::new(builder.build(mark.mark.index, revision, status_revision));
-        Ok(Position { world, last: Some(log_id(mark.mark)), membership })
+        Ok(Position {
+            world,
+            last: Some(log_id(mark.mark)),
+            membership,
+        })
     };
     build().map(Some).map_err(|e| e.to_string())
 }
@@ -156,7 +186,8 @@ pub(crate) struct CacheWriter {
 }
 
 impl CacheWriter {
-    /// Runs until the cache fails or `closing` turns true or is gone, then writes what is left. Lets go of `guard` after the cache.
+    /// Runs until the cache fails or `closing` turns true or is gone, then writes what is left.
+    /// Lets go of `guard` after the cache.
     pub(crate) async fn run(mut self, mut closing: watch::Receiver<bool>, guard: impl Send) {
         let pending = self.pending.clone();
         let mut last = false;
@@ -182,12 +213,22 @@ impl CacheWriter {
                 }
                 (self, written)
             });
-            let Ok((writer, written)) = flush.await else { break };
+            let Ok((writer, written)) = flush.await else {
+                break;
+            };
             self = writer;
-            since_opened = written.as_ref().map_or(0, |bytes| if self.store.is_some() { *bytes } else { 0 });
-            collect = begun.elapsed().saturating_mul(SHARE).clamp(COLLECT, LONGEST);
+            since_opened = written
+                .as_ref()
+                .map_or(0, |bytes| if self.store.is_some() { *bytes } else { 0 });
+            collect = begun
+                .elapsed()
+                .saturating_mul(SHARE)
+                .clamp(COLLECT, LONGEST);
             if let Err(e) = written {
-                tracing::warn!("the state cache is not used any more, the next start reads snapshot and log: {e}");
+                tracing::warn!(
+                    "the state cache is not used any more, the next start reads snapshot and log: \
+                     {e}"
+                );
                 break;
             }
         }
@@ -222,9 +263,15 @@ impl CacheWriter {
             Some(before) => {
                 let changes = world.changes_since(&before);
                 let lists = [(false, &changes.policy), (true, &changes.status)];
-                let changed = lists.into_iter().flat_map(|(is_status, list)| list.iter().map(move |change| (is_status, change)));
-                let resources = changed.filter_map(|(is_status, change)| Some((is_status, change.key()?, change.after.as_deref())));
-                let forgotten = world.forgotten_since(&before).map(|(index, id)| outcome_key(*index, id));
+                let changed = lists.into_iter().flat_map(|(is_status, list)| {
+                    list.iter().map(move |change| (is_status, change))
+                });
+                let resources = changed.filter_map(|(is_status, change)| {
+                    Some((is_status, change.key()?, change.after.as_deref()))
+                });
+                let forgotten = world
+                    .forgotten_since(&before)
+                    .map(|(index, id)| outcome_key(*index, id));
                 let (edits, dropped) = changed_edits(&before, &world);
                 write(
                     store,
@@ -238,8 +285,18 @@ impl CacheWriter {
             }
             None => {
                 store.clear().map_err(|e| e.to_string())?;
-                let resources = world.iter().map(|(is_status, r)| (is_status, &r.key, Some(&**r)));
-                write(store, self.owner, position, resources, world.outcome_records(), placed_edits(&world), std::iter::empty())?
+                let resources = world
+                    .iter()
+                    .map(|(is_status, r)| (is_status, &r.key, Some(&**r)));
+                write(
+                    store,
+                    self.owner,
+                    position,
+                    resources,
+                    world.outcome_records(),
+                    placed_edits(&world),
+                    std::iter::empty(),
+                )?
             }
         };
         self.written = Some(world);
@@ -247,8 +304,8 @@ impl CacheWriter {
     }
 }
 
-/// Writes resources (whether of status state, key, `None` when gone), outcomes and edits, deletes keys, and says of which position the cache is
-/// now. Gives the number of bytes.
+/// Writes resources (whether of status state, key, `None` when gone), outcomes and edits, deletes
+/// keys, and says of which position the cache is now. Gives the number of bytes.
 fn write<'a>(
     store: &SledState,
     owner: Identity,
@@ -260,27 +317,43 @@ fn write<'a>(
 ) -> Result<usize, String> {
     let text = |e: &dyn std::fmt::Display| e.to_string();
     let meta = record::encode_meta(world, &at, membership).map_err(|e| text(&e))?;
-    let mark = StateMark { mark: meta.mark, meta: record::encode_cache(owner, meta.meta).map_err(|e| text(&e))? };
+    let mark = StateMark {
+        mark: meta.mark,
+        meta: record::encode_cache(owner, meta.meta).map_err(|e| text(&e))?,
+    };
     // In parts: sled needs several times the memory of what it is given at once.
     let (mut part, mut sent) = (WriteChunk::default(), 0);
     for (is_status, key, resource) in resources {
         let key = resource_key(is_status, key);
         match resource {
-            Some(r) => part.put(key, record::encode_resource(&ResourceRecordV1::new(is_status, r)).map_err(|e| text(&e))?),
+            Some(r) => part.put(
+                key,
+                record::encode_resource(&ResourceRecordV1::new(is_status, r))
+                    .map_err(|e| text(&e))?,
+            ),
             None => part.delete(key),
         }
         sent += part.send_if_large(store)?;
     }
     for outcome in outcomes {
-        part.put(outcome_key(outcome.index, &outcome.id), record::encode_outcome(&outcome).map_err(|e| text(&e))?);
+        part.put(
+            outcome_key(outcome.index, &outcome.id),
+            record::encode_outcome(&outcome).map_err(|e| text(&e))?,
+        );
         sent += part.send_if_large(store)?;
     }
     for (place, edit) in edits {
-        part.put(edit_key(place), record::encode_edit(edit).map_err(|e| text(&e))?);
+        part.put(
+            edit_key(place),
+            record::encode_edit(edit).map_err(|e| text(&e))?,
+        );
         sent += part.send_if_large(store)?;
     }
     if let Some(head) = world.versions().head_record() {
-        part.put(VERSIONS_KEY.to_vec(), record::encode_versions(head).map_err(|e| text(&e))?);
+        part.put(
+            VERSIONS_KEY.to_vec(),
+            record::encode_versions(head).map_err(|e| text(&e))?,
+        );
     }
     for key in forgotten {
         part.delete(key);
@@ -299,7 +372,14 @@ struct WriteChunk {
 
 impl Default for WriteChunk {
     fn default() -> Self {
-        WriteChunk { batch: StateBatch { mark: None, puts: Vec::new(), deletes: Vec::new() }, bytes: 0 }
+        WriteChunk {
+            batch: StateBatch {
+                mark: None,
+                puts: Vec::new(),
+                deletes: Vec::new(),
+            },
+            bytes: 0,
+        }
     }
 }
 
@@ -336,26 +416,72 @@ mod tests {
     #[test]
     fn a_bloated_cache_is_written_anew() {
         let tmp = tempfile::tempdir().unwrap();
-        let (owner, dir) = (Identity { cluster: ClusterId([7; 16]), node: 1 }, tmp.path().join("state"));
+        let (owner, dir) = (
+            Identity {
+                cluster: ClusterId([7; 16]),
+                node: 1,
+            },
+            tmp.path().join("state"),
+        );
         let pending = Arc::new(Pending::for_cache());
-        let mut writer = CacheWriter { store: None, dir: dir.clone(), keyring: None, owner, pending: pending.clone(), written: None, bloat: 2 << 20 };
+        let mut writer = CacheWriter {
+            store: None,
+            dir: dir.clone(),
+            keyring: None,
+            owner,
+            pending: pending.clone(),
+            written: None,
+            bloat: 2 << 20,
+        };
         let (mut world, mut index, mut sizes) = (World::empty(), 0, vec![0]);
         while sizes.len() < 20 {
             let names = (0..100).map(|n| Key::new(Kind::MeshTimeout, "m", &format!("n{n}")));
             // So many bytes that do not compress to nothing and are others each time.
-            let text = |n: usize| (0..5000).map(|i| char::from(b'a' + ((i * i + n * 31 + sizes.len() * 7) % 26) as u8)).collect::<String>();
-            let put = |(n, key)| Op::Put(Put::new(key, Labels::new(), Json::from_text(&format!(r#"{{"text":"{}"}}"#, text(n))).unwrap()));
+            let text = |n: usize| {
+                (0..5000)
+                    .map(|i| char::from(b'a' + ((i * i + n * 31 + sizes.len() * 7) % 26) as u8))
+                    .collect::<String>()
+            };
+            let put = |(n, key)| {
+                Op::Put(Put::new(
+                    key,
+                    Labels::new(),
+                    Json::from_text(&format!(r#"{{"text":"{}"}}"#, text(n))).unwrap(),
+                ))
+            };
             index += 1;
             let ops = names.enumerate().map(put).collect();
-            world = world.apply(EntryMeta { index, time: Default::default() }, &Command { id: u128::from(index).to_be_bytes(), ops }).0;
+            world = world
+                .apply(
+                    EntryMeta {
+                        index,
+                        time: Default::default(),
+                    },
+                    &Command {
+                        id: u128::from(index).to_be_bytes(),
+                        ops,
+                    },
+                )
+                .0;
             let last = Some(log_id(Mark { index, term: 1 }));
-            pending.note(&Position { world: Arc::new(world.clone()), last, membership: Membership::default() });
+            pending.note(&Position {
+                world: Arc::new(world.clone()),
+                last,
+                membership: Membership::default(),
+            });
             writer.flush().unwrap();
             sizes.push(writer.store.as_ref().unwrap().usage().unwrap().0);
         }
-        assert!(sizes.windows(2).any(|two| two[0] > 2 << 20 && two[1] < 2 << 20), "{sizes:?}");
+        assert!(
+            sizes
+                .windows(2)
+                .any(|two| two[0] > 2 << 20 && two[1] < 2 << 20),
+            "{sizes:?}"
+        );
         drop(writer);
-        let found = load(&SledState::open(&dir, None).unwrap(), owner).unwrap().unwrap();
+        let found = load(&SledState::open(&dir, None).unwrap(), owner)
+            .unwrap()
+            .unwrap();
         assert_eq!(found.world.index(), index);
         assert!(found.world.resource_records().eq(world.resource_records()));
     }

@@ -1,7 +1,9 @@
-//! The seam between a node and its peers: how a connection is made, and how an accepted one is served.
+//! The seam between a node and its peers: how a connection is made, and how an accepted one is
+//! served.
 //!
-//! Who is at the other end is proved by the connection: the implementation of [`Net`] checks it when it connects, whoever accepts one
-//! hands its [`PeerIdentity`] to [`serve_connection`]. What is said is in `proto/ikada/peer/v1/peer.proto`.
+//! Who is at the other end is proved by the connection: the implementation of [`Net`] checks it
+//! when it connects, whoever accepts one hands its [`PeerIdentity`] to [`serve_connection`]. What
+//! is said is in `proto/ikada/peer/v1/peer.proto`.
 
 use async_trait::async_trait;
 use hyper::server::conn::http2;
@@ -27,8 +29,8 @@ pub type Io = Box<dyn IoStream>;
 /// How peers are reached.
 #[async_trait]
 pub trait Net: Send + Sync + 'static {
-    /// Connects to `address` ("host:port") and proves that node `node` of this cluster answers. The caller sets the deadline by dropping
-    /// the future.
+    /// Connects to `address` ("host:port") and proves that node `node` of this cluster answers. The
+    /// caller sets the deadline by dropping the future.
     async fn connect(&self, address: &str, node: u64) -> io::Result<Io>;
 }
 
@@ -46,18 +48,22 @@ pub struct NoNet;
 #[async_trait]
 impl Net for NoNet {
     async fn connect(&self, address: &str, node: u64) -> io::Result<Io> {
-        let what = format!("node {node} at {address:?} cannot be reached: this node has no network to peers");
+        let what = format!(
+            "node {node} at {address:?} cannot be reached: this node has no network to peers"
+        );
         Err(io::Error::new(io::ErrorKind::NotConnected, what))
     }
 }
 
 /// Calls that one peer may have open on one connection.
 const MAX_STREAMS: u32 = 256;
-/// Calls that a caller without a member's certificate may have open on one connection. A joining node makes one at a time.
+/// Calls that a caller without a member's certificate may have open on one connection. A joining
+/// node makes one at a time.
 const MAX_ANONYMOUS_STREAMS: u32 = 4;
 /// The largest message of such a caller, in bytes.
 const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
-/// Lists are at most this deep in the messages between nodes. Entries and records below that are opaque bytes.
+/// Lists are at most this deep in the messages between nodes. Entries and records below that are
+/// opaque bytes.
 const MESSAGE_DEPTH: usize = 2;
 /// Bytes of one stream, and of one connection, that a sender may be ahead of the receiver.
 pub(crate) const STREAM_WINDOW: u32 = 2 << 20;
@@ -72,12 +78,25 @@ pub(crate) const KEEPALIVE_ANSWER: Duration = Duration::from_secs(5);
 /// What runs on a connection may finish within this once it is told to stop.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 
-/// Serves one accepted connection until it ends or `stop` is cancelled. It is authenticated already: `peer` is the node that proved its
-/// identity, if it did.
-pub async fn serve_connection(io: Io, peer: Option<PeerIdentity>, routes: Routes, stop: CancellationToken) {
-    // The budget is the connection's own, so that clients of the other services can never stall replication.
-    let max_message = if peer.is_some() { crate::peer::MAX_MESSAGE } else { MAX_ANONYMOUS_MESSAGE };
-    let (intake, routes) = (Intake::new(Load::default(), max_message).with_max_depth(MESSAGE_DEPTH), routes.prepare());
+/// Serves one accepted connection until it ends or `stop` is cancelled. It is authenticated
+/// already: `peer` is the node that proved its identity, if it did.
+pub async fn serve_connection(
+    io: Io,
+    peer: Option<PeerIdentity>,
+    routes: Routes,
+    stop: CancellationToken,
+) {
+    // The budget is the connection's own, so that clients of the other services can never stall
+    // replication.
+    let max_message = if peer.is_some() {
+        crate::peer::MAX_MESSAGE
+    } else {
+        MAX_ANONYMOUS_MESSAGE
+    };
+    let (intake, routes) = (
+        Intake::new(Load::default(), max_message).with_max_depth(MESSAGE_DEPTH),
+        routes.prepare(),
+    );
     let service = tower::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
@@ -85,14 +104,22 @@ pub async fn serve_connection(io: Io, peer: Option<PeerIdentity>, routes: Routes
         let (accepted, routes) = (intake.accept(request), routes.clone());
         async move {
             match accepted {
-                Ok(request) => routes.oneshot(request.map(|messages| messages.into_body())).await,
+                Ok(request) => {
+                    routes
+                        .oneshot(request.map(|messages| messages.into_body()))
+                        .await
+                }
                 Err(rejection) => Ok(rejection.into_http()),
             }
         }
     });
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .max_concurrent_streams(if peer.is_some() { MAX_STREAMS } else { MAX_ANONYMOUS_STREAMS })
+        .max_concurrent_streams(if peer.is_some() {
+            MAX_STREAMS
+        } else {
+            MAX_ANONYMOUS_STREAMS
+        })
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME)
@@ -114,7 +141,10 @@ pub async fn serve_connection(io: Io, peer: Option<PeerIdentity>, routes: Routes
         }
     };
     if let Err(e) = done {
-        let from = peer.map_or_else(|| "an unknown peer".to_owned(), |p| format!("node {}", p.node));
+        let from = peer.map_or_else(
+            || "an unknown peer".to_owned(),
+            |p| format!("node {}", p.node),
+        );
         tracing::debug!("connection of {from} ended: {e}");
     }
 }

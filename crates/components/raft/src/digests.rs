@@ -1,5 +1,5 @@
-//! What the state of this node came to at certain entries. All nodes have the same there, or one of them has applied an entry by other rules than
-//! the others, or has not what it was given.
+//! What the state of this node came to at certain entries. All nodes have the same there, or one of
+//! them has applied an entry by other rules than the others, or has not what it was given.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;

@@ -11,7 +11,8 @@ pub struct Encryption {
     pub sealing: Option<String>,
     /// Ids of the keys that are configured, the one that seals first.
     pub configured: Vec<String>,
-    /// Ids of the keys that log and snapshots on the disk need. A key that is not among them may be removed from the file.
+    /// Ids of the keys that log and snapshots on the disk need. A key that is not among them may be
+    /// removed from the file.
     pub in_use: Vec<String>,
     /// Some of it is not encrypted.
     pub plain: bool,
@@ -23,15 +24,31 @@ pub(crate) struct Sealed {
     pub snapshots: Arc<SnapshotStore>,
     /// Ids of the configured keys.
     pub keys: Vec<String>,
-    /// Something was left under another key, or none, when the store was opened. What is written later is under the first.
+    /// Something was left under another key, or none, when the store was opened. What is written
+    /// later is under the first.
     pub unfinished: bool,
 }
 
 impl Sealed {
-    pub(crate) fn new(log: Arc<FileLog>, snapshots: Arc<SnapshotStore>, keys: Vec<String>) -> Result<Sealed, StoreError> {
-        let mut sealed = Sealed { log, snapshots, keys, unfinished: false };
-        let Encryption { sealing, in_use, plain, .. } = sealed.state()?;
-        sealed.unfinished = sealing.is_some_and(|first| plain || in_use.iter().any(|id| *id != first));
+    pub(crate) fn new(
+        log: Arc<FileLog>,
+        snapshots: Arc<SnapshotStore>,
+        keys: Vec<String>,
+    ) -> Result<Sealed, StoreError> {
+        let mut sealed = Sealed {
+            log,
+            snapshots,
+            keys,
+            unfinished: false,
+        };
+        let Encryption {
+            sealing,
+            in_use,
+            plain,
+            ..
+        } = sealed.state()?;
+        sealed.unfinished =
+            sealing.is_some_and(|first| plain || in_use.iter().any(|id| *id != first));
         Ok(sealed)
     }
 
@@ -40,22 +57,42 @@ impl Sealed {
         ids.extend(self.snapshots.key_ids()?);
         let configured = self.keys.clone();
         let plain = ids.remove(&None);
-        Ok(Encryption { sealing: configured.first().cloned(), configured, in_use: ids.into_iter().flatten().collect(), plain })
+        Ok(Encryption {
+            sealing: configured.first().cloned(),
+            configured,
+            in_use: ids.into_iter().flatten().collect(),
+            plain,
+        })
     }
 }
 
-/// Seals everything with the first key. A disk without the space for a copy is no reason not to start.
-pub(crate) fn reseal(dir: &DataDir, log: &FileLog, snapshots: &SnapshotStore) -> Result<(), StoreError> {
+/// Seals everything with the first key. A disk without the space for a copy is no reason not to
+/// start.
+pub(crate) fn reseal(
+    dir: &DataDir,
+    log: &FileLog,
+    snapshots: &SnapshotStore,
+) -> Result<(), StoreError> {
     match dir.reseal(log, snapshots) {
         Err(e @ StoreError::Full { .. }) => {
-            tracing::warn!("some data is not encrypted with the first key yet, the next start continues the re-encryption: {e}");
+            tracing::warn!(
+                "some data is not encrypted with the first key yet, the next start continues the \
+                 re-encryption: {e}"
+            );
             Ok(())
         }
         Err(e) => Err(e),
         Ok(0) => Ok(()),
         Ok(count) => {
-            let id = dir.keyring().map(|k| k.sealing_id().to_owned()).unwrap_or_default();
-            tracing::info!("encrypted {count} files of {} with the key {id:?}; other keys are not needed any more", dir.path().display());
+            let id = dir
+                .keyring()
+                .map(|k| k.sealing_id().to_owned())
+                .unwrap_or_default();
+            tracing::info!(
+                "encrypted {count} files of {} with the key {id:?}; other keys are not needed any \
+                 more",
+                dir.path().display()
+            );
             Ok(())
         }
     }
@@ -70,18 +107,28 @@ impl RaftStore {
         self.sealed.state()
     }
 
-    /// Set while something is not under the first key, although it should be since the start. Looks at files only then.
+    /// Set while something is not under the first key, although it should be since the start. Looks
+    /// at files only then.
     pub(crate) fn encryption_alarm(&self) -> Option<String> {
         if !self.sealed.unfinished {
             return None;
         }
         let first = self.sealed.keys.first()?;
         let Encryption { in_use, plain, .. } = self.encryption().ok()?;
-        let mut needed: Vec<String> = in_use.into_iter().filter(|id| id != first).map(|id| format!("encrypted with the key {id:?}")).collect();
+        let mut needed: Vec<String> = in_use
+            .into_iter()
+            .filter(|id| id != first)
+            .map(|id| format!("encrypted with the key {id:?}"))
+            .collect();
         if plain {
             needed.push("not encrypted".to_owned());
         }
         let what = needed.join(", some is ");
-        (!needed.is_empty()).then(|| format!("some data is {what}: make space on the disk and restart this node, keep all keys until then"))
+        (!needed.is_empty()).then(|| {
+            format!(
+                "some data is {what}: make space on the disk and restart this node, keep all keys \
+                 until then"
+            )
+        })
     }
 }

@@ -1,4 +1,5 @@
-//! The data format that the cluster replicates. While it has members of two releases, entries stay readable for the older one.
+//! The data format that the cluster replicates. While it has members of two releases, entries stay
+//! readable for the older one.
 
 use crate::{store::RaftStore, types::Stamped};
 use ikada_model::Timestamp;
@@ -8,21 +9,50 @@ use std::sync::Arc;
 
 /// The oldest format that can hold this state.
 pub(crate) fn reached(world: &World) -> u16 {
-    if world.versions().oldest_revision().is_some() { HISTORY_FORMAT } else { 1 }
+    if world.versions().oldest_revision().is_some() {
+        HISTORY_FORMAT
+    } else {
+        1
+    }
 }
 
 impl RaftStore {
-    /// The newest format that every member reads. It never goes back once the state holds data of a format.
+    /// The newest format that every member reads. It never goes back once the state holds data of a
+    /// format.
     pub fn format(&self) -> u16 {
-        let of_members = self.raft.metrics().borrow_watched().membership_config.nodes().map(|(_, node)| node.format).min();
-        of_members.unwrap_or(1).max(reached(&self.published.world.load()))
+        let of_members = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .nodes()
+            .map(|(_, node)| node.format)
+            .min();
+        of_members
+            .unwrap_or(1)
+            .max(reached(&self.published.world.load()))
     }
 
-    /// A command in the cluster's format, unless a member cannot read it. Before format 3 the author is left out.
+    /// A command in the cluster's format, unless a member cannot read it. Before format 3 the
+    /// author is left out.
     ///
-    /// The leader calls this for every entry. A follower does too, because its leader may run a release that checks less.
-    pub(crate) fn stamped(&self, time: Timestamp, command: Arc<Command>, author: Option<Arc<Author>>) -> Result<Stamped, ProposeError> {
+    /// The leader calls this for every entry. A follower does too, because its leader may run a
+    /// release that checks less.
+    pub(crate) fn stamped(
+        &self,
+        time: Timestamp,
+        command: Arc<Command>,
+        author: Option<Arc<Author>>,
+    ) -> Result<Stamped, ProposeError> {
         let eviction = self.check_readable(&command)?;
-        Ok(Stamped { time, command, stamp: (self.format() >= HISTORY_FORMAT).then_some(Stamp { author, retention: self.retention, eviction }) })
+        Ok(Stamped {
+            time,
+            command,
+            stamp: (self.format() >= HISTORY_FORMAT).then_some(Stamp {
+                author,
+                retention: self.retention,
+                eviction,
+            }),
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! Writes on any node: to this one's Raft when it leads, else to the leader, again and again under the same command id until the
-//! deadline.
+//! Writes on any node: to this one's Raft when it leads, else to the leader, again and again under
+//! the same command id until the deadline.
 
 use crate::{
     peer::{
@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 pub(crate) const MAX_FORWARDED: usize = 512;
 /// A message is closed when its commands have this many bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Messages to one leader that may be under way. While they are, what comes next gathers for the following one.
+/// Messages to one leader that may be under way. While they are, what comes next gathers for the
+/// following one.
 const UNDER_WAY: u32 = 3;
 /// Pause before a leader is looked for again, when nothing tells that there is a new one.
 const RETRY: Duration = Duration::from_millis(25);
@@ -34,7 +35,10 @@ const RETRY: Duration = Duration::from_millis(25);
 #[derive(Clone, Debug)]
 pub(crate) enum Written {
     /// Applied by the entry at `at`, with this outcome.
-    Done { at: u64, outcome: Result<Applied, Rejection> },
+    Done {
+        at: u64,
+        outcome: Result<Applied, Rejection>,
+    },
     /// Not accepted; who leads, if that is known.
     NotLeader(Option<u64>),
     /// Not accepted, and another attempt would not be either.
@@ -50,17 +54,30 @@ impl Written {
         use proto::outcome::Outcome as Said;
         let mut unreadable = None;
         let (index, said) = match self {
-            Written::Done { at, outcome: Ok(applied) } => (*at, Said::Applied(convert::to_applied(applied))),
-            Written::Done { at, outcome: Err(rejection) } => (*at, Said::Rejected(convert::to_rejection(rejection))),
+            Written::Done {
+                at,
+                outcome: Ok(applied),
+            } => (*at, Said::Applied(convert::to_applied(applied))),
+            Written::Done {
+                at,
+                outcome: Err(rejection),
+            } => (*at, Said::Rejected(convert::to_rejection(rejection))),
             Written::NotLeader(leader) => (0, Said::NotLeader(leader.unwrap_or(0))),
             Written::Unavailable(why) => (0, Said::Unavailable(why.clone())),
             Written::Unreadable(why) => {
-                unreadable = Some(proto::Unreadable { member: why.member.clone(), capability: why.capability.clone() });
+                unreadable = Some(proto::Unreadable {
+                    member: why.member.clone(),
+                    capability: why.capability.clone(),
+                });
                 (0, Said::Unavailable(why.to_string()))
             }
             Written::Unknown => (0, Said::Unknown(true)),
         };
-        proto::Outcome { index, outcome: Some(said), unreadable }
+        proto::Outcome {
+            index,
+            outcome: Some(said),
+            unreadable,
+        }
     }
 
     /// An answer that makes no sense leaves the outcome unknown.
@@ -69,16 +86,24 @@ impl Written {
         let at = message.index;
         match message.outcome {
             Some(Said::Applied(applied)) => match convert::from_applied(applied) {
-                Ok(applied) => Written::Done { at, outcome: Ok(applied) },
+                Ok(applied) => Written::Done {
+                    at,
+                    outcome: Ok(applied),
+                },
                 Err(_) => Written::Unknown,
             },
             Some(Said::Rejected(rejection)) => match convert::from_rejection(rejection) {
-                Ok(rejection) => Written::Done { at, outcome: Err(rejection) },
+                Ok(rejection) => Written::Done {
+                    at,
+                    outcome: Err(rejection),
+                },
                 Err(_) => Written::Unknown,
             },
             Some(Said::NotLeader(leader)) => Written::NotLeader(Some(leader).filter(|id| *id != 0)),
             Some(Said::Unavailable(why)) => match message.unreadable {
-                Some(proto::Unreadable { member, capability }) => Written::Unreadable(Unreadable { member, capability }),
+                Some(proto::Unreadable { member, capability }) => {
+                    Written::Unreadable(Unreadable { member, capability })
+                }
                 None => Written::Unavailable(why),
             },
             Some(Said::Unknown(_)) | None => Written::Unknown,
@@ -86,7 +111,10 @@ impl Written {
     }
 }
 
-fn of_result<T>(result: Result<T, ClientWriteError<TypeConfig>>, done: impl FnOnce(T) -> Written) -> Written {
+fn of_result<T>(
+    result: Result<T, ClientWriteError<TypeConfig>>,
+    done: impl FnOnce(T) -> Written,
+) -> Written {
     match result {
         Ok(response) => done(response),
         // Refused before it was appended.
@@ -98,8 +126,14 @@ fn of_result<T>(result: Result<T, ClientWriteError<TypeConfig>>, done: impl FnOn
 fn encoded(command: &Stamped) -> Result<Vec<u8>, ProposeError> {
     match record::encode_command(command) {
         Ok(bytes) if bytes.len() <= MAX_COMMAND_BYTES => Ok(bytes),
-        Ok(bytes) => Err(ProposeError::TooLarge { size: bytes.len(), limit: MAX_COMMAND_BYTES }),
-        Err(CodecError::TooLarge(size)) => Err(ProposeError::TooLarge { size, limit: MAX_COMMAND_BYTES }),
+        Ok(bytes) => Err(ProposeError::TooLarge {
+            size: bytes.len(),
+            limit: MAX_COMMAND_BYTES,
+        }),
+        Err(CodecError::TooLarge(size)) => Err(ProposeError::TooLarge {
+            size,
+            limit: MAX_COMMAND_BYTES,
+        }),
         Err(e) => Err(ProposeError::Unavailable(e.to_string())),
     }
 }
@@ -115,7 +149,8 @@ struct Queue {
     under_way: u32,
 }
 
-/// Commands on their way to leaders. What several callers want to send at a time goes in one message.
+/// Commands on their way to leaders. What several callers want to send at a time goes in one
+/// message.
 pub(crate) struct Forwarder {
     peers: Arc<Peers>,
     limit: Duration,
@@ -125,7 +160,11 @@ pub(crate) struct Forwarder {
 impl Forwarder {
     /// `limit`: for the answer to one message.
     pub(crate) fn new(peers: Arc<Peers>, limit: Duration) -> Arc<Forwarder> {
-        Arc::new(Forwarder { peers, limit, queues: Mutex::default() })
+        Arc::new(Forwarder {
+            peers,
+            limit,
+            queues: Mutex::default(),
+        })
     }
 
     async fn send(self: &Arc<Self>, leader: u64, command: Bytes) -> Result<Written, PeerError> {
@@ -141,20 +180,34 @@ impl Forwarder {
         if start {
             tokio::spawn(self.clone().run(leader));
         }
-        result.await.unwrap_or_else(|_| Err(PeerError::Broken("the command was not sent".to_owned())))
+        result
+            .await
+            .unwrap_or_else(|_| Err(PeerError::Broken("the command was not sent".to_owned())))
     }
 
     /// Sends what waits for a leader until nothing does.
     async fn run(self: Arc<Self>, leader: u64) {
         while let Some(batch) = self.take(leader) {
-            let (commands, answers): (Vec<_>, Vec<_>) = batch.into_iter().map(|w| (w.command, w.answer)).unzip();
-            let request = proto::ProposeRequest { target: self.peers.target(leader), commands };
-            let call = |mut client: crate::peer::proto::peer_client::PeerClient<_>| async move { client.propose(request).await };
-            match self.peers.call(leader, Lane::Forward, self.limit, call).await {
+            let (commands, answers): (Vec<_>, Vec<_>) =
+                batch.into_iter().map(|w| (w.command, w.answer)).unzip();
+            let request = proto::ProposeRequest {
+                target: self.peers.target(leader),
+                commands,
+            };
+            let call = |mut client: crate::peer::proto::peer_client::PeerClient<_>| async move {
+                client.propose(request).await
+            };
+            match self
+                .peers
+                .call(leader, Lane::Forward, self.limit, call)
+                .await
+            {
                 Ok(said) => {
                     let mut outcomes = said.outcomes.into_iter().map(Written::from_message);
                     for answer in answers {
-                        answer.send(Ok(outcomes.next().unwrap_or(Written::Unknown))).ok();
+                        answer
+                            .send(Ok(outcomes.next().unwrap_or(Written::Unknown)))
+                            .ok();
                     }
                 }
                 Err(e) => answers.into_iter().for_each(|answer| {
@@ -168,7 +221,8 @@ impl Forwarder {
     fn take(&self, leader: u64) -> Option<Vec<Waiting>> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&leader)?;
-        // Who gave up has asked another leader, or was told that the outcome is unknown: it must not happen later for nobody.
+        // Who gave up has asked another leader, or was told that the outcome is unknown: it must
+        // not happen later for nobody.
         queue.waiting.retain(|w| !w.answer.is_closed());
         let mut size = 0;
         let count = queue
@@ -195,13 +249,18 @@ impl Forwarder {
 
 impl RaftStore {
     /// Writes on the leader, wherever it is; answers when the world of this node has it.
-    pub(crate) async fn write(&self, command: Command, author: Option<Arc<Author>>) -> Result<Applied, ProposeError> {
+    pub(crate) async fn write(
+        &self,
+        command: Command,
+        author: Option<Arc<Author>>,
+    ) -> Result<Applied, ProposeError> {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
         }
         let deadline = tokio::time::Instant::now() + self.deadline;
         let mut leader = self.leader_changes();
-        // An attempt whose fate is not known makes the whole unknown, unless a later one gets the answer: it has the same id.
+        // An attempt whose fate is not known makes the whole unknown, unless a later one gets the
+        // answer: it has the same id.
         let mut unknown = false;
         let mut why = "there is no leader at the moment".to_owned();
         let command = Arc::new(command);
@@ -212,19 +271,34 @@ impl RaftStore {
                 match asked {
                     Some(id) if id == self.identity.node => {
                         let _write = self.announcements.begin_write().await;
-                        self.write_here(self.stamped(self.clock.now(), command.clone(), author.clone())?).await
+                        self.write_here(self.stamped(
+                            self.clock.now(),
+                            command.clone(),
+                            author.clone(),
+                        )?)
+                        .await
                     }
                     Some(id) => {
                         let bytes = match &forwarded {
                             Some(bytes) => Bytes::clone(bytes),
                             // The leader sets the time.
-                            None => forwarded.insert(Bytes::from(encoded(&self.stamped(Timestamp(0), command.clone(), author.clone())?)?)).clone(),
+                            None => forwarded
+                                .insert(Bytes::from(encoded(&self.stamped(
+                                    Timestamp(0),
+                                    command.clone(),
+                                    author.clone(),
+                                )?)?))
+                                .clone(),
                         };
                         match self.forwarder.send(id, bytes).await {
                             Ok(written) => Ok(written),
                             Err(e) => {
                                 why = e.to_string();
-                                Ok(if e.had_no_effect() { Written::NotLeader(None) } else { Written::Unknown })
+                                Ok(if e.had_no_effect() {
+                                    Written::NotLeader(None)
+                                } else {
+                                    Written::Unknown
+                                })
                             }
                         }
                     }
@@ -243,7 +317,8 @@ impl RaftStore {
             };
             match written {
                 Written::Done { at, outcome } => {
-                    return match tokio::time::timeout_at(deadline, self.published.applied(at)).await {
+                    return match tokio::time::timeout_at(deadline, self.published.applied(at)).await
+                    {
                         Ok(()) => outcome.map_err(ProposeError::Rejected),
                         Err(_) => Err(ProposeError::Unknown),
                     };
@@ -252,7 +327,9 @@ impl RaftStore {
                     return Err(ProposeError::Unavailable(why));
                 }
                 Written::Unreadable(why) if !unknown => return Err(ProposeError::Unreadable(why)),
-                Written::Unavailable(_) | Written::Unreadable(_) | Written::Unknown => unknown = true,
+                Written::Unavailable(_) | Written::Unreadable(_) | Written::Unknown => {
+                    unknown = true
+                }
                 Written::NotLeader(hint) => {
                     if let (Some(asked), None) = (asked, hint) {
                         tracing::debug!("node {asked} does not accept writes");
@@ -260,12 +337,21 @@ impl RaftStore {
                 }
             }
             if let Some(refusal) = self.refusal() {
-                return Err(if unknown { ProposeError::Unknown } else { refusal });
+                return Err(if unknown {
+                    ProposeError::Unknown
+                } else {
+                    refusal
+                });
             }
-            // A new leader, or a little later: the one that is known may be starting or about to be replaced.
+            // A new leader, or a little later: the one that is known may be starting or about to be
+            // replaced.
             let pause = tokio::time::timeout(RETRY, changed(&mut leader));
             if tokio::time::timeout_at(deadline, pause).await.is_err() {
-                return Err(if unknown { ProposeError::Unknown } else { self.unavailable(why) });
+                return Err(if unknown {
+                    ProposeError::Unknown
+                } else {
+                    self.unavailable(why)
+                });
             }
         }
     }
@@ -280,37 +366,64 @@ impl RaftStore {
             Ok(promise) => promise,
             Err(why) => return Ok(Written::Unavailable(why)),
         };
-        let proposal = Proposal { promise: Some(Arc::new(promise)), ..record::proposal(bytes, command) };
-        Ok(self.batcher.write(&self.raft, proposal, self.deadline).await)
+        let proposal = Proposal {
+            promise: Some(Arc::new(promise)),
+            ..record::proposal(bytes, command)
+        };
+        Ok(self
+            .batcher
+            .write(&self.raft, proposal, self.deadline)
+            .await)
     }
 
     /// Room in this node's log for an entry, or why it takes none.
     pub(crate) async fn room_for(&self, payload: usize) -> Result<Promise, String> {
         let log = self.log.lock().clone();
-        log.ok_or("the store is shutting down")?.room_for(payload).await
+        log.ok_or("the store is shutting down")?
+            .room_for(payload)
+            .await
     }
 
-    /// Why nothing would come of a write: too many voters refuse entries, one of which waits already. It tells when that is over.
+    /// Why nothing would come of a write: too many voters refuse entries, one of which waits
+    /// already. It tells when that is over.
     fn in_vain(&self) -> Option<String> {
         let alarm = self.standstill.alarm()?;
         let refusing = self.standstill.refusing_nodes();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics.membership_config.voter_ids().count();
-        let taking = metrics.membership_config.voter_ids().filter(|id| !refusing.contains(id)).count();
+        let taking = metrics
+            .membership_config
+            .voter_ids()
+            .filter(|id| !refusing.contains(id))
+            .count();
         (taking <= voters / 2).then_some(alarm)
     }
 
     async fn forwarded_proposal(&self, time: Timestamp, bytes: &[u8]) -> Result<Proposal, Written> {
-        let unreadable = |e: &dyn std::fmt::Display| Written::Unavailable(format!("the leader cannot read the command: {e}"));
+        let unreadable = |e: &dyn std::fmt::Display| {
+            Written::Unavailable(format!("the leader cannot read the command: {e}"))
+        };
         let sent = record::decode_command(bytes).map_err(|e| unreadable(&e))?;
-        let stamped = self.stamped(time, sent.command, sent.stamp.and_then(|stamp| stamp.author));
-        let proposal = stamped.and_then(|command| Ok(record::proposal(encoded(&command)?, command))).map_err(|e| match e {
-            ProposeError::Unreadable(why) => Written::Unreadable(why),
-            other => unreadable(&other),
-        })?;
-        let promise = self.room_for(proposal.bytes.len()).await.map_err(Written::Unavailable)?;
-        Ok(Proposal { promise: Some(Arc::new(promise)), ..proposal })
+        let stamped = self.stamped(
+            time,
+            sent.command,
+            sent.stamp.and_then(|stamp| stamp.author),
+        );
+        let proposal = stamped
+            .and_then(|command| Ok(record::proposal(encoded(&command)?, command)))
+            .map_err(|e| match e {
+                ProposeError::Unreadable(why) => Written::Unreadable(why),
+                other => unreadable(&other),
+            })?;
+        let promise = self
+            .room_for(proposal.bytes.len())
+            .await
+            .map_err(Written::Unavailable)?;
+        Ok(Proposal {
+            promise: Some(Arc::new(promise)),
+            ..proposal
+        })
     }
 
     /// Writes commands of a peer to this node's Raft, with this node's time. One outcome each.
@@ -337,7 +450,10 @@ impl RaftStore {
             return outcomes;
         };
         let mut results = std::pin::pin!(results.take_until(tokio::time::sleep(self.deadline)));
-        for outcome in outcomes.iter_mut().filter(|o| matches!(o, Written::Unknown)) {
+        for outcome in outcomes
+            .iter_mut()
+            .filter(|o| matches!(o, Written::Unknown))
+        {
             let Some(Ok(result)) = results.next().await else {
                 break;
             };
@@ -349,7 +465,10 @@ impl RaftStore {
 
 pub(crate) fn done_many(result: WriteResult<TypeConfig>) -> Written {
     of_result(result, |response| match response.response.0 {
-        Some(outcome) => Written::Done { at: response.log_id.index, outcome },
+        Some(outcome) => Written::Done {
+            at: response.log_id.index,
+            outcome,
+        },
         None => Written::Unknown,
     })
 }
@@ -369,17 +488,38 @@ mod tests {
 
     #[tokio::test]
     async fn who_gave_up_is_not_sent() {
-        let peers = Peers::new(Arc::new(NoNet), Identity { cluster: ClusterId([1; 16]), node: 1 }, Duration::from_secs(1));
+        let peers = Peers::new(
+            Arc::new(NoNet),
+            Identity {
+                cluster: ClusterId([1; 16]),
+                node: 1,
+            },
+            Duration::from_secs(1),
+        );
         let forwarder = Forwarder::new(peers, Duration::from_secs(1));
         let (mut waiting, mut results) = (Vec::new(), Vec::new());
         for n in 0..3u8 {
             let (answer, result) = oneshot::channel();
-            waiting.push(Waiting { command: Bytes::from(vec![n]), answer });
+            waiting.push(Waiting {
+                command: Bytes::from(vec![n]),
+                answer,
+            });
             results.push(result);
         }
-        forwarder.queues.lock().insert(2, Queue { waiting, under_way: 1 });
+        forwarder.queues.lock().insert(
+            2,
+            Queue {
+                waiting,
+                under_way: 1,
+            },
+        );
         drop(results.remove(1));
-        let sent: Vec<u8> = forwarder.take(2).unwrap().iter().map(|w| w.command[0]).collect();
+        let sent: Vec<u8> = forwarder
+            .take(2)
+            .unwrap()
+            .iter()
+            .map(|w| w.command[0])
+            .collect();
         assert_eq!(sent, [0, 2]);
         assert!(forwarder.take(2).is_none() && forwarder.queues.lock().is_empty());
     }

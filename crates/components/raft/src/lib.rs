@@ -1,14 +1,20 @@
 //! The replicated store: openraft over `ikada_store`, behind [`ikada_world::Replicator`].
 //!
-//! This is the only crate that uses openraft, and none of openraft's types is public. A write takes these steps:
+//! This is the only crate that uses openraft, and none of openraft's types is public. A write takes
+//! these steps:
 //!
-//! 1. [`RaftStore`] encodes the command with the clock's time and hands it to openraft, together with other writes (`batch`).
-//! 2. `log`: one writer appends entries and votes in one order, syncs once for all that queued up, and only then reports.
-//! 3. `machine`: applies the entry to the world, publishes it and its change set, answers the proposer.
-//! 4. `cache`: writes the changed records to the state cache, later and off this path. Snapshots are written by `machine`.
+//! 1. [`RaftStore`] encodes the command with the clock's time and hands it to openraft, together
+//!    with other writes (`batch`).
+//! 2. `log`: one writer appends entries and votes in one order, syncs once for all that queued up,
+//!    and only then reports.
+//! 3. `machine`: applies the entry to the world, publishes it and its change set, answers the
+//!    proposer.
+//! 4. `cache`: writes the changed records to the state cache, later and off this path. Snapshots
+//!    are written by `machine`.
 //!
-//! A follower forwards writes (`forward`) and asks the leader for the index of a linearizable read (`reads`). Nodes talk over `peer` and [`net`],
-//! and openraft uses them through `network`. `membership` tracks the members and `capabilities` what they can read. `archive` has backups and
+//! A follower forwards writes (`forward`) and asks the leader for the index of a linearizable read
+//! (`reads`). Nodes talk over `peer` and [`net`], and openraft uses them through `network`.
+//! `membership` tracks the members and `capabilities` what they can read. `archive` has backups and
 //! recovery from a lost quorum, and `settings` derives the timeouts.
 
 mod archive;
@@ -41,13 +47,18 @@ mod terms;
 mod timings;
 mod types;
 
-pub use archive::{Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, recover, remains, restore};
+pub use archive::{
+    Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, recover,
+    remains, restore,
+};
 pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup};
 pub use capabilities::Joining;
 pub use encryption::Encryption;
 pub use ikada_store::{ClusterId, Keyring, Keys, KeysError};
 pub use ikada_world::versions::Retention;
-pub use membership::{MAX_PROMOTION_LAG, Member, MemberStatus, MembershipError, Progress, RaftStatus, Role};
+pub use membership::{
+    MAX_PROMOTION_LAG, Member, MemberStatus, MembershipError, Progress, RaftStatus, Role,
+};
 pub use metrics::RaftMetrics;
 pub use observer::{Observer, Operation};
 pub use options::{Fatal, OpenError, Options, Start};

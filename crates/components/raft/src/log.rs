@@ -1,8 +1,9 @@
 //! openraft's log over [`LogStore`].
 //!
-//! One writer does all changes in the order in which openraft asks for them, votes and entries alike. It takes whatever has queued up
-//! while it synced, writes it, syncs once, and only then tells openraft (group commit). `append` does not wait for it: entries are
-//! readable from memory until the writer has written them.
+//! One writer does all changes in the order in which openraft asks for them, votes and entries
+//! alike. It takes whatever has queued up while it synced, writes it, syncs once, and only then
+//! tells openraft (group commit). `append` does not wait for it: entries are readable from memory
+//! until the writer has written them.
 
 mod recent;
 mod writer;
@@ -80,10 +81,18 @@ impl LogHandles {
     }
 }
 
-/// Records how much of the log is durable, so that the next start refuses a shorter one. A failure only leaves the earlier note in place.
+/// Records how much of the log is durable, so that the next start refuses a shorter one. A failure
+/// only leaves the earlier note in place.
 pub(crate) async fn note_length(log: Arc<dyn LogStore>, blocking: bool) {
-    let note = move || log.note_length().unwrap_or_else(|e| tracing::warn!("the length of the Raft log was not recorded: {e}"));
-    if blocking { tokio::task::spawn_blocking(note).await.unwrap_or_default() } else { note() }
+    let note = move || {
+        log.note_length()
+            .unwrap_or_else(|e| tracing::warn!("the length of the Raft log was not recorded: {e}"))
+    };
+    if blocking {
+        tokio::task::spawn_blocking(note).await.unwrap_or_default()
+    } else {
+        note()
+    }
 }
 
 /// openraft's door to the log, and its reader.
@@ -96,8 +105,9 @@ pub(crate) struct RaftLog {
 }
 
 impl RaftLog {
-    /// Starts the writer: on a thread of its own, or as a task when everything must run on one thread. It ends, and lets go of `guard`,
-    /// when the last clone of the log is dropped. Once `closing` turns true nobody waits for a full disk any more.
+    /// Starts the writer: on a thread of its own, or as a task when everything must run on one
+    /// thread. It ends, and lets go of `guard`, when the last clone of the log is dropped. Once
+    /// `closing` turns true nobody waits for a full disk any more.
     pub(crate) fn start(
         log: Arc<dyn LogStore>,
         fatal: watch::Sender<Option<Fatal>>,
@@ -108,7 +118,10 @@ impl RaftLog {
     ) -> io::Result<RaftLog> {
         let state = log.state();
         let written = state.last.map_or(0, |m| m.index + 1);
-        let recent = Mutex::new(Recent { written, ..Recent::default() });
+        let recent = Mutex::new(Recent {
+            written,
+            ..Recent::default()
+        });
         let shared = Arc::new(LogHandles {
             log,
             recent,
@@ -119,36 +132,55 @@ impl RaftLog {
             fatal,
         });
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let writer = Writer { shared: shared.clone(), queue, timings, own_thread, closing, given_up: None };
+        let writer = Writer {
+            shared: shared.clone(),
+            queue,
+            timings,
+            own_thread,
+            closing,
+            given_up: None,
+        };
         if own_thread {
             let runtime = tokio::runtime::Handle::current();
             let work = move || {
                 runtime.block_on(writer.run());
                 drop(guard);
             };
-            std::thread::Builder::new().name("ikada-log".to_owned()).spawn(work)?;
+            std::thread::Builder::new()
+                .name("ikada-log".to_owned())
+                .spawn(work)?;
         } else {
             tokio::spawn(async move {
                 writer.run().await;
                 drop(guard);
             });
         }
-        Ok(RaftLog { shared, jobs, blocking: own_thread })
+        Ok(RaftLog {
+            shared,
+            jobs,
+            blocking: own_thread,
+        })
     }
 
     async fn ask<T>(&self, job: impl FnOnce(Answer<T>) -> Job) -> Result<T, StoreError> {
-        let gone = || StoreError::Poisoned { reason: "the log has stopped".to_owned() };
+        let gone = || StoreError::Poisoned {
+            reason: "the log has stopped".to_owned(),
+        };
         let (answer, result) = oneshot::channel();
         self.jobs.send(job(answer)).await.map_err(|_| gone())?;
         result.await.map_err(|_| gone())?
     }
 
     async fn tell(&self, job: Job) -> io::Result<()> {
-        self.jobs.send(job).await.map_err(|_| io::Error::other("the log has stopped"))
+        self.jobs
+            .send(job)
+            .await
+            .map_err(|_| io::Error::other("the log has stopped"))
     }
 
-    /// Promises room for an entry with a payload of so many bytes, or says why there is none. What Raft accepts without room would hold up
-    /// everything behind it: votes, and the answers to heartbeats.
+    /// Promises room for an entry with a payload of so many bytes, or says why there is none. What
+    /// Raft accepts without room would hold up everything behind it: votes, and the answers to
+    /// heartbeats.
     pub(crate) async fn room_for(&self, payload: usize) -> Result<Promise, String> {
         let bytes = ikada_store::entry_bytes(payload);
         if let Some(promise) = self.shared.room.take(bytes) {
@@ -157,12 +189,18 @@ impl RaftLog {
         if let Some(full) = self.shared.full.lock().clone().filter(|full| full.stalled) {
             return Err(full.message);
         }
-        self.ask(|answer| Job::Room(bytes, answer)).await.map_err(|e| e.to_string())
+        self.ask(|answer| Job::Room(bytes, answer))
+            .await
+            .map_err(|e| e.to_string())
     }
 
     /// Why the log takes no writes at the moment, without trying to change that.
     pub(crate) fn alarm(&self) -> Option<String> {
-        self.shared.full.lock().as_ref().map(|full| full.message.clone())
+        self.shared
+            .full
+            .lock()
+            .as_ref()
+            .map(|full| full.message.clone())
     }
 
     /// Makes everything durable.
@@ -178,18 +216,32 @@ impl RaftLog {
     /// Whether the entry was written, or purged since. After [`RaftLog::sync`] it is durable.
     pub(crate) fn holds(&self, at: Mark) -> bool {
         let log = &self.shared.log;
-        log.mark_at(at.index) == Some(at) || log.state().purged.is_some_and(|purged| purged.index >= at.index)
+        log.mark_at(at.index) == Some(at)
+            || log
+                .state()
+                .purged
+                .is_some_and(|purged| purged.index >= at.index)
     }
 
     /// The last entry before the newest ones that take so many bytes on the disk.
     pub(crate) async fn before_newest(&self, bytes: u64) -> Option<u64> {
         let shared = self.shared.clone();
         let look = move || shared.log.before_newest(bytes).map(|mark| mark.index);
-        if self.blocking { tokio::task::spawn_blocking(look).await.ok().flatten() } else { look() }
+        if self.blocking {
+            tokio::task::spawn_blocking(look).await.ok().flatten()
+        } else {
+            look()
+        }
     }
 
     fn last(&self) -> Option<LogId> {
-        let recent = self.shared.recent.lock().entries.back().map(|(e, _)| e.log_id);
+        let recent = self
+            .shared
+            .recent
+            .lock()
+            .entries
+            .back()
+            .map(|(e, _)| e.log_id);
         recent.or_else(|| self.shared.log.state().last.map(log_id))
     }
 
@@ -210,11 +262,24 @@ impl RaftLog {
                     next += 1;
                     continue;
                 }
-                recent.first().filter(|first| *first > next).unwrap_or(u64::MAX)
+                recent
+                    .first()
+                    .filter(|first| *first > next)
+                    .unwrap_or(u64::MAX)
             };
-            let (log, range, room) = (self.shared.log.clone(), next..end.min(in_memory_from), max_bytes.saturating_sub(size));
+            let (log, range, room) = (
+                self.shared.log.clone(),
+                next..end.min(in_memory_from),
+                max_bytes.saturating_sub(size),
+            );
             let read = move || log.read(range, room);
-            let found = if self.blocking { tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?? } else { read()? };
+            let found = if self.blocking {
+                tokio::task::spawn_blocking(read)
+                    .await
+                    .map_err(io::Error::other)??
+            } else {
+                read()?
+            };
             if found.first().is_none_or(|record| record.mark.index != next) {
                 break;
             }
@@ -229,7 +294,10 @@ impl RaftLog {
 }
 
 impl RaftLogReader<TypeConfig> for RaftLog {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(&mut self, range: RB) -> io::Result<Vec<Entry>> {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> io::Result<Vec<Entry>> {
         let start = match range.start_bound() {
             Bound::Included(i) => *i,
             Bound::Excluded(i) => i.saturating_add(1),
@@ -257,7 +325,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let purged = self.shared.log.state().purged.map(log_id);
-        Ok(LogState { last_purged_log_id: purged, last_log_id: self.last() })
+        Ok(LogState {
+            last_purged_log_id: purged,
+            last_log_id: self.last(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> RaftLog {
@@ -272,7 +343,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // No reason to wake the writer: a node that starts again and knows too little hears it from the others.
+        // No reason to wake the writer: a node that starts again and knows too little hears it from
+        // the others.
         *self.shared.committed.lock() = committed.as_ref().map(mark);
         Ok(())
     }

@@ -6,7 +6,10 @@ use crate::{
     observer::Observer,
     record::{self, WorldBuilder},
     terms::Terms,
-    types::{Entry, LogId, Membership, Position, Proposal, Reply, SnapshotFile, Stamped, TypeConfig, log_id, mark},
+    types::{
+        Entry, LogId, Membership, Position, Proposal, Reply, SnapshotFile, Stamped, TypeConfig,
+        log_id, mark,
+    },
 };
 use arc_swap::ArcSwap;
 use futures::{Stream, StreamExt};
@@ -63,7 +66,15 @@ impl Published {
         position.last.iter().for_each(|last| terms.note(mark(last)));
         let (bus, first) = broadcast::channel(BUS_CAPACITY);
         let from_start = Mutex::new(Some((position.world.clone(), first)));
-        Published { world, bus, from_start, digests: Digests::default(), terms, observer: OnceLock::new(), waiting: Mutex::default() }
+        Published {
+            world,
+            bus,
+            from_start,
+            digests: Digests::default(),
+            terms,
+            observer: OnceLock::new(),
+            waiting: Mutex::default(),
+        }
     }
 
     /// Waits until the world has the entry at `index`.
@@ -102,13 +113,19 @@ impl Published {
         }
     }
 
-    /// Publishes a world, then tells what the entries changed that led to it; whoever is told finds it.
+    /// Publishes a world, then tells what the entries changed that led to it; whoever is told finds
+    /// it.
     fn publish(&self, world: Arc<World>, changes: impl IntoIterator<Item = ChangeSet>) {
         self.world.store(world);
         let published = Some(Instant::now());
         for set in changes {
             if !set.policy.is_empty() {
-                tracing::debug!(target: "ikada_trace", revision = set.index, resources = set.policy.len(), "committed");
+                tracing::debug!(
+                    target: "ikada_trace",
+                    revision = set.index,
+                    resources = set.policy.len(),
+                    "committed"
+                );
             }
             // Nobody listening is no error.
             self.bus.send(Arc::new(ChangeSet { published, ..set })).ok();
@@ -125,7 +142,8 @@ pub(crate) struct Machine {
     /// Whose turn it is to write a snapshot.
     pub snapshot_turn: Arc<tokio::sync::Mutex<()>>,
     pub pending: Arc<Pending>,
-    /// Bytes of entries since the last snapshot, how many there may be, and who is told when they are there.
+    /// Bytes of entries since the last snapshot, how many there may be, and who is told when they
+    /// are there.
     pub grown: u64,
     pub snapshot_bytes: u64,
     pub snapshot_due: Arc<Notify>,
@@ -138,8 +156,8 @@ pub(crate) struct Machine {
     pub closing: watch::Receiver<bool>,
 }
 
-/// Entries that were committed together, on their way to one world: what several of them touch is copied once, and who reads sees all of
-/// them or none.
+/// Entries that were committed together, on their way to one world: what several of them touch is
+/// copied once, and who reads sees all of them or none.
 struct Step {
     world: World,
     last: Option<LogId>,
@@ -157,7 +175,16 @@ type Responder = ApplyResponder<TypeConfig>;
 impl Step {
     fn after(position: &Position) -> Self {
         let (world, last) = (World::clone(&position.world), position.last);
-        Step { world, last, membership: None, changes: Vec::new(), replies: Vec::new(), digests: Vec::new(), entries: 0, bytes: 0 }
+        Step {
+            world,
+            last,
+            membership: None,
+            changes: Vec::new(),
+            replies: Vec::new(),
+            digests: Vec::new(),
+            entries: 0,
+            bytes: 0,
+        }
     }
 
     fn apply(&mut self, entry: Entry, published: &Published) -> io::Result<Reply> {
@@ -165,11 +192,22 @@ impl Step {
         let reply = match entry.payload {
             EntryPayload::Normal(Proposal { bytes, decoded, .. }) => {
                 self.bytes += bytes.len() as u64;
-                let Stamped { time, command, stamp } = match decoded {
+                let Stamped {
+                    time,
+                    command,
+                    stamp,
+                } = match decoded {
                     Some(decoded) => decoded,
                     None => record::decode_command(&bytes)?,
                 };
-                let (changes, outcome) = self.world.advance_stamped(EntryMeta { index: at.index, time }, &command, stamp.as_ref());
+                let (changes, outcome) = self.world.advance_stamped(
+                    EntryMeta {
+                        index: at.index,
+                        time,
+                    },
+                    &command,
+                    stamp.as_ref(),
+                );
                 if let Some(observer) = published.observer.get() {
                     observer.applied(&command, &changes);
                 }
@@ -200,7 +238,16 @@ impl Step {
 impl Machine {
     /// Publishes what a step came to, and answers.
     fn finish(&mut self, step: Step) {
-        let Step { world, last, membership, changes, replies, digests, entries, bytes } = step;
+        let Step {
+            world,
+            last,
+            membership,
+            changes,
+            replies,
+            digests,
+            entries,
+            bytes,
+        } = step;
         if entries == 0 {
             return;
         }
@@ -217,7 +264,11 @@ impl Machine {
         }
         self.grown += bytes;
         // With a fixed limit, the cost of a write would grow with the state.
-        if self.grown >= self.snapshot_bytes.max(self.snapshot_size.load(Ordering::Relaxed) / 2) {
+        if self.grown
+            >= self
+                .snapshot_bytes
+                .max(self.snapshot_size.load(Ordering::Relaxed) / 2)
+        {
             self.grown = 0;
             self.snapshot_due.notify_one();
         }
@@ -239,11 +290,15 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut step = Step::after(&self.position);
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            if step.last.is_none_or(|last| mark(&last).term != mark(&entry.log_id).term) {
+            if step
+                .last
+                .is_none_or(|last| mark(&last).term != mark(&entry.log_id).term)
+            {
                 self.published.terms.note(mark(&entry.log_id));
             }
             let reply = step.apply(entry, &self.published)?;
-            step.replies.extend(responder.map(|responder| (responder, reply)));
+            step.replies
+                .extend(responder.map(|responder| (responder, reply)));
             if step.entries == STEP {
                 self.finish(step);
                 step = Step::after(&self.position);
@@ -265,7 +320,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         self.grown = 0;
-        let Position { world, last, membership } = &self.position;
+        let Position {
+            world,
+            last,
+            membership,
+        } = &self.position;
         Builder {
             world: world.clone(),
             last: *last,
@@ -280,7 +339,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: SnapshotFile) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<TypeConfig>,
+        snapshot: SnapshotFile,
+    ) -> io::Result<()> {
         // What came from a peer was read on the way.
         let read = snapshot.content.and_then(|content| content.lock().take());
         let position = match read {
@@ -288,52 +351,97 @@ impl RaftStateMachine<TypeConfig> for Machine {
             None => read_snapshot(&self.snapshots, snapshot.meta.mark)?,
         };
         if position.last != meta.last_log_id {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot file is not the one that was announced"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the snapshot file is not the one that was announced",
+            ));
         }
-        let changes = ChangeSet { from_snapshot: true, ..position.world.changes_since(&self.position.world) };
+        let changes = ChangeSet {
+            from_snapshot: true,
+            ..position.world.changes_since(&self.position.world)
+        };
         self.position = position;
         self.published.digests.clear();
-        self.position.last.iter().for_each(|last| self.published.terms.note(mark(last)));
+        self.position
+            .last
+            .iter()
+            .for_each(|last| self.published.terms.note(mark(last)));
         self.pending.note(&self.position);
-        // Also when nothing is different now: who tells every change has to know that some are not known.
-        self.published.publish(self.position.world.clone(), [changes]);
+        // Also when nothing is different now: who tells every change has to know that some are not
+        // known.
+        self.published
+            .publish(self.position.world.clone(), [changes]);
         self.published.wake();
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
         // One that the log does not go on from is of no use to anybody.
         let purged = self.log.state().purged;
-        let newest = self.snapshots.newest().filter(|newest| purged.is_none_or(|purged| purged.index <= newest.index));
+        let newest = self
+            .snapshots
+            .newest()
+            .filter(|newest| purged.is_none_or(|purged| purged.index <= newest.index));
         match newest.map(|newest| described(&self.snapshots, newest)) {
             Some(Ok(stored)) => return Ok(Some(stored)),
             None if purged.is_none() => return Ok(None),
-            Some(Err(e)) => tracing::error!("sending the state from memory, a snapshot cannot be used: {e}"),
+            Some(Err(e)) => {
+                tracing::error!("sending the state from memory, a snapshot cannot be used: {e}")
+            }
             None => {}
         }
         // Everything that a snapshot could have is here. A new one is written beside.
-        let Position { world, last: Some(last), membership } = &self.position else { return Ok(None) };
+        let Position {
+            world,
+            last: Some(last),
+            membership,
+        } = &self.position
+        else {
+            return Ok(None);
+        };
         self.snapshot_due.notify_one();
         let stored = SnapshotFile {
             memory: Some(world.clone()),
-            ..SnapshotFile::stored(record::encode_meta(world, last, membership).map_err(io::Error::other)?)
+            ..SnapshotFile::stored(
+                record::encode_meta(world, last, membership).map_err(io::Error::other)?,
+            )
         };
-        let meta = SnapshotMeta { last_log_id: Some(*last), last_membership: membership.clone() };
-        Ok(Some(Snapshot { meta, snapshot: stored }))
+        let meta = SnapshotMeta {
+            last_log_id: Some(*last),
+            last_membership: membership.clone(),
+        };
+        Ok(Some(Snapshot {
+            meta,
+            snapshot: stored,
+        }))
     }
 }
 
 /// The snapshot at a position, if its description can be read. One that is damaged is forgotten.
-fn described(snapshots: &SnapshotStore, at: Mark) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, String> {
-    let stored = snapshots.read(at).map(|reader| reader.meta().clone()).map_err(|e| {
-        if e.is_unreadable() {
-            snapshots.forget(at, &e);
-        }
-        e.cause()
-    })?;
+fn described(
+    snapshots: &SnapshotStore,
+    at: Mark,
+) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, String> {
+    let stored = snapshots
+        .read(at)
+        .map(|reader| reader.meta().clone())
+        .map_err(|e| {
+            if e.is_unreadable() {
+                snapshots.forget(at, &e);
+            }
+            e.cause()
+        })?;
     let (_, _, membership) = record::decode_meta(&stored.meta).map_err(|e| e.to_string())?;
-    let meta = SnapshotMeta { last_log_id: Some(log_id(at)), last_membership: membership };
-    Ok(Snapshot { meta, snapshot: SnapshotFile::stored(stored) })
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(at)),
+        last_membership: membership,
+    };
+    Ok(Snapshot {
+        meta,
+        snapshot: SnapshotFile::stored(stored),
+    })
 }
 
 /// Reads and checks a whole snapshot.
@@ -345,7 +453,11 @@ pub(crate) fn read_snapshot(snapshots: &SnapshotStore, mark: Mark) -> io::Result
         builder.push(&bytes)?;
     }
     let world = Arc::new(builder.build(mark.index, revision, status_revision));
-    Ok(Position { world, last: Some(log_id(mark)), membership })
+    Ok(Position {
+        world,
+        last: Some(log_id(mark)),
+        membership,
+    })
 }
 
 /// Writes one snapshot of a world that no longer changes.
@@ -390,19 +502,39 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             return Err(io::Error::other("nothing was applied yet"));
         };
         loop {
-            let (snapshots, world, membership) = (self.snapshots.clone(), self.world.clone(), self.membership.clone());
+            let (snapshots, world, membership) = (
+                self.snapshots.clone(),
+                self.world.clone(),
+                self.membership.clone(),
+            );
             let write = move || write_snapshot(&snapshots, &world, &last, &membership);
             let turn = self.snapshot_turn.clone().lock_owned().await;
-            let done = if self.blocking { tokio::task::spawn_blocking(write).await.map_err(io::Error::other)? } else { write() };
+            let done = if self.blocking {
+                tokio::task::spawn_blocking(write)
+                    .await
+                    .map_err(io::Error::other)?
+            } else {
+                write()
+            };
             drop(turn);
             match done {
                 Ok((stored, size)) => {
                     self.size.store(size, Ordering::Relaxed);
-                    tracing::info!("snapshot of {} resources at {}", self.world.len(), mark(&last));
+                    tracing::info!(
+                        "snapshot of {} resources at {}",
+                        self.world.len(),
+                        mark(&last)
+                    );
                     crate::log::note_length(self.log.clone(), self.blocking).await;
-                    let meta = SnapshotMeta { last_log_id: Some(last), last_membership: self.membership.clone() };
+                    let meta = SnapshotMeta {
+                        last_log_id: Some(last),
+                        last_membership: self.membership.clone(),
+                    };
                     self.written.send_replace(Some(last));
-                    return Ok(Snapshot { meta, snapshot: SnapshotFile::stored(stored) });
+                    return Ok(Snapshot {
+                        meta,
+                        snapshot: SnapshotFile::stored(stored),
+                    });
                 }
                 // The log stays until there is space.
                 Err(e @ StoreError::Full { .. }) => {

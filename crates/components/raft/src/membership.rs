@@ -1,7 +1,8 @@
-//! Who is in the cluster: members, what is known of them, and the changes that an operator or the autopilot makes.
+//! Who is in the cluster: members, what is known of them, and the changes that an operator or the
+//! autopilot makes.
 //!
-//! Everything that changes the membership is a request to the leader; elsewhere it answers [`MembershipError::NotLeader`] with the node
-//! to ask.
+//! Everything that changes the membership is a request to the leader; elsewhere it answers
+//! [`MembershipError::NotLeader`] with the node to ask.
 
 mod change;
 
@@ -48,13 +49,35 @@ impl fmt::Display for Member {
 
 impl Member {
     pub(crate) fn of(id: u64, node: &NodeRecord) -> Member {
-        let NodeRecord { address, name, wants_vote, format } = node.clone();
-        Member { id, address, name, wants_vote, format }
+        let NodeRecord {
+            address,
+            name,
+            wants_vote,
+            format,
+        } = node.clone();
+        Member {
+            id,
+            address,
+            name,
+            wants_vote,
+            format,
+        }
     }
 
     pub(crate) fn node(&self) -> NodeRecord {
-        let Member { id: _, address, name, wants_vote, format } = self.clone();
-        NodeRecord { address, name, wants_vote, format }
+        let Member {
+            id: _,
+            address,
+            name,
+            wants_vote,
+            format,
+        } = self.clone();
+        NodeRecord {
+            address,
+            name,
+            wants_vote,
+            format,
+        }
     }
 }
 
@@ -100,7 +123,8 @@ impl Role {
 pub struct Progress {
     /// Index of the last entry that the member is known to have; `None` before the first answer.
     pub matched: Option<u64>,
-    /// How long ago the request was sent which it answered last; `None` before the first answer. The leader itself: always zero.
+    /// How long ago the request was sent which it answered last; `None` before the first answer.
+    /// The leader itself: always zero.
     pub last_ack: Option<Duration>,
 }
 
@@ -152,11 +176,13 @@ pub struct RaftStatus {
     pub membership_at: u64,
     /// The membership is between two configurations; writes need a majority of both.
     pub joint: bool,
-    /// On the leader: how long ago the requests were sent which a majority has answered. Above the lease it no longer leads.
+    /// On the leader: how long ago the requests were sent which a majority has answered. Above the
+    /// lease it no longer leads.
     pub last_quorum_ack: Option<Duration>,
     /// Why this node takes no entries, or as the leader gets none committed.
     pub unwritable: Option<String>,
-    /// What an operator must look at, one line each: a full disk, writes that have stopped, a node that left service.
+    /// What an operator must look at, one line each: a full disk, writes that have stopped, a node
+    /// that left service.
     pub alarms: Vec<String>,
 }
 
@@ -201,7 +227,10 @@ pub enum MembershipError {
     #[error("{0}")]
     Invalid(String),
     /// A node that joined would exit, or ignore part of a resource.
-    #[error("this program does not know {capability}, which the cluster has in {place}: install the version that the other nodes run")]
+    #[error(
+        "this program does not know {capability}, which the cluster has in {place}: install the \
+         version that the other nodes run"
+    )]
     Incapable {
         /// What the node lacks.
         capability: String,
@@ -236,7 +265,10 @@ impl Members {
                 tell.send_replace(());
             }
         });
-        Members { turn: Arc::default(), changed }
+        Members {
+            turn: Arc::default(),
+            changed,
+        }
     }
 }
 
@@ -273,13 +305,17 @@ impl RaftStore {
             members: membership.nodes().map(member).collect(),
             membership_at: membership.log_id().map_or(0, |at| at.index),
             joint: membership.get_joint_config().len() > 1,
-            last_quorum_ack: metrics.last_quorum_acked.filter(|_| metrics.state.is_leader()).map(|at| at.elapsed()),
+            last_quorum_ack: metrics
+                .last_quorum_acked
+                .filter(|_| metrics.state.is_leader())
+                .map(|at| at.elapsed()),
             unwritable,
             alarms,
         }
     }
 
-    /// The error of a read or a write that has reached its deadline. It names the missing voters if they are the cause, and is `otherwise` if not.
+    /// The error of a read or a write that has reached its deadline. It names the missing voters if
+    /// they are the cause, and is `otherwise` if not.
     pub(crate) fn unavailable(&self, otherwise: String) -> ProposeError {
         let status = self.status();
         let voters = || status.members.iter().filter(|m| m.voter);
@@ -288,12 +324,21 @@ impl RaftStore {
             Some(progress) => progress.last_ack.is_none_or(|ago| ago >= self.deadline),
             None => self.peers.is_unreachable(m.member.id),
         };
-        let (count, missing) = (voters().count(), Vec::from_iter(voters().filter(is_silent).map(|m| m.member.to_string())));
+        let (count, missing) = (
+            voters().count(),
+            Vec::from_iter(voters().filter(is_silent).map(|m| m.member.to_string())),
+        );
         let needed = format!("{} of {count} voters must reach each other", count / 2 + 1);
         ProposeError::Unavailable(if count > 0 && count - missing.len() <= count / 2 {
-            format!("there is no quorum: {needed}, and there is no answer from {}", missing.join(" or "))
+            format!(
+                "there is no quorum: {needed}, and there is no answer from {}",
+                missing.join(" or ")
+            )
         } else if count > 1 && !self.contact().is_recent() {
-            format!("there is no leader with a quorum: {needed}, and `ikadactl cluster status` shows who does not answer")
+            format!(
+                "there is no leader with a quorum: {needed}, and `ikadactl cluster status` shows \
+                 who does not answer"
+            )
         } else {
             otherwise
         })
@@ -304,12 +349,14 @@ impl RaftStore {
         self.peers.is_unreachable(node)
     }
 
-    /// Where a member is: where it was [found](RaftStore::found), if that was later than the membership's address.
+    /// Where a member is: where it was [found](RaftStore::found), if that was later than the
+    /// membership's address.
     pub fn address_of(&self, node: u64) -> Option<String> {
         self.peers.address(node)
     }
 
-    /// From now on a member is called at this address, until the membership has another one than now. Whether that is news.
+    /// From now on a member is called at this address, until the membership has another one than
+    /// now. Whether that is news.
     pub fn found(&self, node: u64, address: &str) -> bool {
         self.peers.found(node, address)
     }
@@ -319,19 +366,33 @@ impl RaftStore {
         self.published.digests.recent()
     }
 
-    /// Takes what a comparison of the members found as an alarm of this node; gives it back when it is news.
+    /// Takes what a comparison of the members found as an alarm of this node; gives it back when it
+    /// is news.
     pub fn compared(&self, difference: Option<String>) -> Option<String> {
-        self.published.digests.found(difference.clone()).then_some(difference)?
+        self.published
+            .digests
+            .found(difference.clone())
+            .then_some(difference)?
     }
 
     /// Why the log takes no writes at the moment, when the disk is full.
     pub fn full_disk(&self) -> Option<String> {
-        self.log.lock().as_ref().and_then(crate::log::RaftLog::alarm)
+        self.log
+            .lock()
+            .as_ref()
+            .and_then(crate::log::RaftLog::alarm)
     }
 
     /// How long syncs and round trips took in the last minutes.
     pub fn timings(&self) -> Timings {
-        let members: Vec<u64> = self.raft.metrics().borrow_watched().membership_config.nodes().map(|(id, _)| *id).collect();
+        let members: Vec<u64> = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .nodes()
+            .map(|(id, _)| *id)
+            .collect();
         self.timings.timings(&members)
     }
 

@@ -20,8 +20,9 @@ use openraft::{
     error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+        StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
@@ -39,7 +40,8 @@ type Answer = Rpc<StreamAppendResult<TypeConfig>>;
 /// Requests of a heartbeat stream that wait to be sent; openraft has one under way at a time.
 const HEARTBEATS: usize = 4;
 
-/// Last entries of the snapshots that are on their way to other nodes: what follows them has to stay in the log, or they were sent in vain.
+/// Last entries of the snapshots that are on their way to other nodes: what follows them has to
+/// stay in the log, or they were sent in vain.
 #[derive(Default)]
 pub(crate) struct Sending(Mutex<Vec<u64>>);
 
@@ -134,8 +136,16 @@ impl Peer {
         }
         match e {
             // With a pause before the next attempt.
-            PeerError::Unreachable(why) | PeerError::Refused(why) => Unreachable::from_string(why).into(),
-            PeerError::Timeout(timeout) => Timeout { action, id: self.peers.me().node, target: self.node, timeout }.into(),
+            PeerError::Unreachable(why) | PeerError::Refused(why) => {
+                Unreachable::from_string(why).into()
+            }
+            PeerError::Timeout(timeout) => Timeout {
+                action,
+                id: self.peers.me().node,
+                target: self.node,
+                timeout,
+            }
+            .into(),
             PeerError::Broken(why) => NetworkError::from_string(why).into(),
         }
     }
@@ -150,7 +160,8 @@ impl Peer {
         requests: impl Stream<Item = proto::AppendRequest> + Send + 'static,
         limit: Duration,
     ) -> Result<(Streaming<proto::AppendResponse>, Conn), PeerError> {
-        // Connecting has a limit of its own: a new connection must not be ended for the time that it took.
+        // Connecting has a limit of its own: a new connection must not be ended for the time that
+        // it took.
         let (mut client, conn) = self.peers.client(self.node, Lane::Raft).await?;
         match tokio::time::timeout(limit, client.append(requests)).await {
             Ok(answer) => Ok((answer?.into_inner(), conn)),
@@ -162,16 +173,26 @@ impl Peer {
     }
 
     /// One request on the stream that stays open.
-    async fn heartbeat(&mut self, rpc: AppendEntriesRequest<TypeConfig>, limit: Duration) -> Answer {
+    async fn heartbeat(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        limit: Duration,
+    ) -> Answer {
         let (prev, last) = (rpc.prev_log_id, last_of(&rpc));
-        let request = convert::to_append(rpc, self.peers.target(self.node)).map_err(Self::malformed)?;
+        let request =
+            convert::to_append(rpc, self.peers.target(self.node)).map_err(Self::malformed)?;
         // A stream that is not put back is closed.
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
                 let (requests, queue) = mpsc::channel(HEARTBEATS);
-                let queue = futures::stream::unfold(queue, |mut queue| async move { queue.recv().await.map(|next| (next, queue)) });
-                let (answers, _) = self.open(queue, limit).await.map_err(|e| self.error(e, RPCTypes::AppendEntries))?;
+                let queue = futures::stream::unfold(queue, |mut queue| async move {
+                    queue.recv().await.map(|next| (next, queue))
+                });
+                let (answers, _) = self
+                    .open(queue, limit)
+                    .await
+                    .map_err(|e| self.error(e, RPCTypes::AppendEntries))?;
                 HeartbeatStream { requests, answers }
             }
         };
@@ -186,8 +207,10 @@ impl Peer {
                 } else if let Err(StreamAppendError::Conflict(at)) = &answer {
                     // A heartbeat names the last entry that the node has confirmed.
                     tracing::warn!(
-                        "node {} does not have entry {} any more, which it had confirmed: an older copy of its data directory was restored, or its disk \
-                         loses what it has synced. The leader sends it the whole state again. Never restore the directory of a single member; rejoin it with an empty one",
+                        "node {} does not have entry {} any more, which it had confirmed: an \
+                         older copy of its data directory was restored, or its disk loses what it \
+                         has synced. The leader sends it the whole state again. Never restore the \
+                         directory of a single member; rejoin it with an empty one",
                         self.node,
                         at.index
                     );
@@ -200,10 +223,25 @@ impl Peer {
         }
     }
 
-    async fn vote_on(&self, rpc: VoteRequest<TypeConfig>, limit: Duration, pre: bool) -> Rpc<VoteResponse<TypeConfig>> {
+    async fn vote_on(
+        &self,
+        rpc: VoteRequest<TypeConfig>,
+        limit: Duration,
+        pre: bool,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = convert::to_vote_request(&rpc, self.peers.target(self.node));
-        let call = |mut client: PeerClient<Conn>| async move { if pre { client.pre_vote(request).await } else { client.vote(request).await } };
-        let answer = self.peers.call(self.node, Lane::Raft, limit, call).await.map_err(|e| self.error(e, RPCTypes::Vote))?;
+        let call = |mut client: PeerClient<Conn>| async move {
+            if pre {
+                client.pre_vote(request).await
+            } else {
+                client.vote(request).await
+            }
+        };
+        let answer = self
+            .peers
+            .call(self.node, Lane::Raft, limit, call)
+            .await
+            .map_err(|e| self.error(e, RPCTypes::Vote))?;
         convert::from_vote_response(answer).map_err(Self::malformed)
     }
 }
@@ -212,13 +250,16 @@ fn last_of(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id)
 }
 
-/// An answer to a request for the entries after `prev` up to `last`. What matched is what was sent, whatever the peer says.
+/// An answer to a request for the entries after `prev` up to `last`. What matched is what was sent,
+/// whatever the peer says.
 fn appended(answer: proto::AppendResponse, prev: Option<LogId>, last: Option<LogId>) -> Answer {
     use proto::append_response::Result as Said;
     match (answer.result, prev) {
         (Some(Said::Matched(_)), _) => Ok(Ok(last)),
         (Some(Said::Conflict(_)), Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
-        (Some(Said::Outvoted(ballot)), _) => Ok(Err(StreamAppendError::HigherVote(convert::from_ballot(Some(ballot)).map_err(Peer::malformed)?))),
+        (Some(Said::Outvoted(ballot)), _) => Ok(Err(StreamAppendError::HigherVote(
+            convert::from_ballot(Some(ballot)).map_err(Peer::malformed)?,
+        ))),
         _ => Err(NetworkError::from_string("the peer sent an invalid response").into()),
     }
 }
@@ -286,28 +327,37 @@ impl Answers<'_> {
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotFile;
 
-    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         Ok(self.heartbeat(rpc, option.soft_ttl()).await?.into())
     }
 
-    fn stream_append<'s, S>(&'s mut self, mut input: S, option: RPCOption) -> BoxFuture<'s, Rpc<BoxStream<'s, Answer>>>
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Answer>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let limit = option.soft_ttl();
         if self.heartbeats {
-            let answers = futures::stream::unfold((Some(self), input), move |(peer, mut input)| async move {
-                let peer = peer?;
-                let rpc = input.next().await?;
-                let answer = peer.heartbeat(rpc, limit).await;
-                let going_on = matches!(answer, Ok(Ok(_)));
-                Some((answer, (going_on.then_some(peer), input)))
-            });
+            let answers =
+                futures::stream::unfold((Some(self), input), move |(peer, mut input)| async move {
+                    let peer = peer?;
+                    let rpc = input.next().await?;
+                    let answer = peer.heartbeat(rpc, limit).await;
+                    let going_on = matches!(answer, Ok(Ok(_)));
+                    Some((answer, (going_on.then_some(peer), input)))
+                });
             return Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, Answer>) });
         }
         Box::pin(async move {
-            // openraft pauses within its stream of requests when a peer does not answer; who fails before asking for one does so at once
-            // again, for ever.
+            // openraft pauses within its stream of requests when a peer does not answer; who fails
+            // before asking for one does so at once again, for ever.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Answer>);
             };
@@ -318,15 +368,21 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let mut target = self.peers.target(self.node);
             let queue = sent.clone();
             let unsendable = stop.clone();
-            let requests = input.take_until(stop.cancelled_owned()).filter_map(move |rpc| {
-                queue.lock().push_back(Sent { prev: rpc.prev_log_id, last: last_of(&rpc), at: Instant::now() });
-                let request = convert::to_append(rpc, target.take());
-                if let Err(e) = &request {
-                    tracing::error!("an entry of this node's log cannot be sent: {e}");
-                    unsendable.cancel();
-                }
-                futures::future::ready(request.ok())
-            });
+            let requests = input
+                .take_until(stop.cancelled_owned())
+                .filter_map(move |rpc| {
+                    queue.lock().push_back(Sent {
+                        prev: rpc.prev_log_id,
+                        last: last_of(&rpc),
+                        at: Instant::now(),
+                    });
+                    let request = convert::to_append(rpc, target.take());
+                    if let Err(e) = &request {
+                        tracing::error!("an entry of this node's log cannot be sent: {e}");
+                        unsendable.cancel();
+                    }
+                    futures::future::ready(request.ok())
+                });
             let wait = self.patience.lock().limit(Instant::now(), limit);
             let (stream, conn) = self.open(requests, wait).await.map_err(|e| {
                 if matches!(e, PeerError::Timeout(_)) {
@@ -371,11 +427,19 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
         self.vote_on(rpc, option.soft_ttl(), false).await
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
         self.vote_on(rpc, option.soft_ttl(), true).await
     }
 
@@ -387,7 +451,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let network = |e: &dyn std::fmt::Display| NetworkError::<TypeConfig>::from_string(e);
-        let SnapshotFile { meta: stored, memory, .. } = snapshot.snapshot;
+        let SnapshotFile {
+            meta: stored,
+            memory,
+            ..
+        } = snapshot.snapshot;
         let header = proto::SnapshotHeader {
             target: self.peers.target(self.node),
             term: vote.leader_id.term,
@@ -395,21 +463,34 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             last_log: snapshot.meta.last_log_id.as_ref().map(convert::to_log_id),
             meta: stored.meta.into(),
         };
-        // openraft comes again and again for a node that is away: no file is opened for it, and no line logged.
-        self.peers.client(self.node, Lane::Snapshot).await.map_err(|e| self.error(e, RPCTypes::InstallSnapshot))?;
+        // openraft comes again and again for a node that is away: no file is opened for it, and no
+        // line logged.
+        self.peers
+            .client(self.node, Lane::Snapshot)
+            .await
+            .map_err(|e| self.error(e, RPCTypes::InstallSnapshot))?;
         // It may have been replaced by a newer one; openraft comes again with that.
         let records = match memory {
             Some(world) => Records::of(world),
-            None => self.snapshots.read(stored.mark).map(|reader| Records::File(reader, self.blocking)).map_err(|e| network(&e))?,
+            None => self
+                .snapshots
+                .read(stored.mark)
+                .map(|reader| Records::File(reader, self.blocking))
+                .map_err(|e| network(&e))?,
         };
         let _sending = self.sending.begin(stored.mark.index);
         let failed = Arc::new(Mutex::new(None));
         let parts = snapshot::parts(header, records, failed.clone());
-        tracing::info!("sending the snapshot at {} to node {}", stored.mark, self.node);
+        tracing::info!(
+            "sending the snapshot at {} to node {}",
+            stored.mark,
+            self.node
+        );
         let stop = CancellationToken::new();
         let _guard = stop.clone().drop_guard();
         let parts = parts.take_until(stop.cancelled_owned());
-        let call = |mut client: PeerClient<Conn>| async move { client.install_snapshot(parts).await };
+        let call =
+            |mut client: PeerClient<Conn>| async move { client.install_snapshot(parts).await };
         let answer = tokio::select! {
             answer = self.peers.call(self.node, Lane::Snapshot, option.soft_ttl(), call) => answer,
             closed = cancel => return Err(closed.into()),
@@ -424,14 +505,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return Err(network(&e).into());
         }
         let answer = answer.map_err(|e| {
-            tracing::warn!("node {} rejected the snapshot at {}: {e}", self.node, stored.mark);
+            tracing::warn!(
+                "node {} rejected the snapshot at {}: {e}",
+                self.node,
+                stored.mark
+            );
             self.error(e, RPCTypes::InstallSnapshot)
         })?;
         let vote = convert::from_ballot(answer.ballot).map_err(Self::malformed)?;
         Ok(SnapshotResponse::new(vote))
     }
 
-    async fn transfer_leader(&mut self, req: TransferLeaderRequest<TypeConfig>, option: RPCOption) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let request = proto::TransferLeaderRequest {
             target: self.peers.target(self.node),
             term: req.from_leader().leader_id.term,
@@ -439,13 +528,21 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             to: *req.to_node_id(),
             last_log: req.last_log_id().map(convert::to_log_id),
         };
-        let call = |mut client: PeerClient<Conn>| async move { client.transfer_leader(request).await };
-        let answer = self.peers.call(self.node, Lane::Raft, option.soft_ttl(), call).await.map_err(|e| self.error(e, RPCTypes::TransferLeader))?;
+        let call =
+            |mut client: PeerClient<Conn>| async move { client.transfer_leader(request).await };
+        let answer = self
+            .peers
+            .call(self.node, Lane::Raft, option.soft_ttl(), call)
+            .await
+            .map_err(|e| self.error(e, RPCTypes::TransferLeader))?;
         if answer.refused.is_empty() {
             return Ok(Ok(()));
         }
         tracing::warn!("node {} does not take over: {}", self.node, answer.refused);
-        Ok(Err(TransferLeaderError::LogNotFlushed { expected: req.last_log_id().copied(), actual: None }))
+        Ok(Err(TransferLeaderError::LogNotFlushed {
+            expected: req.last_log_id().copied(),
+            actual: None,
+        }))
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -22,7 +22,8 @@ pub enum Start {
         /// Name for people, as a rule the host's.
         name: String,
     },
-    /// A node of an existing cluster. It is empty until the cluster adds it, which must not have given the id to anybody before.
+    /// A node of an existing cluster. It is empty until the cluster adds it, which must not have
+    /// given the id to anybody before.
     Join {
         /// The cluster.
         cluster: ClusterId,
@@ -46,22 +47,27 @@ pub struct Options {
     pub profile: Profile,
     /// What a new data directory becomes.
     pub start: Start,
-    /// Whether a restore or a recovery makes a copy for tests, which does not replace the cluster that the data is from.
+    /// Whether a restore or a recovery makes a copy for tests, which does not replace the cluster
+    /// that the data is from.
     pub is_copy: bool,
     /// How peers are reached.
     pub net: Arc<dyn Net>,
-    /// Keys with which everything on the disk is encrypted, the first one for what is written; `None` = nothing is.
+    /// Keys with which everything on the disk is encrypted, the first one for what is written;
+    /// `None` = nothing is.
     pub encryption: Option<Keys>,
     /// The limits of the version history. Those of the leader apply to the whole cluster.
     pub history: Retention,
-    /// What this node announces that it reads. Only a test that stands in for another build changes it.
+    /// What this node announces that it reads. Only a test that stands in for another build changes
+    /// it.
     pub capabilities: Capabilities,
-    /// Everything runs on the runtime's threads, and the state cache is left out: for simulations on a scripted disk.
+    /// Everything runs on the runtime's threads, and the state cache is left out: for simulations
+    /// on a scripted disk.
     pub simulated: bool,
 }
 
 impl Options {
-    /// The operating system's disk, clock and randomness; profile `lan`; a new directory becomes a cluster of its own, without peers.
+    /// The operating system's disk, clock and randomness; profile `lan`; a new directory becomes a
+    /// cluster of its own, without peers.
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         Options {
             data_dir: data_dir.into(),
@@ -69,7 +75,10 @@ impl Options {
             clock: Arc::new(SystemClock),
             randomness: Arc::new(OsRandomness),
             profile: Profile::Lan,
-            start: Start::Create { address: String::new(), name: String::new() },
+            start: Start::Create {
+                address: String::new(),
+                name: String::new(),
+            },
             is_copy: false,
             net: Arc::new(NoNet),
             encryption: None,
@@ -100,7 +109,8 @@ pub enum OpenError {
     Raft(String),
 }
 
-/// Why a node had to leave service: its disk cannot be trusted, or Raft stopped. The process should say so and exit with a failure.
+/// Why a node had to leave service: its disk cannot be trusted, or Raft stopped. The process should
+/// say so and exit with a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fatal(pub String);
 

@@ -1,5 +1,6 @@
-//! Linearizable reads on any node. A round asks the leader, which asks a majority, how far a reader must have applied; everybody who
-//! waits when a round begins shares it, so a thousand concurrent reads cost one.
+//! Linearizable reads on any node. A round asks the leader, which asks a majority, how far a reader
+//! must have applied; everybody who waits when a round begins shares it, so a thousand concurrent
+//! reads cost one.
 
 use crate::{
     forward::changed,
@@ -40,7 +41,10 @@ struct Waiting {
 
 impl ReadRounds {
     /// The result of a round that begins after this call.
-    async fn join(self: &Arc<Self>, round: impl Fn() -> BoxFuture<'static, Round> + Send + 'static) -> Round {
+    async fn join(
+        self: &Arc<Self>,
+        round: impl Fn() -> BoxFuture<'static, Round> + Send + 'static,
+    ) -> Round {
         let (answer, result) = oneshot::channel();
         let start = {
             let mut waiting = self.waiting.lock();
@@ -58,13 +62,17 @@ impl ReadRounds {
                 }
             });
         }
-        result.await.unwrap_or_else(|_| Err("the round ended".to_owned()))
+        result
+            .await
+            .unwrap_or_else(|_| Err("the round ended".to_owned()))
     }
 
     fn take(&self) -> Option<Vec<oneshot::Sender<Round>>> {
         let mut waiting = self.waiting.lock();
         waiting.running = !waiting.answers.is_empty();
-        waiting.running.then(|| std::mem::take(&mut waiting.answers))
+        waiting
+            .running
+            .then(|| std::mem::take(&mut waiting.answers))
     }
 }
 
@@ -82,8 +90,20 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub(crate) fn new(raft: RaftNode, peers: Arc<Peers>, leader: watch::Sender<Option<u64>>, limit: Duration) -> Reads {
-        Reads { raft, peers, leader, limit, here: Arc::default(), there: Arc::default() }
+    pub(crate) fn new(
+        raft: RaftNode,
+        peers: Arc<Peers>,
+        leader: watch::Sender<Option<u64>>,
+        limit: Duration,
+    ) -> Reads {
+        Reads {
+            raft,
+            peers,
+            leader,
+            limit,
+            here: Arc::default(),
+            there: Arc::default(),
+        }
     }
 
     /// Asks a majority whether this node leads, and how far a reader must have applied.
@@ -93,11 +113,16 @@ impl Reads {
             .join(move || {
                 let raft = raft.clone();
                 Box::pin(async move {
-                    let read = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|e| match e {
-                        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => "this node is not the leader".to_owned(),
-                        RaftError::APIError(_) => "the leader cannot reach a quorum".to_owned(),
-                        RaftError::Fatal(e) => e.to_string(),
-                    })?;
+                    let read = raft
+                        .get_read_linearizer(ReadPolicy::ReadIndex)
+                        .await
+                        .map_err(|e| match e {
+                            RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => {
+                                "this node is not the leader".to_owned()
+                            }
+                            RaftError::APIError(_) => "the leader cannot reach a quorum".to_owned(),
+                            RaftError::Fatal(e) => e.to_string(),
+                        })?;
                     Ok(read.read_log_id().index())
                 })
             })
@@ -114,15 +139,27 @@ impl Reads {
                     let Some(leader) = leader else {
                         return Err("there is no leader at the moment".to_owned());
                     };
-                    let request = proto::ReadIndexRequest { target: peers.target(leader) };
-                    let call = |mut client: proto::peer_client::PeerClient<_>| async move { client.read_index(request).await };
-                    let said = peers.call(leader, Lane::Forward, limit, call).await.map_err(|e| e.to_string())?;
+                    let request = proto::ReadIndexRequest {
+                        target: peers.target(leader),
+                    };
+                    let call = |mut client: proto::peer_client::PeerClient<_>| async move {
+                        client.read_index(request).await
+                    };
+                    let said = peers
+                        .call(leader, Lane::Forward, limit, call)
+                        .await
+                        .map_err(|e| e.to_string())?;
                     use proto::read_index_response::Result as Said;
                     match said.result {
                         Some(Said::Index(index)) => Ok(index),
-                        Some(Said::NotLeader(_)) => Err(format!("node {leader} is no longer the leader")),
-                        // Earlier releases give the library's dump of the membership as their reason.
-                        Some(Said::Unavailable(_)) => Err(format!("node {leader}, the leader, cannot confirm that it has a quorum")),
+                        Some(Said::NotLeader(_)) => {
+                            Err(format!("node {leader} is no longer the leader"))
+                        }
+                        // Earlier releases give the library's dump of the membership as their
+                        // reason.
+                        Some(Said::Unavailable(_)) => Err(format!(
+                            "node {leader}, the leader, cannot confirm that it has a quorum"
+                        )),
                         None => Err(format!("node {leader} sent an invalid response")),
                     }
                 })
@@ -132,11 +169,19 @@ impl Reads {
 
     /// Where a reader must be to see every write that was acknowledged before this call.
     async fn index(&self, me: u64) -> Round {
-        if *self.leader.borrow() == Some(me) { self.confirm().await } else { self.ask().await }
+        if *self.leader.borrow() == Some(me) {
+            self.confirm().await
+        } else {
+            self.ask().await
+        }
     }
 
     /// A world that contains every write that was acknowledged before this call.
-    pub(crate) async fn linearizable(&self, store: &RaftStore, published: &Published) -> Result<Arc<World>, ProposeError> {
+    pub(crate) async fn linearizable(
+        &self,
+        store: &RaftStore,
+        published: &Published,
+    ) -> Result<Arc<World>, ProposeError> {
         let deadline = tokio::time::Instant::now() + store.deadline;
         let mut leader = self.leader.subscribe();
         let mut why = "no quorum answered in time".to_owned();
@@ -152,7 +197,9 @@ impl Reads {
                 Ok(index) => {
                     return match tokio::time::timeout_at(deadline, published.applied(index)).await {
                         Ok(()) => Ok(published.world.load_full()),
-                        Err(_) => Err(ProposeError::Unavailable(format!("this node is still applying entry {index}"))),
+                        Err(_) => Err(ProposeError::Unavailable(format!(
+                            "this node is still applying entry {index}"
+                        ))),
                     };
                 }
                 Err(e) => why = e,

@@ -5,7 +5,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-/// How much there is, as the writer saw it last, and how much of it is promised to entries that are not written yet.
+/// How much there is, as the writer saw it last, and how much of it is promised to entries that are
+/// not written yet.
 #[derive(Default)]
 pub(crate) struct Room {
     available: AtomicU64,
@@ -19,7 +20,8 @@ pub(crate) struct Promise {
 }
 
 impl Room {
-    /// What there is now. Before the promises for what was written since are taken back: in between there is less, never more.
+    /// What there is now. Before the promises for what was written since are taken back: in between
+    /// there is less, never more.
     pub(crate) fn set(&self, available: u64) {
         self.available.store(available, Ordering::SeqCst);
     }
@@ -30,7 +32,10 @@ impl Room {
 
     pub(crate) fn take(self: &Arc<Self>, bytes: u64) -> Option<Promise> {
         let before = self.promised.fetch_add(bytes, Ordering::SeqCst);
-        let promise = Promise { room: self.clone(), bytes: AtomicU64::new(bytes) };
+        let promise = Promise {
+            room: self.clone(),
+            bytes: AtomicU64::new(bytes),
+        };
         (before.saturating_add(bytes) <= self.available.load(Ordering::SeqCst)).then_some(promise)
     }
 }

@@ -1,4 +1,5 @@
-//! What the store takes from outside besides the disk: time and randomness. A simulation replaces both.
+//! What the store takes from outside besides the disk: time and randomness. A simulation replaces
+//! both.
 
 use ikada_model::Timestamp;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +16,9 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos());
+        let nanos = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |d| d.as_nanos());
         Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
     }
 }

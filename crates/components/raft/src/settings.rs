@@ -2,10 +2,12 @@
 //!
 //! How the times hang together (checked in openraft 0.10.0-alpha.37):
 //!
-//! - An append must be answered within one heartbeat interval, and the transport gives it three quarters of that
-//!   (`RPCOption::soft_ttl`): round trip, transfer of a batch and `fdatasync` of the follower have to fit.
-//! - Followers trust a leader for a lease, which is the *longest* election timeout. Only after it, and a random time within the
-//!   election range on top, does one of them stand (`raft_core.rs`, `leader_lease`). Two rounds of votes follow (pre-vote, vote).
+//! - An append must be answered within one heartbeat interval, and the transport gives it three
+//!   quarters of that (`RPCOption::soft_ttl`): round trip, transfer of a batch and `fdatasync` of
+//!   the follower have to fit.
+//! - Followers trust a leader for a lease, which is the *longest* election timeout. Only after it,
+//!   and a random time within the election range on top, does one of them stand (`raft_core.rs`,
+//!   `leader_lease`). Two rounds of votes follow (pre-vote, vote).
 //! - Raft looks at its clock every 13/64 of a heartbeat interval.
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -18,8 +20,12 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
     settings.validate()?;
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let derived = settings.derived();
-    // A peer that does not answer is tried again soon, then less and less often, at least every two leases.
-    let (first, last) = (millis(settings.heartbeat), millis(settings.election.1.saturating_mul(2)));
+    // A peer that does not answer is tried again soon, then less and less often, at least every two
+    // leases.
+    let (first, last) = (
+        millis(settings.heartbeat),
+        millis(settings.election.1.saturating_mul(2)),
+    );
     Config {
         cluster_name: "ikada".to_owned(),
         heartbeat_interval: millis(settings.heartbeat),
@@ -38,15 +44,23 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
         api_batch_linger_ms: millis(settings.batch_linger),
         state_machine_channel_size: Some(1024),
         // Time for the notice of its removal to reach the others.
-        removed_leader_step_down: StepDownPolicy::After(millis(settings.heartbeat.saturating_mul(5))),
-        // Without it a leader that is heard and hears nobody would keep the others from electing for ever.
+        removed_leader_step_down: StepDownPolicy::After(millis(
+            settings.heartbeat.saturating_mul(5),
+        )),
+        // Without it a leader that is heard and hears nobody would keep the others from electing
+        // for ever.
         quorum_loss_probe_interval: Some(millis(derived.silence)),
         enable_pre_vote: Some(true),
         // A restarted leader asks for votes like everybody else.
         enable_leader_restore: Some(false),
-        // A member whose disk was rolled back gets everything anew; `network` says so. Otherwise it would count as up to date for ever.
+        // A member whose disk was rolled back gets everything anew; `network` says so. Otherwise it
+        // would count as up to date for ever.
         allow_log_reversion: Some(true),
-        backoff: format!("{first}ms {}ms ...{}ms", first.saturating_mul(2), last.max(first.saturating_mul(3))),
+        backoff: format!(
+            "{first}ms {}ms ...{}ms",
+            first.saturating_mul(2),
+            last.max(first.saturating_mul(3))
+        ),
         ..Config::default()
     }
     .validate()

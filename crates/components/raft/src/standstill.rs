@@ -31,16 +31,31 @@ pub(crate) struct Standstill {
 
 impl Standstill {
     pub(crate) fn new(me: u64, patience: Duration) -> Standstill {
-        Standstill { me, patience, refusals: Mutex::default(), waiting: Mutex::default() }
+        Standstill {
+            me,
+            patience,
+            refusals: Mutex::default(),
+            waiting: Mutex::default(),
+        }
     }
 
-    /// Notes that `node` refuses entries. Whether that is to be logged: it is new, or was last said long ago.
+    /// Notes that `node` refuses entries. Whether that is to be logged: it is new, or was last said
+    /// long ago.
     fn note(&self, node: u64, why: &str) -> bool {
         let now = Instant::now();
         let mut refusals = self.refusals.lock();
-        let known = refusals.get(&node).filter(|r| r.why == why && now.saturating_duration_since(r.logged) < LOG_EVERY);
+        let known = refusals
+            .get(&node)
+            .filter(|r| r.why == why && now.saturating_duration_since(r.logged) < LOG_EVERY);
         let logged = known.map(|r| r.logged);
-        refusals.insert(node, Refusal { why: why.to_owned(), at: now, logged: logged.unwrap_or(now) });
+        refusals.insert(
+            node,
+            Refusal {
+                why: why.to_owned(),
+                at: now,
+                logged: logged.unwrap_or(now),
+            },
+        );
         logged.is_none()
     }
 
@@ -66,33 +81,57 @@ impl Standstill {
         }
     }
 
-    /// Where the log and what is committed of it end; `None` while there is no leader, which is another matter.
+    /// Where the log and what is committed of it end; `None` while there is no leader, which is
+    /// another matter.
     pub(crate) fn look(&self, ends: Option<(u64, u64)>) {
         let mut waiting = self.waiting.lock();
         let same = |committed| waiting.filter(|(at, _)| *at == committed);
-        *waiting = ends.filter(|(last, committed)| committed < last).map(|(_, committed)| same(committed).unwrap_or((committed, Instant::now())));
+        *waiting = ends
+            .filter(|(last, committed)| committed < last)
+            .map(|(_, committed)| same(committed).unwrap_or((committed, Instant::now())));
     }
 
     /// Who refuses entries at the moment.
     pub(crate) fn refusing_nodes(&self) -> BTreeSet<u64> {
-        self.refusals.lock().iter().filter(|(_, r)| r.at.elapsed() < OVER).map(|(node, _)| *node).collect()
+        self.refusals
+            .lock()
+            .iter()
+            .filter(|(_, r)| r.at.elapsed() < OVER)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
-    /// Why nothing is committed, if that is so. The text stays the same for as long as the reason does.
+    /// Why nothing is committed, if that is so. The text stays the same for as long as the reason
+    /// does.
     pub(crate) fn alarm(&self) -> Option<String> {
-        let (committed, _) = (*self.waiting.lock()).filter(|(_, since)| since.elapsed() >= self.patience)?;
+        let (committed, _) =
+            (*self.waiting.lock()).filter(|(_, since)| since.elapsed() >= self.patience)?;
         let refusals = self.refusals.lock();
-        let others = refusals.iter().filter(|(node, r)| **node != self.me && r.at.elapsed() < OVER);
-        let who: Vec<String> = others.map(|(node, r)| format!("node {node} refuses it: {}", r.why)).collect();
-        let why = if who.is_empty() { "no quorum of the voters has it".to_owned() } else { who.join("; ") };
-        Some(format!("writes have stopped: entry {} is not committed, {why}", committed.saturating_add(1)))
+        let others = refusals
+            .iter()
+            .filter(|(node, r)| **node != self.me && r.at.elapsed() < OVER);
+        let who: Vec<String> = others
+            .map(|(node, r)| format!("node {node} refuses it: {}", r.why))
+            .collect();
+        let why = if who.is_empty() {
+            "no quorum of the voters has it".to_owned()
+        } else {
+            who.join("; ")
+        };
+        Some(format!(
+            "writes have stopped: entry {} is not committed, {why}",
+            committed.saturating_add(1)
+        ))
     }
 
     /// Why this node takes no entries of its leader, if that is so.
     pub(crate) fn own_refusal(&self) -> Option<String> {
         let refusals = self.refusals.lock();
         let own = refusals.get(&self.me).filter(|r| r.at.elapsed() < OVER)?;
-        Some(format!("this node refuses entries of the leader and falls behind: {}", own.why))
+        Some(format!(
+            "this node refuses entries of the leader and falls behind: {}",
+            own.why
+        ))
     }
 }
 
@@ -111,12 +150,22 @@ mod tests {
         go_on(11);
         assert_eq!(still.alarm(), None, "it went on a second ago");
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(still.alarm().unwrap(), "writes have stopped: entry 12 is not committed, no quorum of the voters has it");
+        assert_eq!(
+            still.alarm().unwrap(),
+            "writes have stopped: entry 12 is not committed, no quorum of the voters has it"
+        );
         still.refused_by(3, "entry 12@1: what");
         let alarm = still.alarm().unwrap();
-        assert_eq!(alarm, "writes have stopped: entry 12 is not committed, node 3 refuses it: entry 12@1: what");
+        assert_eq!(
+            alarm,
+            "writes have stopped: entry 12 is not committed, node 3 refuses it: entry 12@1: what"
+        );
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(still.alarm().unwrap(), alarm, "an alarm that changes all the time is logged all the time");
+        assert_eq!(
+            still.alarm().unwrap(),
+            alarm,
+            "an alarm that changes all the time is logged all the time"
+        );
         still.taken_by(3);
         go_on(50);
         assert_eq!((still.alarm(), still.refusing_nodes().len()), (None, 0));

@@ -23,8 +23,13 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use ikada_model::Timestamp;
 use ikada_store::{ClusterId, DataDir, Identity, SnapshotStore};
-use ikada_world::{Applied, Author, ChangeSet, Command, Contact, MemberCapabilities, ProposeError, Replicator, World, versions::Retention};
-use openraft::{Instant, Raft, RaftMetrics, ServerState, alias::InstantOf, async_runtime::watch::WatchReceiver};
+use ikada_world::{
+    Applied, Author, ChangeSet, Command, Contact, MemberCapabilities, ProposeError, Replicator,
+    World, versions::Retention,
+};
+use openraft::{
+    Instant, Raft, RaftMetrics, ServerState, alias::InstantOf, async_runtime::watch::WatchReceiver,
+};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
@@ -73,42 +78,67 @@ pub struct RaftStore {
     lease: Duration,
     pub(crate) fatal: watch::Sender<Option<Fatal>>,
     closing: watch::Sender<bool>,
-    /// Released by a shutdown; the log's writer holds it too, so that nobody opens the directory while it writes.
+    /// Released by a shutdown; the log's writer holds it too, so that nobody opens the directory
+    /// while it writes.
     dir: Arc<Mutex<Option<DataDir>>>,
     cache: Mutex<Option<JoinHandle<()>>>,
     pub(crate) sealed: Sealed,
 }
 
 impl RaftStore {
-    /// The world at the start of this store, and all change sets after it, including those that were applied before this call. Only the first
-    /// caller gets them.
+    /// The world at the start of this store, and all change sets after it, including those that
+    /// were applied before this call. Only the first caller gets them.
     pub fn changes_from_start(&self) -> Option<(Arc<World>, broadcast::Receiver<Arc<ChangeSet>>)> {
         self.published.from_start.lock().take()
     }
 
-    /// Opens the store; a new directory becomes what [`Options::start`] says. The only voter of a cluster returns when it accepts writes
-    /// and has applied everything that was acknowledged before; every other node when it has recovered what it has itself, see
-    /// [`RaftStore::ready`]. Needs a tokio runtime with time.
+    /// Opens the store; a new directory becomes what [`Options::start`] says. The only voter of a
+    /// cluster returns when it accepts writes and has applied everything that was acknowledged
+    /// before; every other node when it has recovered what it has itself, see [`RaftStore::ready`].
+    /// Needs a tokio runtime with time.
     pub fn open(options: Options) -> BoxFuture<'static, Result<Arc<RaftStore>, OpenError>> {
-        // Boxed, as is a shutdown: a program that holds the future itself compiles all of openraft once more, which takes minutes.
+        // Boxed, as is a shutdown: a program that holds the future itself compiles all of openraft
+        // once more, which takes minutes.
         Box::pin(Self::begin(options))
     }
 
     async fn begin(options: Options) -> Result<Arc<RaftStore>, OpenError> {
         let settings = Settings::of(&options.profile);
-        let config = crate::settings::config(&settings).map_err(|e| OpenError::Settings(e.to_string()))?;
-        tracing::info!("replication profile {}: {}", options.profile, settings.derived());
-        settings.doubts().iter().for_each(|doubt| tracing::warn!("replication settings: {doubt}"));
+        let config =
+            crate::settings::config(&settings).map_err(|e| OpenError::Settings(e.to_string()))?;
+        tracing::info!(
+            "replication profile {}: {}",
+            options.profile,
+            settings.derived()
+        );
+        settings
+            .doubts()
+            .iter()
+            .for_each(|doubt| tracing::warn!("replication settings: {doubt}"));
         let opened = if options.simulated {
             open_dir(&options, &settings)?
         } else {
             let (options, settings) = (options.clone(), settings.clone());
-            tokio::task::spawn_blocking(move || open_dir(&options, &settings)).await.map_err(|e| OpenError::Raft(e.to_string()))??
+            tokio::task::spawn_blocking(move || open_dir(&options, &settings))
+                .await
+                .map_err(|e| OpenError::Raft(e.to_string()))??
         };
-        let Opened { dir, log, snapshots, position, cache, refill, snapshot_due: overdue } = opened;
+        let Opened {
+            dir,
+            log,
+            snapshots,
+            position,
+            cache,
+            refill,
+            snapshot_due: overdue,
+        } = opened;
         let identity = dir.identity();
         let blocking = !options.simulated;
-        let pending = Arc::new(if matches!(cache, Cache::Off) { Pending::default() } else { Pending::for_cache() });
+        let pending = Arc::new(if matches!(cache, Cache::Off) {
+            Pending::default()
+        } else {
+            Pending::for_cache()
+        });
         let written = (!refill).then(|| position.world.clone());
         if refill {
             pending.note(&position);
@@ -122,7 +152,15 @@ impl RaftStore {
             Cache::Off => None,
             Cache::On(store) => {
                 let (keyring, pending) = (keyring.clone(), pending.clone());
-                let writer = CacheWriter { store, dir: state_dir, keyring, owner: identity, pending, written, bloat: BLOAT_BYTES };
+                let writer = CacheWriter {
+                    store,
+                    dir: state_dir,
+                    keyring,
+                    owner: identity,
+                    pending,
+                    written,
+                    bloat: BLOAT_BYTES,
+                };
                 Some(tokio::spawn(writer.run(closing.subscribe(), dir.clone())))
             }
         };
@@ -131,10 +169,22 @@ impl RaftStore {
         let start = |e: &dyn std::fmt::Display| OpenError::Raft(e.to_string());
         let timings = Arc::new(Recorder::default());
         let stored = log.clone();
-        let log = RaftLog::start(log, fatal.clone(), timings.clone(), blocking, closing.subscribe(), dir.clone()).map_err(|e| start(&e))?;
+        let log = RaftLog::start(
+            log,
+            fatal.clone(),
+            timings.clone(),
+            blocking,
+            closing.subscribe(),
+            dir.clone(),
+        )
+        .map_err(|e| start(&e))?;
         let published = Arc::new(Published::new(&position));
         let snapshot_turn = Arc::default();
-        let peers = Peers::new(options.net, identity, settings.heartbeat * CONNECT_HEARTBEATS);
+        let peers = Peers::new(
+            options.net,
+            identity,
+            settings.heartbeat * CONNECT_HEARTBEATS,
+        );
         let sending = Arc::new(Sending::default());
         let standstill = Arc::new(Standstill::new(identity.node, settings.derived().silence));
         let snapshot_due = Arc::new(Notify::new());
@@ -165,9 +215,22 @@ impl RaftStore {
             blocking,
             closing: closing.subscribe(),
         };
-        let raft: RaftNode = Raft::new(identity.node, Arc::new(config), network, log.clone(), machine).await.map_err(|e| start(&e))?;
+        let raft: RaftNode = Raft::new(
+            identity.node,
+            Arc::new(config),
+            network,
+            log.clone(),
+            machine,
+        )
+        .await
+        .map_err(|e| start(&e))?;
         let leader = watch::channel(None).0;
-        tokio::spawn(timings::measure(timings.clone(), raft.clone(), peers.clone(), closing.subscribe()));
+        tokio::spawn(timings::measure(
+            timings.clone(),
+            raft.clone(),
+            peers.clone(),
+            closing.subscribe(),
+        ));
         let store = Arc::new(RaftStore {
             members: Members::start(&raft, &closing),
             announcements: Announcements::new(options.capabilities),
@@ -188,7 +251,10 @@ impl RaftStore {
             randomness: options.randomness,
             deadline: settings.proposal_deadline,
             // Entries carry whole seconds, and the leader must apply what its followers read.
-            retention: Retention { max_age: Duration::from_secs(options.history.max_age.as_secs()), ..options.history },
+            retention: Retention {
+                max_age: Duration::from_secs(options.history.max_age.as_secs()),
+                ..options.history
+            },
             leads: watch::channel(false).0,
             leader,
             ready: watch::channel(false).0,
@@ -201,7 +267,11 @@ impl RaftStore {
             sealed,
         });
         store.watch_growth(snapshot_due);
-        store.shorten_log(snapshot_written.subscribe(), sending, (settings.keep_entries, settings.keep_bytes));
+        store.shorten_log(
+            snapshot_written.subscribe(),
+            sending,
+            (settings.keep_entries, settings.keep_bytes),
+        );
         store.start(&settings, &options.start).await?;
         Ok(store)
     }
@@ -214,15 +284,26 @@ impl RaftStore {
             let alone = self.raft.voter_ids().eq([me]);
             if alone {
                 // Nobody else could lead: no need to wait for a timeout.
-                self.raft.trigger().elect(false).await.map_err(|e| start(&e))?;
+                self.raft
+                    .trigger()
+                    .elect(false)
+                    .await
+                    .map_err(|e| start(&e))?;
             }
             alone
         } else if me == FIRST_NODE {
             let node = match begin {
-                Start::Create { address, name } => NodeRecord { address: address.clone(), name: name.clone(), ..NodeRecord::default() },
+                Start::Create { address, name } => NodeRecord {
+                    address: address.clone(),
+                    name: name.clone(),
+                    ..NodeRecord::default()
+                },
                 Start::Join { .. } => NodeRecord::default(),
             };
-            self.raft.initialize(BTreeMap::from([(me, node)])).await.map_err(|e| start(&e))?;
+            self.raft
+                .initialize(BTreeMap::from([(me, node)]))
+                .await
+                .map_err(|e| start(&e))?;
             true
         } else {
             // Empty until a leader sends it what the cluster has.
@@ -235,8 +316,13 @@ impl RaftStore {
             return Ok(());
         }
         let wait = self.raft.wait(Some(START_DEADLINE));
-        let caught_up = |m: &RaftMetrics<TypeConfig>| m.state == ServerState::Leader && m.last_applied.map(|l| l.index) >= m.last_log_index;
-        match wait.metrics(caught_up, "this node is the leader and up to date").await {
+        let caught_up = |m: &RaftMetrics<TypeConfig>| {
+            m.state == ServerState::Leader && m.last_applied.map(|l| l.index) >= m.last_log_index
+        };
+        match wait
+            .metrics(caught_up, "this node is the leader and up to date")
+            .await
+        {
             Ok(_) => {
                 self.ready.send_replace(true);
                 Ok(())
@@ -264,15 +350,20 @@ impl RaftStore {
                     let now = server.borrow_and_update();
                     let members = now.membership_config.clone();
                     if known.as_ref().is_none_or(|k| *k != members) {
-                        let addresses = members.nodes().map(|(id, node)| (*id, node.address.clone())).collect::<BTreeMap<_, _>>();
+                        let addresses = members
+                            .nodes()
+                            .map(|(id, node)| (*id, node.address.clone()))
+                            .collect::<BTreeMap<_, _>>();
                         // A node that waits to be added does not know the members yet.
                         if !addresses.is_empty() {
                             peers.set_members(&addresses);
                         }
                         known = Some(members);
                     }
-                    // Whoever leads nobody but itself has nothing to send and nobody to hear: it need not look at its clock all the time.
-                    let alone = now.state == ServerState::Leader && now.membership_config.nodes().count() == 1;
+                    // Whoever leads nobody but itself has nothing to send and nobody to hear: it
+                    // need not look at its clock all the time.
+                    let alone = now.state == ServerState::Leader
+                        && now.membership_config.nodes().count() == 1;
                     if ticks == alone {
                         ticks = !alone;
                         raft.runtime_config().tick(ticks);
@@ -286,13 +377,22 @@ impl RaftStore {
                     changed = server.changed() => changed.is_err(),
                     changed = failed.changed() => changed.is_err(),
                 };
-                let error = metrics.borrow_watched().running_state.clone().err().map(|e| e.to_string());
+                let error = metrics
+                    .borrow_watched()
+                    .running_state
+                    .clone()
+                    .err()
+                    .map(|e| e.to_string());
                 if !stopped && error.is_none() {
                     continue;
                 }
                 if !*closing.borrow() {
                     let reason = error.unwrap_or_else(|| "it ended".to_owned());
-                    fatal.send_if_modified(|f| f.is_none() && f.replace(Fatal(format!("replication stopped: {reason}"))).is_none());
+                    fatal.send_if_modified(|f| {
+                        f.is_none()
+                            && f.replace(Fatal(format!("replication stopped: {reason}")))
+                                .is_none()
+                    });
                 }
                 leads.send_replace(false);
                 leader.send_replace(None);
@@ -301,16 +401,24 @@ impl RaftStore {
         });
     }
 
-    /// Follows whether this node serves: it knows a leader and has what the leader had when it was asked.
+    /// Follows whether this node serves: it knows a leader and has what the leader had when it was
+    /// asked.
     fn watch_readiness(self: &Arc<Self>, every: Duration) {
-        let (store, mut leader, mut closing) = (Arc::downgrade(self), self.leader.subscribe(), self.closing.subscribe());
+        let (store, mut leader, mut closing) = (
+            Arc::downgrade(self),
+            self.leader.subscribe(),
+            self.closing.subscribe(),
+        );
         tokio::spawn(async move {
             loop {
                 let known = leader.borrow_and_update().is_some();
                 let serves = {
                     let Some(store) = store.upgrade() else { return };
-                    let serves = known && (*store.ready.borrow() || store.linearizable().await.is_ok());
-                    store.ready.send_if_modified(|now| std::mem::replace(now, serves) != serves);
+                    let serves =
+                        known && (*store.ready.borrow() || store.linearizable().await.is_ok());
+                    store
+                        .ready
+                        .send_if_modified(|now| std::mem::replace(now, serves) != serves);
                     serves
                 };
                 tokio::select! {
@@ -338,12 +446,22 @@ impl RaftStore {
         });
     }
 
-    /// Keeps no more than so many entries of the log behind a snapshot, and no more than so many bytes of them; but what follows the older
-    /// snapshot, which is on the disk anyway, and what follows one that is on its way: whom Raft takes to be behind the log is sent everything
+    /// Keeps no more than so many entries of the log behind a snapshot, and no more than so many
+    /// bytes of them; but what follows the older snapshot, which is on the disk anyway, and what
+    /// follows one that is on its way: whom Raft takes to be behind the log is sent everything
     /// anew. Raft itself can only count entries, and does not expect that somebody purges further.
-    fn shorten_log(&self, mut written: watch::Receiver<Option<LogId>>, sending: Arc<Sending>, (entries, bytes): (u64, u64)) {
+    fn shorten_log(
+        &self,
+        mut written: watch::Receiver<Option<LogId>>,
+        sending: Arc<Sending>,
+        (entries, bytes): (u64, u64),
+    ) {
         let snapshots = self.snapshots.clone();
-        let (raft, log, mut closing) = (self.raft.clone(), self.log.lock().clone(), self.closing.subscribe());
+        let (raft, log, mut closing) = (
+            self.raft.clone(),
+            self.log.lock().clone(),
+            self.closing.subscribe(),
+        );
         let Some(log) = log else { return };
         tokio::spawn(async move {
             loop {
@@ -352,13 +470,20 @@ impl RaftStore {
                     _ = closing.wait_for(|closing| *closing) => return,
                 }
                 let last = *written.borrow_and_update();
-                // Raft purges up to the snapshot that it knows. One that it was sent may have come before this.
-                let known = raft.wait(Some(SNAPSHOT_KNOWN)).metrics(|m| m.snapshot >= last, "knows its snapshot").await;
+                // Raft purges up to the snapshot that it knows. One that it was sent may have come
+                // before this.
+                let known = raft
+                    .wait(Some(SNAPSHOT_KNOWN))
+                    .metrics(|m| m.snapshot >= last, "knows its snapshot")
+                    .await;
                 let by_number = last.and_then(|last| last.index.checked_sub(entries));
                 let older = snapshots.marks().first().map(|mark| mark.index);
                 if known.is_ok()
                     && let Some(before) = by_number.max(log.before_newest(bytes).await)
-                    && let Some(before) = [Some(before), older, sending.oldest()].into_iter().flatten().min()
+                    && let Some(before) = [Some(before), older, sending.oldest()]
+                        .into_iter()
+                        .flatten()
+                        .min()
                     && raft.trigger().purge_log(before).await.is_err()
                 {
                     return;
@@ -367,24 +492,41 @@ impl RaftStore {
         });
     }
 
-    /// Follows when a leader was heard last, which Raft tells only to those who ask, and whether entries are committed.
+    /// Follows when a leader was heard last, which Raft tells only to those who ask, and whether
+    /// entries are committed.
     fn watch_leader(&self, every: Duration) {
         /// The last entry and the last committed one, while there is a leader.
         fn log_ends(now: &RaftMetrics<TypeConfig>) -> Option<(u64, u64)> {
-            now.current_leader.and(now.last_log_index).map(|last| (last, now.local_committed.map_or(0, |at| at.index)))
+            now.current_leader
+                .and(now.last_log_index)
+                .map(|last| (last, now.local_committed.map_or(0, |at| at.index)))
         }
-        let (raft, heard, mut closing) = (self.raft.clone(), self.heard.clone(), self.closing.subscribe());
-        let (standstill, mut metrics, me) = (self.standstill.clone(), self.raft.metrics(), self.identity.node);
+        let (raft, heard, mut closing) = (
+            self.raft.clone(),
+            self.heard.clone(),
+            self.closing.subscribe(),
+        );
+        let (standstill, mut metrics, me) = (
+            self.standstill.clone(),
+            self.raft.metrics(),
+            self.identity.node,
+        );
         tokio::spawn(async move {
-            while let Ok(at) = raft.with_raft_state(|state| state.vote_last_modified()).await {
+            while let Ok(at) = raft
+                .with_raft_state(|state| state.vote_last_modified())
+                .await
+            {
                 heard.send_if_modified(|now| std::mem::replace(now, at) != at);
                 let ends = log_ends(&metrics.borrow_watched());
                 standstill.look(ends);
                 let pause = async {
                     tokio::time::sleep(every).await;
-                    // A leader without other members hears nobody, so there is nothing to see until its log changes.
+                    // A leader without other members hears nobody, so there is nothing to see until
+                    // its log changes.
                     let is_idle = |now: &RaftMetrics<TypeConfig>| {
-                        now.current_leader == Some(me) && now.membership_config.nodes().count() == 1 && log_ends(now) == ends
+                        now.current_leader == Some(me)
+                            && now.membership_config.nodes().count() == 1
+                            && log_ends(now) == ends
                     };
                     while is_idle(&metrics.borrow_watched()) {
                         if metrics.changed().await.is_err() {
@@ -420,15 +562,19 @@ impl RaftStore {
         service::routes(self)
     }
 
-    /// Whether this node knows a leader and has caught up with it: it serves writes and linearizable reads. A leader that has fallen silent
-    /// stays known until there is another one: [`Replicator::contact`] says when it was heard.
+    /// Whether this node knows a leader and has caught up with it: it serves writes and
+    /// linearizable reads. A leader that has fallen silent stays known until there is another one:
+    /// [`Replicator::contact`] says when it was heard.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.subscribe()
     }
 
     /// Time of one round trip to another member, or why it does not answer within `limit`.
     pub async fn ping(&self, node: u64, limit: Duration) -> Result<Duration, String> {
-        self.peers.ping(node, limit).await.map_err(|e| e.to_string())
+        self.peers
+            .ping(node, limit)
+            .await
+            .map_err(|e| e.to_string())
     }
 
     /// Whether this node leads and serves.
@@ -450,8 +596,8 @@ impl RaftStore {
         self.fatal.subscribe()
     }
 
-    /// Hands the lead over if it has it, stops accepting writes, makes what was accepted durable and releases the data directory. A second
-    /// call does nothing.
+    /// Hands the lead over if it has it, stops accepting writes, makes what was accepted durable
+    /// and releases the data directory. A second call does nothing.
     pub fn shutdown(&self) -> BoxFuture<'_, Result<(), Fatal>> {
         Box::pin(self.stop())
     }
@@ -462,7 +608,9 @@ impl RaftStore {
             match tokio::time::timeout(self.lease, self.transfer_leader(None)).await {
                 Ok(Ok(to)) => tracing::info!("node {to} leads now"),
                 Ok(Err(e)) => tracing::debug!("stopping as the leader: {e}"),
-                Err(_) => tracing::debug!("stopping as the leader: the leadership transfer timed out"),
+                Err(_) => {
+                    tracing::debug!("stopping as the leader: the leadership transfer timed out")
+                }
             }
         }
         self.closing.send_replace(true);
@@ -475,9 +623,15 @@ impl RaftStore {
         if let Some(log) = log {
             synced = match tokio::time::timeout(SYNC_DEADLINE, log.sync()).await {
                 Ok(done) => done.map_err(|e| Fatal(e.to_string())),
-                Err(_) => Err(Fatal("the log could not be made durable in time".to_owned())),
+                Err(_) => Err(Fatal(
+                    "the log could not be made durable in time".to_owned(),
+                )),
             };
-            if synced.is_ok() && tokio::time::timeout(SYNC_DEADLINE, log.note_length()).await.is_err() {
+            if synced.is_ok()
+                && tokio::time::timeout(SYNC_DEADLINE, log.note_length())
+                    .await
+                    .is_err()
+            {
                 tracing::warn!("the length of the Raft log could not be recorded in time");
             }
         }
@@ -496,7 +650,9 @@ impl RaftStore {
         if let Some(fatal) = &*self.fatal.borrow() {
             return Some(ProposeError::Unavailable(fatal.to_string()));
         }
-        self.closing.borrow().then(|| ProposeError::Unavailable("the store is shutting down".to_owned()))
+        self.closing
+            .borrow()
+            .then(|| ProposeError::Unavailable("the store is shutting down".to_owned()))
     }
 }
 
@@ -537,12 +693,26 @@ impl Replicator for RaftStore {
         let me = self.identity.node;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let leader = metrics.current_leader.filter(|_| metrics.running_state.is_ok());
-        let at = if leader == Some(me) { metrics.last_quorum_acked.map(|at| at.into_inner()) } else { *self.heard.borrow() };
+        let leader = metrics
+            .current_leader
+            .filter(|_| metrics.running_state.is_ok());
+        let at = if leader == Some(me) {
+            metrics.last_quorum_acked.map(|at| at.into_inner())
+        } else {
+            *self.heard.borrow()
+        };
         // Who is the only voter needs nobody's answer.
         let alone = leader == Some(me) && metrics.membership_config.voter_ids().eq([me]);
-        let since = if alone { Some(Duration::ZERO) } else { at.map(|at| at.elapsed()) };
-        Contact { leader, since, lease: self.lease }
+        let since = if alone {
+            Some(Duration::ZERO)
+        } else {
+            at.map(|at| at.elapsed())
+        };
+        Contact {
+            leader,
+            since,
+            lease: self.lease,
+        }
     }
 
     fn newer_term(&self, than: u64) -> Option<ikada_world::NewTerm> {

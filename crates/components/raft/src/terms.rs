@@ -26,7 +26,10 @@ impl Terms {
 
     pub fn newer(&self, than: u64) -> Option<NewTerm> {
         let all = self.0.lock();
-        Some(NewTerm { first_index: all.iter().find(|first| first.term > than)?.index, term: all.back()?.term })
+        Some(NewTerm {
+            first_index: all.iter().find(|first| first.term > than)?.index,
+            term: all.back()?.term,
+        })
     }
 }
 
@@ -37,8 +40,16 @@ mod tests {
     #[test]
     fn the_first_entry_after_a_term_is_found_across_several_terms() {
         let terms = Terms::default();
-        [(1, 5), (1, 6), (3, 7), (4, 9)].into_iter().for_each(|(term, index)| terms.note(Mark { term, index }));
-        assert_eq!(terms.newer(1), Some(NewTerm { term: 4, first_index: 7 }));
+        [(1, 5), (1, 6), (3, 7), (4, 9)]
+            .into_iter()
+            .for_each(|(term, index)| terms.note(Mark { term, index }));
+        assert_eq!(
+            terms.newer(1),
+            Some(NewTerm {
+                term: 4,
+                first_index: 7
+            })
+        );
         assert_eq!(terms.newer(4), None);
     }
 }

@@ -1,4 +1,5 @@
-//! How long syncs of the log and round trips to peers take: histograms of fixed size over the last minutes.
+//! How long syncs of the log and round trips to peers take: histograms of fixed size over the last
+//! minutes.
 
 use crate::{machine::RaftNode, peer::client::Peers};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -50,7 +51,10 @@ struct Counts {
 }
 
 impl Counts {
-    const EMPTY: Counts = Counts { buckets: [0; BUCKETS], max: Duration::ZERO };
+    const EMPTY: Counts = Counts {
+        buckets: [0; BUCKETS],
+        max: Duration::ZERO,
+    };
 }
 
 fn bucket(d: Duration) -> usize {
@@ -62,7 +66,9 @@ fn bucket(d: Duration) -> usize {
         let octave = u64::from(micros.ilog2()) - 3;
         (octave + 1) * PER_OCTAVE + ((micros >> octave) - PER_OCTAVE)
     };
-    usize::try_from(index).unwrap_or(usize::MAX).min(BUCKETS - 1)
+    usize::try_from(index)
+        .unwrap_or(usize::MAX)
+        .min(BUCKETS - 1)
 }
 
 /// Longest duration of a bucket.
@@ -84,7 +90,10 @@ struct Histogram {
 
 impl Histogram {
     fn new() -> Self {
-        Histogram { windows: [Counts::EMPTY; 2], since: Instant::now() }
+        Histogram {
+            windows: [Counts::EMPTY; 2],
+            since: Instant::now(),
+        }
     }
 
     fn turn(&mut self) {
@@ -94,7 +103,11 @@ impl Histogram {
             return;
         }
         let [old, new] = &mut self.windows;
-        *old = if passed < WINDOW * 2 { std::mem::replace(new, Counts::EMPTY) } else { Counts::EMPTY };
+        *old = if passed < WINDOW * 2 {
+            std::mem::replace(new, Counts::EMPTY)
+        } else {
+            Counts::EMPTY
+        };
         *new = Counts::EMPTY;
         self.since = now;
     }
@@ -125,7 +138,13 @@ impl Histogram {
         };
         match count {
             0 => Percentiles::default(),
-            _ => Percentiles { p50: at(500), p99: at(990), p999: at(999), max, count },
+            _ => Percentiles {
+                p50: at(500),
+                p99: at(990),
+                p999: at(999),
+                max,
+                count,
+            },
         }
     }
 }
@@ -138,7 +157,10 @@ pub(crate) struct Recorder {
 
 impl Default for Recorder {
     fn default() -> Self {
-        Recorder { fsync: Mutex::new(Histogram::new()), peers: Mutex::default() }
+        Recorder {
+            fsync: Mutex::new(Histogram::new()),
+            peers: Mutex::default(),
+        }
     }
 }
 
@@ -152,7 +174,10 @@ impl Recorder {
     pub(crate) fn round_trip(&self, node: u64, took: Duration) {
         let mut peers = self.peers.lock();
         if peers.len() < MAX_PEERS || peers.contains_key(&node) {
-            peers.entry(node).or_insert_with(Histogram::new).record(took);
+            peers
+                .entry(node)
+                .or_insert_with(Histogram::new)
+                .record(took);
         }
     }
 
@@ -160,12 +185,23 @@ impl Recorder {
     pub(crate) fn timings(&self, members: &[u64]) -> Timings {
         let mut peers = self.peers.lock();
         peers.retain(|id, _| members.contains(id));
-        Timings { fsync: self.fsync.lock().percentiles(), peers: peers.iter_mut().map(|(id, h)| (*id, h.percentiles())).collect() }
+        Timings {
+            fsync: self.fsync.lock().percentiles(),
+            peers: peers
+                .iter_mut()
+                .map(|(id, h)| (*id, h.percentiles()))
+                .collect(),
+        }
     }
 }
 
 /// Measures the round trips to all members until `closing` turns true or is gone.
-pub(crate) async fn measure(recorder: Arc<Recorder>, raft: RaftNode, peers: Arc<Peers>, mut closing: watch::Receiver<bool>) {
+pub(crate) async fn measure(
+    recorder: Arc<Recorder>,
+    raft: RaftNode,
+    peers: Arc<Peers>,
+    mut closing: watch::Receiver<bool>,
+) {
     let mut server = raft.server_metrics();
     loop {
         tokio::select! {
@@ -173,7 +209,13 @@ pub(crate) async fn measure(recorder: Arc<Recorder>, raft: RaftNode, peers: Arc<
             _ = closing.wait_for(|c| *c) => return,
         }
         let me = peers.me().node;
-        let others: Vec<u64> = server.borrow_and_update().membership_config.nodes().map(|(id, _)| *id).filter(|id| *id != me).collect();
+        let others: Vec<u64> = server
+            .borrow_and_update()
+            .membership_config
+            .nodes()
+            .map(|(id, _)| *id)
+            .filter(|id| *id != me)
+            .collect();
         if others.is_empty() {
             tokio::select! {
                 changed = server.changed() => if changed.is_err() { return },
@@ -184,7 +226,9 @@ pub(crate) async fn measure(recorder: Arc<Recorder>, raft: RaftNode, peers: Arc<
         let ping = |node: u64| {
             let (peers, recorder) = (&peers, &recorder);
             async move {
-                if let Ok(Ok(took)) = tokio::time::timeout(MEASURE_LIMIT, peers.ping(node, MEASURE_LIMIT)).await {
+                if let Ok(Ok(took)) =
+                    tokio::time::timeout(MEASURE_LIMIT, peers.ping(node, MEASURE_LIMIT)).await
+                {
                     recorder.round_trip(node, took);
                 }
             }
@@ -209,7 +253,10 @@ mod tests {
         assert_eq!((f.count, f.max), (1000, Duration::from_millis(10)));
         for (found, truth) in [(f.p50, 5000), (f.p99, 9900), (f.p999, 9990)] {
             let truth = Duration::from_micros(truth);
-            assert!(found >= truth && found <= truth + truth / 8, "{found:?} for {truth:?}");
+            assert!(
+                found >= truth && found <= truth + truth / 8,
+                "{found:?} for {truth:?}"
+            );
         }
     }
 
@@ -235,7 +282,13 @@ mod tests {
         }
         assert_eq!(recorder.peers.lock().len(), MAX_PEERS);
         let found = recorder.timings(&[3, 7, 999]).peers;
-        assert_eq!(found.iter().map(|(id, p)| (*id, p.count)).collect::<Vec<_>>(), [(3, 1), (7, 1)]);
+        assert_eq!(
+            found
+                .iter()
+                .map(|(id, p)| (*id, p.count))
+                .collect::<Vec<_>>(),
+            [(3, 1), (7, 1)]
+        );
         recorder.round_trip(999, Duration::from_micros(1));
         assert_eq!(recorder.timings(&[7, 999]).peers.len(), 2);
     }

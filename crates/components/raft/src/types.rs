@@ -44,7 +44,12 @@ pub(crate) struct NodeRecord {
 
 impl Default for NodeRecord {
     fn default() -> Self {
-        NodeRecord { address: String::new(), name: String::new(), wants_vote: true, format: FORMAT_VERSION }
+        NodeRecord {
+            address: String::new(),
+            name: String::new(),
+            wants_vote: true,
+            format: FORMAT_VERSION,
+        }
     }
 }
 
@@ -110,7 +115,11 @@ pub(crate) struct SnapshotFile {
 impl SnapshotFile {
     /// One that can be read when it is needed.
     pub(crate) fn stored(meta: SnapshotMeta) -> Self {
-        SnapshotFile { meta, content: None, memory: None }
+        SnapshotFile {
+            meta,
+            content: None,
+            memory: None,
+        }
     }
 }
 
@@ -121,17 +130,33 @@ impl fmt::Debug for SnapshotFile {
 }
 
 pub(crate) fn log_id(mark: Mark) -> LogId {
-    LogId { leader_id: CommittedLeaderId::new(mark.term), index: mark.index }
+    LogId {
+        leader_id: CommittedLeaderId::new(mark.term),
+        index: mark.index,
+    }
 }
 
 pub(crate) fn mark(id: &LogId) -> Mark {
-    Mark { index: id.index, term: id.leader_id.term }
+    Mark {
+        index: id.index,
+        term: id.leader_id.term,
+    }
 }
 
 pub(crate) fn vote(hard: HardState) -> Vote {
-    Vote { leader_id: LeaderId { term: hard.term, voted_for: hard.voted_for }, committed: hard.committed }
+    Vote {
+        leader_id: LeaderId {
+            term: hard.term,
+            voted_for: hard.voted_for,
+        },
+        committed: hard.committed,
+    }
 }
 
 pub(crate) fn hard_state(vote: &Vote) -> HardState {
-    HardState { term: vote.leader_id.term, voted_for: vote.leader_id.voted_for, committed: vote.committed }
+    HardState {
+        term: vote.leader_id.term,
+        voted_for: vote.leader_id.voted_for,
+        committed: vote.committed,
+    }
 }

@@ -1,5 +1,5 @@
-//! Warnings about certificates that make requests fail. Kuma takes all of these writes. Only one is refused: replacing a Secret that
-//! works for its users by one that does not.
+//! Warnings about certificates that make requests fail. Kuma takes all of these writes. Only one is
+//! refused: replacing a Secret that works for its users by one that does not.
 
 use crate::{Context, hidden, warnings::applied};
 use ikada_ca::{
@@ -30,76 +30,169 @@ fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option
     if hidden::may_stand_in(spec.text()) {
         hidden::restore(&mut value, world.get(key).map(|r| r.spec.parsed())).ok()?;
     }
-    Some(applied(world, Op::Put(Put::new(key.clone(), Labels::new(), Json::from_value(&value))), now))
+    Some(applied(
+        world,
+        Op::Put(Put::new(
+            key.clone(),
+            Labels::new(),
+            Json::from_value(&value),
+        )),
+        now,
+    ))
 }
 
 /// The gateways and services that refer to a Secret.
 fn users<'a>(world: &'a World, secret: &'a Key) -> impl Iterator<Item = &'a Resource> {
     let reference = format!("\"secret\":{:?}", secret.name);
-    let all = SERVICES.into_iter().chain([Kind::MeshGateway]).flat_map(|kind| world.list_in(kind, &secret.mesh));
-    all.map(|r| &**r).filter(move |r| r.spec.text().contains(&reference))
+    let all = SERVICES
+        .into_iter()
+        .chain([Kind::MeshGateway])
+        .flat_map(|kind| world.list_in(kind, &secret.mesh));
+    all.map(|r| &**r)
+        .filter(move |r| r.spec.text().contains(&reference))
 }
 
 /// Why a user of a Secret, which works now, would not work with the new spec.
 pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Option<String> {
     let (world, key) = (cx.world, &stored.key);
-    let backend = enabled_backend(world, &key.mesh).filter(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
+    let backend = enabled_backend(world, &key.mesh)
+        .filter(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
     if backend.is_none() {
         users(world, key).next()?;
     }
     let after = with_written(world, key, spec, cx.now)?;
-    let holds = |certificates: &str, key: &str| [parse_chain(certificates).is_ok_and(|chain| !chain.is_empty()), private_key_der(key).is_ok()];
-    let of_ca = |world| Some(mesh_ca::load(world, &key.mesh, backend?).map_or([false; 2], |pair| holds(&pair.cert_pem, &pair.key_pem)));
+    let holds = |certificates: &str, key: &str| {
+        [
+            parse_chain(certificates).is_ok_and(|chain| !chain.is_empty()),
+            private_key_der(key).is_ok(),
+        ]
+    };
+    let of_ca = |world| {
+        Some(
+            mesh_ca::load(world, &key.mesh, backend?)
+                .map_or([false; 2], |pair| holds(&pair.cert_pem, &pair.key_pem)),
+        )
+    };
     if of_ca(world) == Some([true; 2]) && of_ca(&after) != Some([true; 2]) {
-        return Some("the CA of the mesh uses this Secret, and would lack its certificate or its private key in PEM".to_owned());
+        return Some(
+            "the CA of the mesh uses this Secret, and would lack its certificate or its private \
+             key in PEM"
+                .to_owned(),
+        );
     }
     let of_secret = |secret: &Resource| {
         let pem = String::from_utf8(secrets::data(secret).unwrap_or_default()).unwrap_or_default();
         holds(&pem, &pem)
     };
-    // A certificate and a key in two Secrets cannot match while they are replaced one after the other.
+    // A certificate and a key in two Secrets cannot match while they are replaced one after the
+    // other.
     let (old, new) = (of_secret(stored), of_secret(after.get(key)?));
     let is_half_of_a_pair = old == new && old[0] != old[1];
     let flaw = |world, r: &Resource| match r.kind() {
-        Kind::MeshGateway => ikada_envoy::listener_flaw(world, r).or_else(|| ikada_envoy::client_ca_flaw(world, r)),
+        Kind::MeshGateway => {
+            ikada_envoy::listener_flaw(world, r).or_else(|| ikada_envoy::client_ca_flaw(world, r))
+        }
         _ => credentials_flaw(world, r),
     };
-    let mut working = users(world, key).take(if is_half_of_a_pair { 0 } else { MOST }).filter(|r| flaw(world, r).is_none());
-    working.find_map(|r| Some(format!("{} uses this Secret and could not use the new data: {}", r.key, flaw(&after, r)?.why)))
+    let mut working = users(world, key)
+        .take(if is_half_of_a_pair { 0 } else { MOST })
+        .filter(|r| flaw(world, r).is_none());
+    working.find_map(|r| {
+        Some(format!(
+            "{} uses this Secret and could not use the new data: {}",
+            r.key,
+            flaw(&after, r)?.why
+        ))
+    })
 }
 
 /// The warning for deleting a Secret that is in use.
 pub(crate) fn of_deletion(world: &World, r: &Resource) -> Option<String> {
     let user = (r.kind() == Kind::Secret).then(|| users(world, &r.key).next())??;
-    Some(format!("{} uses this Secret, and cannot be configured without it", user.key))
+    Some(format!(
+        "{} uses this Secret, and cannot be configured without it",
+        user.key
+    ))
 }
 
-/// The warnings for the writer of this spec. `after` is the world with the whole batch, if the write is part of one.
-pub(crate) fn of_write(cx: Context<'_>, after: Option<&World>, key: &Key, spec: &Json) -> Vec<String> {
+/// The warnings for the writer of this spec. `after` is the world with the whole batch, if the
+/// write is part of one.
+pub(crate) fn of_write(
+    cx: Context<'_>,
+    after: Option<&World>,
+    key: &Key,
+    spec: &Json,
+) -> Vec<String> {
     let (world, mode, now) = (cx.world, cx.settings.mode, cx.now);
-    let is_concerned = matches!(key.kind, Kind::Mesh | Kind::Secret | Kind::MeshGateway) || SERVICES.contains(&key.kind);
-    let Some(after) = is_concerned.then(|| after.cloned().or_else(|| with_written(world, key, spec, now))).flatten() else { return Vec::new() };
-    let of_ca = |mesh: &str| Issuer::of(&after, mesh).map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now)).unwrap_or_default();
+    let is_concerned = matches!(key.kind, Kind::Mesh | Kind::Secret | Kind::MeshGateway)
+        || SERVICES.contains(&key.kind);
+    let Some(after) = is_concerned
+        .then(|| {
+            after
+                .cloned()
+                .or_else(|| with_written(world, key, spec, now))
+        })
+        .flatten()
+    else {
+        return Vec::new();
+    };
+    let of_ca = |mesh: &str| {
+        Issuer::of(&after, mesh)
+            .map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now))
+            .unwrap_or_default()
+    };
     // A global has no egress, and not the Secrets of its zones.
     let is_left_to_zones = |flaw: &CredentialsFlaw| mode == Mode::Global && flaw.lacks_secret;
-    let of_service = |r: &Resource| credentials_flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw)).map(|flaw| not_called(r, &flaw));
+    let of_service = |r: &Resource| {
+        credentials_flaw(&after, r)
+            .filter(|flaw| !is_left_to_zones(flaw))
+            .map(|flaw| not_called(r, &flaw))
+    };
     let of_gateway = |r: &Resource| {
         let say = |flaw: Option<CredentialsFlaw>, effect: &str| {
-            flaw.filter(|flaw| !is_left_to_zones(flaw)).map(|flaw| format!("the gateways of {} {effect}: {}", r.key, flaw.why))
+            flaw.filter(|flaw| !is_left_to_zones(flaw))
+                .map(|flaw| format!("the gateways of {} {effect}: {}", r.key, flaw.why))
         };
-        say(ikada_envoy::listener_flaw(&after, r), "keep their last configuration")
-            .or_else(|| say(ikada_envoy::client_ca_flaw(&after, r), "reject the clients of a CA"))
+        say(
+            ikada_envoy::listener_flaw(&after, r),
+            "keep their last configuration",
+        )
+        .or_else(|| {
+            say(
+                ikada_envoy::client_ca_flaw(&after, r),
+                "reject the clients of a CA",
+            )
+        })
     };
     let mut all = match key.kind {
-        Kind::MeshGateway => after.get(key).and_then(|r| of_gateway(r)).into_iter().collect(),
+        Kind::MeshGateway => after
+            .get(key)
+            .and_then(|r| of_gateway(r))
+            .into_iter()
+            .collect(),
         Kind::Mesh => of_ca(&key.name),
         Kind::Secret => {
-            let is_of_ca = enabled_backend(&after, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
-            let mut all = if is_of_ca { of_ca(&key.mesh) } else { Vec::new() };
-            all.extend(users(&after, key).take(2 * MOST).filter_map(|r| if r.kind() == Kind::MeshGateway { of_gateway(r) } else { of_service(r) }));
+            let is_of_ca = enabled_backend(&after, &key.mesh)
+                .is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
+            let mut all = if is_of_ca {
+                of_ca(&key.mesh)
+            } else {
+                Vec::new()
+            };
+            all.extend(users(&after, key).take(2 * MOST).filter_map(|r| {
+                if r.kind() == Kind::MeshGateway {
+                    of_gateway(r)
+                } else {
+                    of_service(r)
+                }
+            }));
             all
         }
-        _ => after.get(key).and_then(|r| of_service(r)).into_iter().collect(),
+        _ => after
+            .get(key)
+            .and_then(|r| of_service(r))
+            .into_iter()
+            .collect(),
     };
     all.truncate(MOST);
     all
@@ -121,28 +214,80 @@ mod tests {
     }
 
     fn write(world: &mut World, kind: Kind, name: &str, spec: &Value) -> String {
-        let (key, spec) = (Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name), Json::from_value(spec));
-        let said = of_write(Context { world, now: NOW, ..Context::offline() }, None, &key, &spec).join("; ");
+        let (key, spec) = (
+            Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name),
+            Json::from_value(spec),
+        );
+        let said = of_write(
+            Context {
+                world,
+                now: NOW,
+                ..Context::offline()
+            },
+            None,
+            &key,
+            &spec,
+        )
+        .join("; ");
         *world = with_written(world, &key, &spec, NOW).unwrap();
         said
     }
 
     fn secret(world: &mut World, name: &str, text: &str) -> String {
-        write(world, Kind::Secret, name, &secrets::spec(text.as_bytes()).parsed())
+        write(
+            world,
+            Kind::Secret,
+            name,
+            &secrets::spec(text.as_bytes()).parsed(),
+        )
     }
 
     fn mesh(world: &mut World, kind: &str, cert: &Value, key: &str) -> String {
-        let backend = json!({"name": "ca", "type": kind, "conf": {"cert": cert, "key": {"inlineString": key}}});
-        write(world, Kind::Mesh, "m", &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}))
+        let backend = json!({
+            "name": "ca",
+            "type": kind,
+            "conf": {"cert": cert, "key": {"inlineString": key}},
+        });
+        write(
+            world,
+            Kind::Mesh,
+            "m",
+            &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}),
+        )
     }
 
     #[test]
     fn another_ca_under_the_same_name_is_warned_of() {
         let (world, first, second) = (&mut World::empty(), pair(), pair());
-        assert_eq!(mesh(world, "provided", &json!({"inlineString": first.cert_pem}), &first.key_pem), "");
-        assert!(mesh(world, "provided", &json!({"inlineString": second.cert_pem}), &second.key_pem).contains("without overlap"));
+        assert_eq!(
+            mesh(
+                world,
+                "provided",
+                &json!({"inlineString": first.cert_pem}),
+                &first.key_pem
+            ),
+            ""
+        );
+        assert!(
+            mesh(
+                world,
+                "provided",
+                &json!({"inlineString": second.cert_pem}),
+                &second.key_pem
+            )
+            .contains("without overlap")
+        );
         assert_eq!(secret(world, "cert", &second.cert_pem), "");
-        assert_eq!(mesh(world, "provided", &json!({"secret": "cert"}), &second.key_pem), "", "the same CA in another place");
+        assert_eq!(
+            mesh(
+                world,
+                "provided",
+                &json!({"secret": "cert"}),
+                &second.key_pem
+            ),
+            "",
+            "the same CA in another place"
+        );
         assert!(secret(world, "cert", &first.cert_pem).contains("without overlap"));
         assert!(mesh(world, "builtin", &Value::Null, "").contains("without overlap"));
     }
@@ -150,8 +295,17 @@ mod tests {
     #[test]
     fn a_key_with_which_the_ca_cannot_issue_is_warned_of() {
         let (world, own) = (&mut World::empty(), pair());
-        let backend = json!({"name": "ca", "type": "provided", "conf": {"cert": {"inlineString": own.cert_pem}, "key": {"secret": "key"}}});
-        write(world, Kind::Mesh, "m", &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}));
+        let backend = json!({
+            "name": "ca",
+            "type": "provided",
+            "conf": {"cert": {"inlineString": own.cert_pem}, "key": {"secret": "key"}},
+        });
+        write(
+            world,
+            Kind::Mesh,
+            "m",
+            &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}),
+        );
         for wrong in [&pair().key_pem, "no key"] {
             assert!(secret(world, "key", wrong).contains("cannot issue"));
         }
@@ -163,42 +317,109 @@ mod tests {
         let world = &mut World::empty();
         write(world, Kind::Mesh, "m", &json!({}));
         let said = |ca: Value| {
-            let spec = Json::from_value(&json!({"tls": {"enabled": true, "verification": {"caCert": ca}}}));
-            let settings = &crate::Settings { mode: Mode::Global, ..Default::default() };
-            of_write(Context { settings, world, now: NOW, ..Context::offline() }, None, &Key::new(Kind::MeshExternalService, "m", "db"), &spec).len()
+            let spec = Json::from_value(
+                &json!({"tls": {"enabled": true, "verification": {"caCert": ca}}}),
+            );
+            let settings = &crate::Settings {
+                mode: Mode::Global,
+                ..Default::default()
+            };
+            of_write(
+                Context {
+                    settings,
+                    world,
+                    now: NOW,
+                    ..Context::offline()
+                },
+                None,
+                &Key::new(Kind::MeshExternalService, "m", "db"),
+                &spec,
+            )
+            .len()
         };
-        assert_eq!([said(json!({"secret": "of-a-zone"})), said(json!({"inlineString": "no certificate"}))], [0, 1]);
+        assert_eq!(
+            [
+                said(json!({"secret": "of-a-zone"})),
+                said(json!({"inlineString": "no certificate"}))
+            ],
+            [0, 1]
+        );
     }
 
     #[test]
     fn the_dates_of_a_whole_chain_are_looked_at() {
-        for (age, said) in [(400, "cert[1] has expired"), (-2, "cert[1] is not valid yet"), (350, "cert[1] expires within 30 days")] {
-            let root = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), Timestamp(NOW.0 - age * DAY).system_time()).unwrap();
+        for (age, said) in [
+            (400, "cert[1] has expired"),
+            (-2, "cert[1] is not valid yet"),
+            (350, "cert[1] expires within 30 days"),
+        ] {
+            let root = ikada_pki::builtin_ca(
+                "m",
+                0,
+                Duration::from_secs(365 * 86_400),
+                Timestamp(NOW.0 - age * DAY).system_time(),
+            )
+            .unwrap();
             let own = pair();
-            let found = mesh(&mut World::empty(), "provided", &json!({"inlineString": own.cert_pem + &root.cert_pem}), &own.key_pem);
-            assert!(found.contains(said) && !found.contains("cert[0]"), "{found}");
+            let found = mesh(
+                &mut World::empty(),
+                "provided",
+                &json!({"inlineString": own.cert_pem + &root.cert_pem}),
+                &own.key_pem,
+            );
+            assert!(
+                found.contains(said) && !found.contains("cert[0]"),
+                "{found}"
+            );
         }
     }
 
     #[test]
     fn a_service_that_cannot_be_called_is_named_with_the_reason() {
-        let sources = json!({"enabled": true, "clientCert": {"secret": "cert"}, "clientKey": {"secret": "key"}, "caCert": {"secret": "ca"}});
-        let specs = [json!({"tls": {"enabled": true, "verification": sources}}), json!({"networking": {"tls": sources}})];
+        let sources = json!({
+            "enabled": true,
+            "clientCert": {"secret": "cert"},
+            "clientKey": {"secret": "key"},
+            "caCert": {"secret": "ca"},
+        });
+        let specs = [
+            json!({"tls": {"enabled": true, "verification": sources}}),
+            json!({"networking": {"tls": sources}}),
+        ];
         for (kind, spec) in SERVICES.into_iter().zip(specs) {
-            let (world, own) = (&mut World::empty(), ikada_pki::Ca::from_pair(&pair()).unwrap().admin_client_certificate(NOW.system_time()).unwrap());
+            let (world, own) = (
+                &mut World::empty(),
+                ikada_pki::Ca::from_pair(&pair())
+                    .unwrap()
+                    .admin_client_certificate(NOW.system_time())
+                    .unwrap(),
+            );
             write(world, Kind::Mesh, "m", &json!({}));
-            assert!(write(world, kind, "db", &spec).contains("clientCert: there is no Secret \"cert\""));
+            assert!(
+                write(world, kind, "db", &spec).contains("clientCert: there is no Secret \"cert\"")
+            );
             assert_eq!(secret(world, "unrelated", "x"), "");
             for (name, text, said) in [
                 ("cert", &own.key_pem, "clientKey: there is no Secret"),
                 ("key", &own.cert_pem, "clientCert: cannot be read"),
-                ("cert", &own.cert_pem, "clientKey: must be an unencrypted key"),
+                (
+                    "cert",
+                    &own.cert_pem,
+                    "clientKey: must be an unencrypted key",
+                ),
                 ("key", &pair().key_pem, "clientKey: is not the key"),
                 ("key", &own.key_pem, "caCert: there is no Secret"),
-                ("ca", &own.cert_pem.replacen("MII", "AII", 1), "caCert: cannot be read"),
+                (
+                    "ca",
+                    &own.cert_pem.replacen("MII", "AII", 1),
+                    "caCert: cannot be read",
+                ),
             ] {
                 let found = secret(world, name, text);
-                assert!(found.contains("\"db\"") && found.contains(said), "{said}: {found}");
+                assert!(
+                    found.contains("\"db\"") && found.contains(said),
+                    "{said}: {found}"
+                );
             }
             assert_eq!(secret(world, "ca", &own.cert_pem), "");
         }

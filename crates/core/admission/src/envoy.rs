@@ -1,6 +1,8 @@
-//! Whether proxies can use a spec: the Envoy resources in it are valid, and a configuration can be generated from it within the budget.
+//! Whether proxies can use a spec: the Envoy resources in it are valid, and a configuration can be
+//! generated from it within the budget.
 //!
-//! These checks load Envoy's message types and may generate a whole proxy, so only few run at a time.
+//! These checks load Envoy's message types and may generate a whole proxy, so only few run at a
+//! time.
 
 use crate::{AdmissionError, native};
 use ikada_envoy::trial;
@@ -23,12 +25,25 @@ fn violations(kind: Kind, spec: &Value) -> Vec<Violation> {
     if !invalid.is_empty() || kind == Kind::ProxyTemplate {
         return invalid;
     }
-    let too_large = |limit| format!("generating the configuration of one proxy from this policy needs {limit}; shorten its lists or paths");
-    trial::check(kind, spec).err().map(|limit| Violation::new("spec", too_large(limit))).into_iter().collect()
+    let too_large = |limit| {
+        format!(
+            "generating the configuration of one proxy from this policy needs {limit}; shorten \
+             its lists or paths"
+        )
+    };
+    trial::check(kind, spec)
+        .err()
+        .map(|limit| Violation::new("spec", too_large(limit)))
+        .into_iter()
+        .collect()
 }
 
 fn verdict(found: Vec<Violation>) -> Result<(), AdmissionError> {
-    if found.is_empty() { Ok(()) } else { Err(AdmissionError::Invalid(found)) }
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(AdmissionError::Invalid(found))
+    }
 }
 
 /// Runs [`check`] on this thread.
@@ -51,6 +66,15 @@ pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), AdmissionError>
         let _turn = turn;
         violations(kind, spec.value())
     };
-    let failed = |e: tokio::task::JoinError| vec![Violation::new("", format!("the resource could not be checked: {e}"))];
-    verdict(tokio::task::spawn_blocking(work).await.unwrap_or_else(failed))
+    let failed = |e: tokio::task::JoinError| {
+        vec![Violation::new(
+            "",
+            format!("the resource could not be checked: {e}"),
+        )]
+    };
+    verdict(
+        tokio::task::spawn_blocking(work)
+            .await
+            .unwrap_or_else(failed),
+    )
 }

@@ -4,7 +4,10 @@
 //! new CA, signing key or default policies, because it brings its own.
 
 use crate::{AdmissionError, Context, Origin, WriteRequest, admit_blocking, synced};
-use ikada_model::{DataplaneInsight, Json, Key, Kind, Labels, Mode, Resource, Timestamp, kinds::external_service::ExternalService, labels, rest};
+use ikada_model::{
+    DataplaneInsight, Json, Key, Kind, Labels, Mode, Resource, Timestamp,
+    kinds::external_service::ExternalService, labels, rest,
+};
 use ikada_policy::legacy::addresses;
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::CLUSTER_ID;
@@ -14,7 +17,8 @@ use std::{
     net::Ipv4Addr,
 };
 
-/// The internal Config that every import rewrites. It tells the controllers to read the stored virtual IPs again.
+/// The internal Config that every import rewrites. It tells the controllers to read the stored
+/// virtual IPs again.
 pub const MARKER: &str = "ikada-import";
 
 /// Why something cannot be imported.
@@ -34,7 +38,8 @@ pub enum ImportError {
 /// One atomic part of a migration.
 #[derive(Default)]
 pub struct Import {
-    /// The results of [`read`]. A mesh comes before its resources, a zone before those that it has synced.
+    /// The results of [`read`]. A mesh comes before its resources, a zone before those that it has
+    /// synced.
     pub resources: Vec<Resource>,
     /// What to delete.
     pub delete: Vec<Key>,
@@ -42,7 +47,8 @@ pub struct Import {
     pub cluster_id: Option<String>,
     /// The virtual IPs of legacy services, by mesh and service.
     pub service_vips: BTreeMap<String, BTreeMap<String, Ipv4Addr>>,
-    /// The virtual IPs of other host names, by mesh and host name. The ExternalServices that have them must be stored already.
+    /// The virtual IPs of other host names, by mesh and host name. The ExternalServices that have
+    /// them must be stored already.
     pub host_vips: BTreeMap<String, BTreeMap<String, Ipv4Addr>>,
 }
 
@@ -59,20 +65,31 @@ pub fn read(cx: Context<'_>, document: &Value) -> Result<Resource, ImportError> 
     let mut resource = rest::from_value_verbatim(document).map_err(AdmissionError::Malformed)?;
     let kind = resource.kind();
     if kind == Kind::DataplaneInsight {
-        resource.spec = Json::from_value(&synced::canonical(kind, &resource.spec.parsed()).map_err(AdmissionError::Malformed)?);
+        resource.spec = Json::from_value(
+            &synced::canonical(kind, &resource.spec.parsed()).map_err(AdmissionError::Malformed)?,
+        );
         return Ok(resource);
     }
     if !is_copied(kind) {
         return Err(ImportError::Kind(kind));
     }
     let spec = resource.spec.parsed();
-    resource.spec = admit_blocking(cx, WriteRequest::copied(Origin::Import, &resource.key, &resource.labels, &spec))?.put.spec;
+    resource.spec = admit_blocking(
+        cx,
+        WriteRequest::copied(Origin::Import, &resource.key, &resource.labels, &spec),
+    )?
+    .put
+    .spec;
     Ok(resource)
 }
 
 /// The virtual IP in the status of a service.
 pub fn vip(status: &Value) -> Option<&str> {
-    status.pointer("/vips/0/ip").or_else(|| status.pointer("/vip/ip"))?.as_str().filter(|ip| !ip.is_empty())
+    status
+        .pointer("/vips/0/ip")
+        .or_else(|| status.pointer("/vip/ip"))?
+        .as_str()
+        .filter(|ip| !ip.is_empty())
 }
 
 /// The controllers keep the status of these kinds beside the resource.
@@ -81,18 +98,26 @@ fn has_status_overlay(kind: Kind) -> bool {
 }
 
 fn config(name: &str, spec: &Value) -> Op {
-    Op::Put(Put::new(Key::new(Kind::Config, "", name), Labels::new(), Json::from_value(spec)))
+    Op::Put(Put::new(
+        Key::new(Kind::Config, "", name),
+        Labels::new(),
+        Json::from_value(spec),
+    ))
 }
 
-/// An insight tells clients which certificate a proxy has until it connects here. Its subscription is closed, so that a proxy that never arrives
-/// is cleaned up like any other.
+/// An insight tells clients which certificate a proxy has until it connects here. Its subscription
+/// is closed, so that a proxy that never arrives is cleaned up like any other.
 fn insight(resource: &Resource, now: Timestamp) -> Op {
-    let mut spec = json!({"subscriptions": [{"id": "imported", "connectTime": now, "disconnectTime": now}]});
+    let mut spec =
+        json!({"subscriptions": [{"id": "imported", "connectTime": now, "disconnectTime": now}]});
     if let Some(certificate) = resource.spec.value().get("mTLS") {
         spec["mTLS"] = certificate.clone();
     }
     let owner = Some(Key::new(Kind::Dataplane, resource.mesh(), resource.name()));
-    Op::Put(Put { owner, ..Put::new(resource.key.clone(), Labels::new(), Json::from_value(&spec)) })
+    Op::Put(Put {
+        owner,
+        ..Put::new(resource.key.clone(), Labels::new(), Json::from_value(&spec))
+    })
 }
 
 impl Import {
@@ -101,59 +126,119 @@ impl Import {
     /// # Errors
     /// A mesh is neither stored nor part of the import.
     pub fn ops(&self, mode: Mode, world: &World, now: Timestamp) -> Result<Vec<Op>, ImportError> {
-        let mut ops: Vec<Op> = self.delete.iter().map(|key| Op::Delete { key: key.clone(), expect: Expect::Any }).collect();
+        let mut ops: Vec<Op> = self
+            .delete
+            .iter()
+            .map(|key| Op::Delete {
+                key: key.clone(),
+                expect: Expect::Any,
+            })
+            .collect();
         let mut written: BTreeSet<&Key> = BTreeSet::new();
-        let exists = |written: &BTreeSet<&Key>, key: &Key| written.contains(key) || world.get(key).is_some() && !self.delete.contains(key);
+        let exists = |written: &BTreeSet<&Key>, key: &Key| {
+            written.contains(key) || world.get(key).is_some() && !self.delete.contains(key)
+        };
         let mesh_key = |written: &BTreeSet<&Key>, name: &str| {
-            Some(Key::new(Kind::Mesh, "", name)).filter(|key| exists(written, key)).ok_or_else(|| ImportError::NoMesh(name.to_owned()))
+            Some(Key::new(Kind::Mesh, "", name))
+                .filter(|key| exists(written, key))
+                .ok_or_else(|| ImportError::NoMesh(name.to_owned()))
         };
         for resource in &self.resources {
             let key = &resource.key;
             if key.kind == Kind::DataplaneInsight {
-                let is_connected = world.get(key).and_then(|stored| stored.view::<DataplaneInsight>()).is_some_and(DataplaneInsight::is_online);
-                if !is_connected && exists(&written, &Key::new(Kind::Dataplane, &key.mesh, &key.name)) {
+                let is_connected = world
+                    .get(key)
+                    .and_then(|stored| stored.view::<DataplaneInsight>())
+                    .is_some_and(DataplaneInsight::is_online);
+                if !is_connected
+                    && exists(&written, &Key::new(Kind::Dataplane, &key.mesh, &key.name))
+                {
                     ops.push(insight(resource, now));
                 }
                 continue;
             }
-            let zone = resource.label(labels::ZONE).filter(|_| mode == Mode::Global && resource.label(labels::ORIGIN) == Some("zone"));
-            let owner = match zone.map(|zone| Key::new(Kind::Zone, "", zone)).filter(|zone| zone != key && exists(&written, zone)) {
+            let zone = resource
+                .label(labels::ZONE)
+                .filter(|_| mode == Mode::Global && resource.label(labels::ORIGIN) == Some("zone"));
+            let owner = match zone
+                .map(|zone| Key::new(Kind::Zone, "", zone))
+                .filter(|zone| zone != key && exists(&written, zone))
+            {
                 None if key.kind.is_mesh_scoped() => Some(mesh_key(&written, &key.mesh)?),
                 zone => zone,
             };
-            let has_status = matches!(key.kind, Kind::MeshService | Kind::MeshTrust | Kind::MeshIdentity) && resource.status.value().is_object();
+            let has_status = matches!(
+                key.kind,
+                Kind::MeshService | Kind::MeshTrust | Kind::MeshIdentity
+            ) && resource.status.value().is_object();
             let status = has_status.then(|| resource.status.clone());
-            let times = (!resource.creation_time.is_zero()).then_some((resource.creation_time, resource.modification_time));
-            ops.push(Op::Put(Put { owner, status, times, ..Put::new(key.clone(), resource.labels.clone(), resource.spec.clone()) }));
+            let times = (!resource.creation_time.is_zero())
+                .then_some((resource.creation_time, resource.modification_time));
+            ops.push(Op::Put(Put {
+                owner,
+                status,
+                times,
+                ..Put::new(key.clone(), resource.labels.clone(), resource.spec.clone())
+            }));
             if has_status_overlay(key.kind) && vip(resource.status.value()).is_some() {
-                ops.push(Op::Status { key: key.clone(), status: resource.status.clone() });
+                ops.push(Op::Status {
+                    key: key.clone(),
+                    status: resource.status.clone(),
+                });
             }
             written.insert(key);
         }
         ops.extend(self.displaced_services(world, &written));
-        for mesh in self.service_vips.keys().chain(self.host_vips.keys()).collect::<BTreeSet<_>>() {
+        for mesh in self
+            .service_vips
+            .keys()
+            .chain(self.host_vips.keys())
+            .collect::<BTreeSet<_>>()
+        {
             ops.extend(self.legacy_vips(world, &mesh_key(&written, mesh)?));
         }
-        ops.extend(self.cluster_id.as_ref().map(|id| config(CLUSTER_ID, &json!({"config": id}))));
+        ops.extend(
+            self.cluster_id
+                .as_ref()
+                .map(|id| config(CLUSTER_ID, &json!({"config": id}))),
+        );
         ops.push(config(MARKER, &json!({"config": now})));
         Ok(ops)
     }
 
-    /// Takes its virtual IP from each stored service that has the address of an imported one. The controller gives it another.
+    /// Takes its virtual IP from each stored service that has the address of an imported one. The
+    /// controller gives it another.
     fn displaced_services(&self, world: &World, written: &BTreeSet<&Key>) -> Vec<Op> {
-        let taken: BTreeSet<&str> = self.resources.iter().filter_map(|resource| vip(resource.status.value())).collect();
-        let services = Kind::all().filter(|kind| kind.descriptor().is_destination() && !taken.is_empty()).flat_map(|kind| world.list(kind));
-        let others = services.filter(|r| !written.contains(&r.key) && !self.delete.contains(&r.key));
+        let taken: BTreeSet<&str> = self
+            .resources
+            .iter()
+            .filter_map(|resource| vip(resource.status.value()))
+            .collect();
+        let services = Kind::all()
+            .filter(|kind| kind.descriptor().is_destination() && !taken.is_empty())
+            .flat_map(|kind| world.list(kind));
+        let others =
+            services.filter(|r| !written.contains(&r.key) && !self.delete.contains(&r.key));
         let clear = |r: &std::sync::Arc<Resource>| {
             if has_status_overlay(r.kind()) {
-                return Op::Status { key: r.key.clone(), status: Json::default() };
+                return Op::Status {
+                    key: r.key.clone(),
+                    status: Json::default(),
+                };
             }
-            Op::Put(Put { status: Some(Json::default()), ..Put::new(r.key.clone(), r.labels.clone(), r.spec.clone()) })
+            Op::Put(Put {
+                status: Some(Json::default()),
+                ..Put::new(r.key.clone(), r.labels.clone(), r.spec.clone())
+            })
         };
-        others.filter(|r| vip(&world.status_of(r)).is_some_and(|ip| taken.contains(ip))).map(clear).collect()
+        others
+            .filter(|r| vip(&world.status_of(r)).is_some_and(|ip| taken.contains(ip)))
+            .map(clear)
+            .collect()
     }
 
-    /// Replaces the addresses of the imported services and host names in the mesh's table. The controller completes the entries.
+    /// Replaces the addresses of the imported services and host names in the mesh's table. The
+    /// controller completes the entries.
     fn legacy_vips(&self, world: &World, mesh: &Key) -> Vec<Op> {
         let stored = addresses::Table::of(world, &mesh.name);
         let mut table = stored.entries.clone();
@@ -165,10 +250,17 @@ impl Import {
             .collect();
         let mut wanted: BTreeMap<String, String> = BTreeMap::new();
         for (service, address) in self.service_vips.get(&*mesh.name).into_iter().flatten() {
-            wanted.insert(format!("{}{service}", addresses::SERVICE), address.to_string());
+            wanted.insert(
+                format!("{}{service}", addresses::SERVICE),
+                address.to_string(),
+            );
         }
         for (host, address) in self.host_vips.get(&*mesh.name).into_iter().flatten() {
-            let kind = if external.contains(host.as_str()) { addresses::HOST } else { addresses::NAME };
+            let kind = if external.contains(host.as_str()) {
+                addresses::HOST
+            } else {
+                addresses::NAME
+            };
             wanted.insert(format!("{kind}{host}"), address.to_string());
         }
         let taken: BTreeSet<String> = wanted.values().cloned().collect();
@@ -176,12 +268,20 @@ impl Import {
         for (key, address) in wanted {
             table.entry(key).or_default().address = address;
         }
-        // An import wins over a concurrent write of the controller, which also deletes the records that are left empty.
+        // An import wins over a concurrent write of the controller, which also deletes the records
+        // that are left empty.
         let unconditional = |op| match op {
-            Op::Put(put) => Some(Op::Put(Put { expect: Expect::Any, ..put })),
+            Op::Put(put) => Some(Op::Put(Put {
+                expect: Expect::Any,
+                ..put
+            })),
             Op::Delete { key, .. } => Some(config(&key.name, &json!({"config": "{}"}))),
             _ => None,
         };
-        stored.replace(world, &mesh.name, &table).into_iter().filter_map(unconditional).collect()
+        stored
+            .replace(world, &mesh.name, &table)
+            .into_iter()
+            .filter_map(unconditional)
+            .collect()
     }
 }

@@ -1,8 +1,9 @@
 //! Decides whether a resource may be written, what is written with it, and what its writer is told.
 //!
-//! Every path of a write and every preview calls [`admit`] or [`admit_deletion`] with its [`Origin`]. The rules are the rows of `table.rs`, and no
-//! other crate calls one of them by itself. Operations carry preconditions, so that a command built from an older `World` is rejected as a whole and
-//! can be built again.
+//! Every path of a write and every preview calls [`admit`] or [`admit_deletion`] with its
+//! [`Origin`]. The rules are the rows of `table.rs`, and no other crate calls one of them by
+//! itself. Operations carry preconditions, so that a command built from an older `World` is
+//! rejected as a whole and can be built again.
 
 mod certificates;
 mod dataplane;
@@ -55,7 +56,8 @@ pub struct Settings {
     pub zone: String,
     /// `store.unsafeDelete`: skip the checks before a deletion.
     pub unsafe_delete: bool,
-    /// `defaults.createMeshRoutingResources`: new meshes get a TrafficPermission and a TrafficRoute.
+    /// `defaults.createMeshRoutingResources`: new meshes get a TrafficPermission and a
+    /// TrafficRoute.
     pub create_mesh_routing_resources: bool,
     /// `experimental`: the origin label of a body may be anything.
     pub disable_origin_validation: bool,
@@ -86,12 +88,20 @@ impl Settings {
     }
 
     fn label_rules(&self) -> labels::Rules<'_> {
-        labels::Rules { mode: self.mode, zone: &self.zone, disable_origin_validation: self.disable_origin_validation }
+        labels::Rules {
+            mode: self.mode,
+            zone: &self.zone,
+            disable_origin_validation: self.disable_origin_validation,
+        }
     }
 }
 
 fn lines(violations: &[Violation]) -> String {
-    violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ")
+    violations
+        .iter()
+        .map(Violation::to_string)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Why a resource is not written.
@@ -130,7 +140,9 @@ impl AdmissionError {
     /// The rules that the resource breaks. An error of the whole resource has no field.
     pub fn into_violations(self) -> Vec<Violation> {
         match self {
-            AdmissionError::Metadata(all) | AdmissionError::Invalid(all) | AdmissionError::Immutable(all) => all,
+            AdmissionError::Metadata(all)
+            | AdmissionError::Invalid(all)
+            | AdmissionError::Immutable(all) => all,
             other => vec![Violation::new("", other.to_string())],
         }
     }
@@ -154,5 +166,9 @@ impl From<CaError> for AdmissionError {
 
 /// A put of something that must not be there yet.
 fn create(key: Key, labels: Labels, spec: Json, owner: Option<Key>) -> Op {
-    Op::Put(Put { owner, expect: Expect::Absent, ..Put::new(key, labels, spec) })
+    Op::Put(Put {
+        owner,
+        expect: Expect::Absent,
+        ..Put::new(key, labels, spec)
+    })
 }

@@ -1,10 +1,11 @@
-//! The limits of one resource. Whatever a client may write fits through KDS: its limits are those of KDS, less room for what sync adds (labels
-//! that tell the origin, a longer name, a status).
+//! The limits of one resource. Whatever a client may write fits through KDS: its limits are those
+//! of KDS, less room for what sync adds (labels that tell the origin, a longer name, a status).
 
 use crate::{Origin, table};
 use ikada_model::{Json, Key, Labels, Violations};
 
-/// The most bytes of a resource that another control plane sends, by [`size`]. It is below the limit of one command of the store.
+/// The most bytes of a resource that another control plane sends, by [`size`]. It is below the
+/// limit of one command of the store.
 pub const MAX_SYNCED_BYTES: usize = 1900 * 1024;
 /// The most bytes of its labels.
 const MAX_SYNCED_LABEL_BYTES: usize = 64 * 1024;
@@ -18,19 +19,36 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// For what another control plane sends.
-    const SYNCED: Limits = Limits { bytes: MAX_SYNCED_BYTES, label_bytes: MAX_SYNCED_LABEL_BYTES };
+    const SYNCED: Limits = Limits {
+        bytes: MAX_SYNCED_BYTES,
+        label_bytes: MAX_SYNCED_LABEL_BYTES,
+    };
     /// For what a client or a proxy writes.
-    const WRITTEN: Limits = Limits { bytes: MAX_SYNCED_BYTES - 20 * 1024, label_bytes: MAX_SYNCED_LABEL_BYTES - 2 * 1024 };
+    const WRITTEN: Limits = Limits {
+        bytes: MAX_SYNCED_BYTES - 20 * 1024,
+        label_bytes: MAX_SYNCED_LABEL_BYTES - 2 * 1024,
+    };
 
     pub(crate) fn of(origin: Origin) -> Limits {
-        if origin.is_in(table::COPY) { Limits::SYNCED } else { Limits::WRITTEN }
+        if origin.is_in(table::COPY) {
+            Limits::SYNCED
+        } else {
+            Limits::WRITTEN
+        }
     }
 
     /// Checks the size of the labels, and tells whether they fit.
     pub(crate) fn check_labels(self, labels: &Labels, out: &mut Violations) -> bool {
-        let fit = labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= self.label_bytes;
+        let fit = labels
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum::<usize>()
+            <= self.label_bytes;
         if !fit {
-            out.add("labels", format!("must not have more than {} bytes", self.label_bytes));
+            out.add(
+                "labels",
+                format!("must not have more than {} bytes", self.label_bytes),
+            );
         }
         fit
     }
@@ -39,18 +57,28 @@ impl Limits {
     pub(crate) fn check_size(self, key: &Key, labels: &Labels, spec: &Json, out: &mut Violations) {
         let size = size(key, labels, spec, None);
         if size > self.bytes {
-            out.add("", format!("the resource has {size} bytes, the limit is {}: split it into several", self.bytes));
+            out.add(
+                "",
+                format!(
+                    "the resource has {size} bytes, the limit is {}: split it into several",
+                    self.bytes
+                ),
+            );
         }
     }
 }
 
-/// What a key is counted as: more than it takes in a command, with its owner and the lengths around it.
+/// What a key is counted as: more than it takes in a command, with its owner and the lengths around
+/// it.
 pub fn key_size(key: &Key) -> usize {
     key.mesh.len() + key.name.len() + 200
 }
 
 /// What a resource is counted as.
 pub fn size(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -> usize {
-    let labels: usize = labels.iter().map(|(name, value)| name.len() + value.len() + 16).sum();
+    let labels: usize = labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + 16)
+        .sum();
     key_size(key) + labels + spec.text().len() + status.map_or(0, |s| s.text().len())
 }

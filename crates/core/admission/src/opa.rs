@@ -26,71 +26,176 @@ pub(crate) struct Trial {
 }
 
 fn field(kind: Kind, at: usize) -> String {
-    if kind == Kind::MeshOPA { format!("spec.default.appendPolicies[{at}].rego") } else { format!("conf.policies[{at}]") }
+    if kind == Kind::MeshOPA {
+        format!("spec.default.appendPolicies[{at}].rego")
+    } else {
+        format!("conf.policies[{at}]")
+    }
 }
 
 fn in_conf(kind: Kind, name: &str) -> String {
-    format!("{}.{name}", if kind == Kind::MeshOPA { "spec.default" } else { "conf" })
+    format!(
+        "{}.{name}",
+        if kind == Kind::MeshOPA {
+            "spec.default"
+        } else {
+            "conf"
+        }
+    )
 }
 
 fn secret<'w>(world: &'w World, mesh: &str, name: &str) -> Option<&'w Resource> {
     world.find(Kind::Secret, mesh, name).map(|secret| &**secret)
 }
 
-/// What must compile of a policy. A Secret that does not exist is left out, because it may be written later.
-fn trials_of<'w>(kind: Kind, conf: &Conf, find: impl Fn(&str) -> Option<&'w Resource>) -> Result<Vec<Trial>, Violation> {
+/// What must compile of a policy. A Secret that does not exist is left out, because it may be
+/// written later.
+fn trials_of<'w>(
+    kind: Kind,
+    conf: &Conf,
+    find: impl Fn(&str) -> Option<&'w Resource>,
+) -> Result<Vec<Trial>, Violation> {
     let is_missing = |name: Option<&str>| name.is_some_and(|name| find(name).is_none());
-    if let Some(source) = conf.agent_config.as_ref().filter(|source| !is_missing(source.secret())) {
-        source.read(&find).and_then(|text| AgentConfig::parse(&text)).map_err(|why| Violation::new(in_conf(kind, "agentConfig"), why))?;
+    if let Some(source) = conf
+        .agent_config
+        .as_ref()
+        .filter(|source| !is_missing(source.secret()))
+    {
+        source
+            .read(&find)
+            .and_then(|text| AgentConfig::parse(&text))
+            .map_err(|why| Violation::new(in_conf(kind, "agentConfig"), why))?;
     }
-    let list = in_conf(kind, if kind == Kind::MeshOPA { "appendPolicies" } else { "policies" });
+    let list = in_conf(
+        kind,
+        if kind == Kind::MeshOPA {
+            "appendPolicies"
+        } else {
+            "policies"
+        },
+    );
     if conf.items().len() > MAX_MODULES {
-        return Err(Violation::new(list, format!("must have at most {MAX_MODULES} modules")));
+        return Err(Violation::new(
+            list,
+            format!("must have at most {MAX_MODULES} modules"),
+        ));
     }
     let (mut all, mut present): (Vec<(usize, Module)>, _) = (Vec::new(), Vec::new());
-    for (at, item) in conf.items().iter().enumerate().filter(|(_, item)| !is_missing(item.rego.secret())) {
-        let alone = Document::of(kind, &Conf { append_policies: Some(vec![item.clone()]), ..Conf::default() }, &find);
-        alone.error.or(alone.shadow_error).map_or(Ok(()), |why| Err(Violation::new(field(kind, at), why)))?;
-        let new = alone.modules.into_iter().find(|new| all.iter().all(|(_, known)| known != new));
+    for (at, item) in conf
+        .items()
+        .iter()
+        .enumerate()
+        .filter(|(_, item)| !is_missing(item.rego.secret()))
+    {
+        let alone = Document::of(
+            kind,
+            &Conf {
+                append_policies: Some(vec![item.clone()]),
+                ..Conf::default()
+            },
+            &find,
+        );
+        alone
+            .error
+            .or(alone.shadow_error)
+            .map_or(Ok(()), |why| Err(Violation::new(field(kind, at), why)))?;
+        let new = alone
+            .modules
+            .into_iter()
+            .find(|new| all.iter().all(|(_, known)| known != new));
         all.extend(new.map(|module| (at, module)));
         present.push(item.clone());
     }
     let is_whole = kind == Kind::OPAPolicy && present.len() == conf.items().len();
-    let together = Document::of(kind, &Conf { append_policies: Some(present), ..Conf::default() }, &find);
-    together.error.or(together.shadow_error).map_or(Ok(()), |why| Err(Violation::new(list, why)))?;
+    let together = Document::of(
+        kind,
+        &Conf {
+            append_policies: Some(present),
+            ..Conf::default()
+        },
+        &find,
+    );
+    together
+        .error
+        .or(together.shadow_error)
+        .map_or(Ok(()), |why| Err(Violation::new(list, why)))?;
     let trial = |shadow: bool| {
-        let own = all.iter().filter(|(_, module)| module.shadow == shadow || (shadow && !module.decides));
-        let (fields, modules): (Vec<_>, Vec<_>) = own.map(|(at, module)| (field(kind, *at), module.clone())).unzip();
-        let others = if is_whole { OtherPackages::Missing } else { OtherPackages::Assumed };
-        modules.iter().any(|module| module.shadow == shadow).then_some(Trial { modules, fields, others })
+        let own = all
+            .iter()
+            .filter(|(_, module)| module.shadow == shadow || (shadow && !module.decides));
+        let (fields, modules): (Vec<_>, Vec<_>) = own
+            .map(|(at, module)| (field(kind, *at), module.clone()))
+            .unzip();
+        let others = if is_whole {
+            OtherPackages::Missing
+        } else {
+            OtherPackages::Assumed
+        };
+        modules
+            .iter()
+            .any(|module| module.shadow == shadow)
+            .then_some(Trial {
+                modules,
+                fields,
+                others,
+            })
     };
     Ok([false, true].into_iter().filter_map(trial).collect())
 }
 
 /// The OPA policies that read a Secret.
 fn users<'w>(world: &'w World, secret: &Key) -> Vec<(&'w Resource, Conf)> {
-    let policies = KINDS.into_iter().filter(|_| secret.kind == Kind::Secret).flat_map(|kind| world.list_in(kind, &secret.mesh));
+    let policies = KINDS
+        .into_iter()
+        .filter(|_| secret.kind == Kind::Secret)
+        .flat_map(|kind| world.list_in(kind, &secret.mesh));
     let named = policies.filter(|policy| policy.spec.text().contains(&*secret.name));
-    let with_confs = named.filter_map(|policy| Some((&**policy, Conf::of(policy.kind(), policy.spec.value())?)));
-    with_confs.filter(|(_, conf)| conf.secrets().any(|name| name == &*secret.name)).collect()
+    let with_confs =
+        named.filter_map(|policy| Some((&**policy, Conf::of(policy.kind(), policy.spec.value())?)));
+    with_confs
+        .filter(|(_, conf)| conf.secrets().any(|name| name == &*secret.name))
+        .collect()
 }
 
-/// What must compile for a resource to be written: a policy itself, or the policies that read a Secret.
-pub(crate) fn trials(world: &World, key: &Key, spec: &ikada_model::Json) -> Result<Vec<Trial>, AdmissionError> {
+/// What must compile for a resource to be written: a policy itself, or the policies that read a
+/// Secret.
+pub(crate) fn trials(
+    world: &World,
+    key: &Key,
+    spec: &ikada_model::Json,
+) -> Result<Vec<Trial>, AdmissionError> {
     let invalid = |violation| AdmissionError::Invalid(vec![violation]);
     if KINDS.contains(&key.kind) {
-        let Some(conf) = Conf::of(key.kind, spec.value()) else { return Ok(Vec::new()) };
+        let Some(conf) = Conf::of(key.kind, spec.value()) else {
+            return Ok(Vec::new());
+        };
         if !ikada_rego::HAS_EVALUATOR {
-            return Err(invalid(Violation::new("type", "this program was built without the cargo feature opa, so it cannot check Rego")));
+            return Err(invalid(Violation::new(
+                "type",
+                "this program was built without the cargo feature opa, so it cannot check Rego",
+            )));
         }
         return trials_of(key.kind, &conf, |name| secret(world, &key.mesh, name)).map_err(invalid);
     }
     let mut all = Vec::new();
     for (policy, conf) in users(world, key).into_iter().take(MAX_TRIALS) {
-        let (written, at) = (Resource::new(key.clone(), spec.clone()), format!("data (for the {} {:?})", policy.kind(), policy.name()));
-        let find = |name: &str| if name == &*key.name { Some(&written) } else { secret(world, &key.mesh, name) };
-        let trials = trials_of(policy.kind(), &conf, find).map_err(|violation| invalid(Violation::new(&at, violation.message)))?;
-        all.extend(trials.into_iter().map(|trial| Trial { fields: vec![at.clone(); trial.fields.len()], ..trial }));
+        let (written, at) = (
+            Resource::new(key.clone(), spec.clone()),
+            format!("data (for the {} {:?})", policy.kind(), policy.name()),
+        );
+        let find = |name: &str| {
+            if name == &*key.name {
+                Some(&written)
+            } else {
+                secret(world, &key.mesh, name)
+            }
+        };
+        let trials = trials_of(policy.kind(), &conf, find)
+            .map_err(|violation| invalid(Violation::new(&at, violation.message)))?;
+        all.extend(trials.into_iter().map(|trial| Trial {
+            fields: vec![at.clone(); trial.fields.len()],
+            ..trial
+        }));
     }
     Ok(all)
 }
@@ -98,32 +203,74 @@ pub(crate) fn trials(world: &World, key: &Key, spec: &ikada_model::Json) -> Resu
 /// Compiles, which may take seconds. It returns the deciding packages that have no rule `allow`.
 pub(crate) fn compile(trials: Vec<Trial>) -> Result<Vec<String>, Violation> {
     let mut lacking = Vec::new();
-    for Trial { modules, fields, others } in trials {
-        let work = move || Program::new(&modules, others).map(|program| program.lacking_allow().into_iter().map(str::to_owned).collect::<Vec<_>>());
-        let at = |module: Option<usize>| fields.get(module.unwrap_or_default()).cloned().unwrap_or_default();
-        lacking.extend(isolated(work).map_err(|why| Violation::new(at(None), why))?.map_err(|e| Violation::new(at(e.module), e.message))?);
+    for Trial {
+        modules,
+        fields,
+        others,
+    } in trials
+    {
+        let work = move || {
+            Program::new(&modules, others).map(|program| {
+                program
+                    .lacking_allow()
+                    .into_iter()
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>()
+            })
+        };
+        let at = |module: Option<usize>| {
+            fields
+                .get(module.unwrap_or_default())
+                .cloned()
+                .unwrap_or_default()
+        };
+        lacking.extend(
+            isolated(work)
+                .map_err(|why| Violation::new(at(None), why))?
+                .map_err(|e| Violation::new(at(e.module), e.message))?,
+        );
     }
     Ok(lacking)
 }
 
 /// The warning about the deletion of a Secret.
 pub(crate) fn of_deletion(world: &World, secret: &Resource) -> Option<String> {
-    let users: Vec<String> = users(world, &secret.key).iter().map(|(policy, _)| format!("{} {:?}", policy.kind(), policy.name())).collect();
-    let effect = "Proxies keep their last policy until they restart or reload, and are not ready after that";
+    let users: Vec<String> = users(world, &secret.key)
+        .iter()
+        .map(|(policy, _)| format!("{} {:?}", policy.kind(), policy.name()))
+        .collect();
+    let effect =
+        "Proxies keep their last policy until they restart or reload, and are not ready after that";
     (!users.is_empty()).then(|| format!("the Secret is read by {}. {effect}", listed(&users)))
 }
 
 fn listed(names: &[String]) -> String {
-    let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
+    let more = if names.len() > NAMED {
+        format!(" and {} more", names.len() - NAMED)
+    } else {
+        String::new()
+    };
     format!("{}{more}", names[..names.len().min(NAMED)].join(", "))
 }
 
 /// The settings of a policy that have no effect. Those in a Secret are only counted.
 pub(crate) fn unused(world: &World, policy: &Resource, conf: &Conf) -> Vec<String> {
-    let Some(source) = &conf.agent_config else { return Vec::new() };
-    let agent = source.read(|name| secret(world, policy.mesh(), name)).and_then(|text| AgentConfig::parse(&text)).unwrap_or_default();
-    let what = if source.secret().is_some() { format!("{} of its settings", agent.ignored.len()) } else { listed(&agent.ignored) };
-    let warning = format!("{}: Ikada ignores {what}. Only decision_logs.console has an effect", in_conf(policy.kind(), "agentConfig"));
+    let Some(source) = &conf.agent_config else {
+        return Vec::new();
+    };
+    let agent = source
+        .read(|name| secret(world, policy.mesh(), name))
+        .and_then(|text| AgentConfig::parse(&text))
+        .unwrap_or_default();
+    let what = if source.secret().is_some() {
+        format!("{} of its settings", agent.ignored.len())
+    } else {
+        listed(&agent.ignored)
+    };
+    let warning = format!(
+        "{}: Ikada ignores {what}. Only decision_logs.console has an effect",
+        in_conf(policy.kind(), "agentConfig")
+    );
     Vec::from_iter((!agent.ignored.is_empty()).then_some(warning))
 }
 
@@ -132,14 +279,32 @@ pub(crate) fn of_modules(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
     let find = |name: &str| secret(world, policy.mesh(), name);
     let missing: BTreeSet<&str> = conf.secrets().filter(|name| find(name).is_none()).collect();
     if !missing.is_empty() {
-        return missing.into_iter().map(|name| format!("the Secret {name:?} does not exist, so proxies cannot use this policy")).collect();
+        return missing
+            .into_iter()
+            .map(|name| {
+                format!("the Secret {name:?} does not exist, so proxies cannot use this policy")
+            })
+            .collect();
     }
-    let decides = Document::of(policy.kind(), conf, find).modules.iter().any(|module| module.decides);
+    let decides = Document::of(policy.kind(), conf, find)
+        .modules
+        .iter()
+        .any(|module| module.decides);
     match trials_of(policy.kind(), conf, find).and_then(compile) {
         Err(violation) => vec![format!("proxies cannot use this policy: {violation}")],
-        Ok(_) if policy.kind() == Kind::OPAPolicy && !decides => vec!["no module has the package envoy.authz, so every request is denied".to_owned()],
-        Ok(_) if conf.items().is_empty() => vec!["it has no module, so a proxy that gets none from another MeshOPA denies every request".to_owned()],
-        Ok(lacking) => lacking.iter().map(|package| format!("the package {package} has no rule allow, so it denies every request")).collect(),
+        Ok(_) if policy.kind() == Kind::OPAPolicy && !decides => {
+            vec!["no module has the package envoy.authz, so every request is denied".to_owned()]
+        }
+        Ok(_) if conf.items().is_empty() => vec![
+            "it has no module, so a proxy that gets none from another MeshOPA denies every request"
+                .to_owned(),
+        ],
+        Ok(lacking) => lacking
+            .iter()
+            .map(|package| {
+                format!("the package {package} has no rule allow, so it denies every request")
+            })
+            .collect(),
     }
 }
 
@@ -147,49 +312,132 @@ pub(crate) fn of_modules(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
 pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<String> {
     let (mesh, is_legacy) = (policy.mesh(), policy.kind() == Kind::OPAPolicy);
     let selects = |other: &Resource, proxy: &Resource| !selection(world, proxy, other).is_empty();
-    let (mut stock, mut tcp, mut displaced, mut combinations) = (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
-    let (selectors, confs) = (legacy::Selectors::of(policy), |other: &Resource| Conf::of(other.kind(), other.spec.value()));
-    let others = world.list_in(Kind::MeshOPA, mesh).filter(|other| other.key != policy.key && !ikada_policy::spec::is_shadow(other));
-    let others: Vec<(&Resource, Conf)> = others.filter_map(|other| Some((&**other, confs(other)?))).collect();
+    let (mut stock, mut tcp, mut displaced, mut combinations) =
+        (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
+    let (selectors, confs) = (legacy::Selectors::of(policy), |other: &Resource| {
+        Conf::of(other.kind(), other.spec.value())
+    });
+    let others = world
+        .list_in(Kind::MeshOPA, mesh)
+        .filter(|other| other.key != policy.key && !ikada_policy::spec::is_shadow(other));
+    let others: Vec<(&Resource, Conf)> = others
+        .filter_map(|other| Some((&**other, confs(other)?)))
+        .collect();
     let mut matches = 0;
     for proxy in world.list_in(Kind::Dataplane, mesh) {
-        let Some(dataplane) = proxy.view::<Dataplane>() else { continue };
-        if if is_legacy { !selectors.select(dataplane) } else { !selects(policy, proxy) } {
+        let Some(dataplane) = proxy.view::<Dataplane>() else {
+            continue;
+        };
+        if if is_legacy {
+            !selectors.select(dataplane)
+        } else {
+            !selects(policy, proxy)
+        } {
             continue;
         }
-        let is_http: Vec<bool> = dataplane.networking.inbound.iter().map(|it| matches!(it.protocol(), Some("http" | "http2" | "grpc"))).collect();
-        let insight = world.find(Kind::DataplaneInsight, mesh, proxy.name()).map(|insight| insight.spec.text());
-        let lacks_evaluator = insight.is_some_and(|text| text.contains("\"metadata\"") && !text.contains(FEATURE));
-        stock.extend((lacks_evaluator && (is_http.contains(&true) || dataplane.is_builtin_gateway())).then(|| proxy.name().to_owned()));
+        let is_http: Vec<bool> = dataplane
+            .networking
+            .inbound
+            .iter()
+            .map(|it| matches!(it.protocol(), Some("http" | "http2" | "grpc")))
+            .collect();
+        let insight = world
+            .find(Kind::DataplaneInsight, mesh, proxy.name())
+            .map(|insight| insight.spec.text());
+        let lacks_evaluator =
+            insight.is_some_and(|text| text.contains("\"metadata\"") && !text.contains(FEATURE));
+        stock.extend(
+            (lacks_evaluator && (is_http.contains(&true) || dataplane.is_builtin_gateway()))
+                .then(|| proxy.name().to_owned()),
+        );
         tcp.extend(is_http.contains(&false).then(|| proxy.name().to_owned()));
         matches += others.len();
         if matches <= MAX_MATCHES {
-            let beside: Vec<usize> = (0..others.len()).filter(|at| selects(others[*at].0, proxy)).collect();
+            let beside: Vec<usize> = (0..others.len())
+                .filter(|at| selects(others[*at].0, proxy))
+                .collect();
             let has_both = match is_legacy {
                 true => beside.iter().any(|at| others[*at].1.enforces()),
-                false => conf.enforces() && legacy::for_proxy(world.list_in(Kind::OPAPolicy, mesh), dataplane).is_some(),
+                false => {
+                    conf.enforces()
+                        && legacy::for_proxy(world.list_in(Kind::OPAPolicy, mesh), dataplane)
+                            .is_some()
+                }
             };
             displaced.extend(has_both.then(|| proxy.name().to_owned()));
             combinations.extend((!is_legacy).then_some(beside));
         }
     }
-    let effect = if conf.enforces() { "deny every HTTP request" } else { "do not evaluate it" };
-    let about = |proxies: &[String], text: &str| (!proxies.is_empty()).then(|| format!("{text}: {}", listed(proxies)));
+    let effect = if conf.enforces() {
+        "deny every HTTP request"
+    } else {
+        "do not evaluate it"
+    };
+    let about = |proxies: &[String], text: &str| {
+        (!proxies.is_empty()).then(|| format!("{text}: {}", listed(proxies)))
+    };
     let mut warnings = Vec::new();
-    warnings.extend(about(&stock, &format!("these proxies run kuma-dp or an ikada-dp without an evaluator, so they {effect}")));
-    warnings.extend(about(&tcp, "the policy does not protect the inbounds of these proxies whose protocol is not http, http2 or grpc"));
-    warnings.extend(about(&displaced, "a MeshOPA switches off the OPAPolicy of at least these proxies"));
-    warnings.extend(combinations.iter().take(MAX_TRIALS).find_map(|beside| conflict(world, mesh, conf, beside.iter().map(|at| &others[*at]))));
+    warnings.extend(about(
+        &stock,
+        &format!("these proxies run kuma-dp or an ikada-dp without an evaluator, so they {effect}"),
+    ));
+    warnings.extend(about(
+        &tcp,
+        "the policy does not protect the inbounds of these proxies whose protocol is not http, \
+         http2 or grpc",
+    ));
+    warnings.extend(about(
+        &displaced,
+        "a MeshOPA switches off the OPAPolicy of at least these proxies",
+    ));
+    warnings.extend(
+        combinations
+            .iter()
+            .take(MAX_TRIALS)
+            .find_map(|beside| conflict(world, mesh, conf, beside.iter().map(|at| &others[*at]))),
+    );
     warnings
 }
 
 /// Why the modules of a policy do not compile with those of the others that a proxy has.
-fn conflict<'a>(world: &World, mesh: &str, conf: &Conf, beside: impl Iterator<Item = &'a (&'a Resource, Conf)> + Clone) -> Option<String> {
-    let items = beside.clone().flat_map(|(_, other)| other.items()).chain(conf.items()).cloned().collect();
-    let document = Document::of(Kind::MeshOPA, &Conf { append_policies: Some(items), ..Conf::default() }, |name| secret(world, mesh, name));
-    let is_reported = conf.secrets().any(|name| secret(world, mesh, name).is_none());
-    let why = isolated(move || [false, true].into_iter().find_map(|shadow| ikada_rego::compile(&document, shadow).err())).unwrap_or_else(Some);
-    let names: Vec<String> = beside.map(|(other, _)| format!("{:?}", other.name())).collect();
-    let with = if names.is_empty() { String::new() } else { format!(" together with the MeshOPA {}", listed(&names)) };
-    why.filter(|_| !is_reported).map(|why| format!("some proxies cannot compile it{with}, so they keep their last policy: {why}"))
+fn conflict<'a>(
+    world: &World,
+    mesh: &str,
+    conf: &Conf,
+    beside: impl Iterator<Item = &'a (&'a Resource, Conf)> + Clone,
+) -> Option<String> {
+    let items = beside
+        .clone()
+        .flat_map(|(_, other)| other.items())
+        .chain(conf.items())
+        .cloned()
+        .collect();
+    let document = Document::of(
+        Kind::MeshOPA,
+        &Conf {
+            append_policies: Some(items),
+            ..Conf::default()
+        },
+        |name| secret(world, mesh, name),
+    );
+    let is_reported = conf
+        .secrets()
+        .any(|name| secret(world, mesh, name).is_none());
+    let why = isolated(move || {
+        [false, true]
+            .into_iter()
+            .find_map(|shadow| ikada_rego::compile(&document, shadow).err())
+    })
+    .unwrap_or_else(Some);
+    let names: Vec<String> = beside
+        .map(|(other, _)| format!("{:?}", other.name()))
+        .collect();
+    let with = if names.is_empty() {
+        String::new()
+    } else {
+        format!(" together with the MeshOPA {}", listed(&names))
+    };
+    why.filter(|_| !is_reported).map(|why| {
+        format!("some proxies cannot compile it{with}, so they keep their last policy: {why}")
+    })
 }

@@ -21,7 +21,8 @@ pub enum Origin {
     Stored,
     /// A file that `ikadactl validate` checks without a control plane.
     File,
-    /// A file that `ikadactl` is about to send. It gets the checks that kumactl makes at that point.
+    /// A file that `ikadactl` is about to send. It gets the checks that kumactl makes at that
+    /// point.
     Preflight,
 }
 

@@ -29,10 +29,17 @@ pub struct Context<'a> {
 }
 
 impl Context<'static> {
-    /// A context without stored resources, for the origins that are exempt from every rule that reads them.
+    /// A context without stored resources, for the origins that are exempt from every rule that
+    /// reads them.
     pub fn offline() -> Self {
-        static EMPTY: LazyLock<(Settings, World, MemberCapabilities)> = LazyLock::new(Default::default);
-        Context { settings: &EMPTY.0, world: &EMPTY.1, members: &EMPTY.2, now: Timestamp::ZERO }
+        static EMPTY: LazyLock<(Settings, World, MemberCapabilities)> =
+            LazyLock::new(Default::default);
+        Context {
+            settings: &EMPTY.0,
+            world: &EMPTY.1,
+            members: &EMPTY.2,
+            now: Timestamp::ZERO,
+        }
     }
 }
 
@@ -52,30 +59,56 @@ pub struct WriteRequest<'a> {
 impl<'a> WriteRequest<'a> {
     /// A request with a canonical spec.
     pub fn new(origin: Origin, key: &'a Key, labels: &'a Labels, spec: &'a Json) -> Self {
-        WriteRequest { encoded: Some(spec), ..WriteRequest::copied(origin, key, labels, spec.value()) }
+        WriteRequest {
+            encoded: Some(spec),
+            ..WriteRequest::copied(origin, key, labels, spec.value())
+        }
     }
 
     /// A request with a body, whose type, mesh and name have to be those of `key`.
     pub fn decoded(origin: Origin, key: &'a Key, body: &'a Decoded) -> Self {
-        WriteRequest { body: Some(body), ..WriteRequest::new(origin, key, &body.labels, &body.spec) }
+        WriteRequest {
+            body: Some(body),
+            ..WriteRequest::new(origin, key, &body.labels, &body.spec)
+        }
     }
 
     /// A request with a spec as another control plane has sent it.
     pub fn copied(origin: Origin, key: &'a Key, labels: &'a Labels, spec: &'a Value) -> Self {
-        WriteRequest { origin, key, labels, spec, encoded: None, body: None }
+        WriteRequest {
+            origin,
+            key,
+            labels,
+            spec,
+            encoded: None,
+            body: None,
+        }
     }
 
     /// The resource with the labels and defaults that the control plane adds. It is not validated.
     pub fn resource(&self, settings: &Settings) -> Resource {
         let mut all = self.labels.clone();
         if !self.origin.is_in(table::COPY | table::OFFLINE) {
-            labels::compute(settings.mode, &settings.zone, self.key.kind, &self.key.mesh, self.spec, &mut all);
+            labels::compute(
+                settings.mode,
+                &settings.zone,
+                self.key.kind,
+                &self.key.mesh,
+                self.spec,
+                &mut all,
+            );
         }
-        Resource::new(self.key.clone(), self.encode(&crate::with_defaults(self.key.kind, self.spec))).with_labels(all)
+        Resource::new(
+            self.key.clone(),
+            self.encode(&crate::with_defaults(self.key.kind, self.spec)),
+        )
+        .with_labels(all)
     }
 
     fn encode(&self, spec: &Value) -> Json {
-        self.encoded.filter(|_| std::ptr::eq(spec, self.spec) || spec == self.spec).map_or_else(|| Json::from_value(spec), Json::clone)
+        self.encoded
+            .filter(|_| std::ptr::eq(spec, self.spec) || spec == self.spec)
+            .map_or_else(|| Json::from_value(spec), Json::clone)
     }
 }
 
@@ -119,7 +152,8 @@ impl Draft<'_> {
         let (origin, mut violations) = (self.request.origin, Violations::new());
         for rule in rules {
             match *rule {
-                Rule::Collect(exempt, _) | Rule::Require(exempt, _) | Rule::Complete(exempt, _) if origin.is_in(exempt) => {}
+                Rule::Collect(exempt, _) | Rule::Require(exempt, _) | Rule::Complete(exempt, _)
+                    if origin.is_in(exempt) => {}
                 Rule::Collect(_, collect) => collect(self, &mut violations),
                 Rule::Require(_, require) => require(self)?,
                 Rule::Complete(_, complete) => complete(self)?,
@@ -135,9 +169,13 @@ impl Draft<'_> {
     }
 
     fn rego_trials(&self) -> Result<Vec<crate::opa::Trial>, AdmissionError> {
-        let is_exempt =
-            self.request.origin.is_in(table::REGO_TRIAL) || !(self.key.kind == Kind::Secret || crate::opa::KINDS.contains(&self.key.kind));
-        if is_exempt || self.has_unknown_key() { Ok(Vec::new()) } else { crate::opa::trials(self.cx.world, self.key, self.encoded()) }
+        let is_exempt = self.request.origin.is_in(table::REGO_TRIAL)
+            || !(self.key.kind == Kind::Secret || crate::opa::KINDS.contains(&self.key.kind));
+        if is_exempt || self.has_unknown_key() {
+            Ok(Vec::new())
+        } else {
+            crate::opa::trials(self.cx.world, self.key, self.encoded())
+        }
     }
 
     fn needs_mesh_resources(&self) -> bool {
@@ -151,19 +189,22 @@ pub struct Admitted {
     pub put: Put,
     /// What has to be written in the same command, such as the CA of a new mesh.
     pub companions: Vec<Op>,
-    /// What its writer should know. It is empty for a batch and an import, which ask for [`warnings()`] later.
+    /// What its writer should know. It is empty for a batch and an import, which ask for
+    /// [`warnings()`] later.
     pub warnings: Vec<Warning>,
 }
 
 impl Admitted {
     /// All operations, with the write of the resource first.
     pub fn into_ops(self) -> Vec<Op> {
-        std::iter::once(Op::Put(self.put)).chain(self.companions).collect()
+        std::iter::once(Op::Put(self.put))
+            .chain(self.companions)
+            .collect()
     }
 }
 
-/// A resource whose metadata is valid. Authorization belongs between [`Candidate::new`] and [`Candidate::admit`]: there Kuma has it, and
-/// nothing expensive has happened yet.
+/// A resource whose metadata is valid. Authorization belongs between [`Candidate::new`] and
+/// [`Candidate::admit`]: there Kuma has it, and nothing expensive has happened yet.
 pub struct Candidate<'a> {
     draft: Draft<'a>,
     resource: OnceLock<Resource>,
@@ -175,16 +216,30 @@ impl<'a> Candidate<'a> {
     /// # Errors
     /// It breaks a rule.
     pub fn new(cx: Context<'a>, request: WriteRequest<'a>) -> Result<Self, AdmissionError> {
-        let WriteRequest { key, labels, spec, .. } = request;
+        let WriteRequest {
+            key, labels, spec, ..
+        } = request;
         let current = cx.world.get(key).map(|r| &**r);
-        let mut draft = Draft { cx, request, key, current, labels: Cow::Borrowed(labels), spec: Cow::Borrowed(spec), encoded: OnceLock::new() };
+        let mut draft = Draft {
+            cx,
+            request,
+            key,
+            current,
+            labels: Cow::Borrowed(labels),
+            spec: Cow::Borrowed(spec),
+            encoded: OnceLock::new(),
+        };
         draft.run(table::METADATA)?;
-        Ok(Candidate { draft, resource: OnceLock::new() })
+        Ok(Candidate {
+            draft,
+            resource: OnceLock::new(),
+        })
     }
 
     /// See [`WriteRequest::resource`].
     pub fn resource(&self) -> &Resource {
-        self.resource.get_or_init(|| self.draft.request.resource(self.draft.cx.settings))
+        self.resource
+            .get_or_init(|| self.draft.request.resource(self.draft.cx.settings))
     }
 
     /// Checks the other rules. Slow work runs on the blocking pool.
@@ -196,7 +251,12 @@ impl<'a> Candidate<'a> {
         let mut companions = Vec::new();
         if self.draft.needs_mesh_resources() {
             // The future is boxed, because every write would otherwise carry its state.
-            companions = Box::pin(mesh::companions(self.draft.cx, self.draft.key, self.draft.encoded())).await?;
+            companions = Box::pin(mesh::companions(
+                self.draft.cx,
+                self.draft.key,
+                self.draft.encoded(),
+            ))
+            .await?;
             if self.draft.request.origin.is_in(table::DEFAULT_POLICIES) {
                 companions.retain(|op| op.key().kind.descriptor().policy.is_none());
             }
@@ -204,7 +264,8 @@ impl<'a> Candidate<'a> {
         Ok(self.finish(companions))
     }
 
-    /// Checks the other rules as [`Candidate::admit`] does, but generates no keys. It is for an answer that writes nothing.
+    /// Checks the other rules as [`Candidate::admit`] does, but generates no keys. It is for an
+    /// answer that writes nothing.
     ///
     /// # Errors
     /// The resource breaks a rule.
@@ -215,26 +276,52 @@ impl<'a> Candidate<'a> {
         }
         let trials = self.draft.rego_trials()?;
         if !trials.is_empty() {
-            let compiled = tokio::task::spawn_blocking(|| crate::opa::compile(trials)).await.map_err(|e| AdmissionError::Failed(e.to_string()))?;
+            let compiled = tokio::task::spawn_blocking(|| crate::opa::compile(trials))
+                .await
+                .map_err(|e| AdmissionError::Failed(e.to_string()))?;
             compiled.map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
         }
         Ok(())
     }
 
     fn finish(self, companions: Vec<Op>) -> Admitted {
-        let Draft { cx, request, key, current, .. } = self.draft;
-        let is_warned = !request.origin.is_in(table::WARNED_LATER) && table::WARNINGS.iter().any(|(exempt, _)| !request.origin.is_in(*exempt));
-        let warnings = if is_warned { Subject::of_write(cx, &request, self.resource(), None).warnings() } else { Vec::new() };
+        let Draft {
+            cx,
+            request,
+            key,
+            current,
+            ..
+        } = self.draft;
+        let is_warned = !request.origin.is_in(table::WARNED_LATER)
+            && table::WARNINGS
+                .iter()
+                .any(|(exempt, _)| !request.origin.is_in(*exempt));
+        let warnings = if is_warned {
+            Subject::of_write(cx, &request, self.resource(), None).warnings()
+        } else {
+            Vec::new()
+        };
         let spec = self.draft.encoded().clone();
-        // Kubernetes sends the Secrets of a mesh before the Mesh, which would otherwise get a new CA.
-        let precedes_mesh = request.origin == Origin::Kubernetes && key.kind == Kind::Secret && cx.world.mesh(&key.mesh).is_none();
+        // Kubernetes sends the Secrets of a mesh before the Mesh, which would otherwise get a new
+        // CA.
+        let precedes_mesh = request.origin == Origin::Kubernetes
+            && key.kind == Kind::Secret
+            && cx.world.mesh(&key.mesh).is_none();
         let put = Put {
-            // The mesh also owns what Kuma leaves behind when it is deleted: Secrets, ExternalServices and RateLimits. Another owner stays.
-            owner: (key.kind.is_mesh_scoped() && !precedes_mesh && current.is_none_or(has_no_owner)).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
+            // The mesh also owns what Kuma leaves behind when it is deleted: Secrets,
+            // ExternalServices and RateLimits. Another owner stays.
+            owner: (key.kind.is_mesh_scoped()
+                && !precedes_mesh
+                && current.is_none_or(has_no_owner))
+            .then(|| Key::new(Kind::Mesh, "", &key.mesh)),
             expect: current.map_or(Expect::Absent, |r| Expect::Version(r.version)),
             ..Put::new(key.clone(), self.draft.labels.into_owned(), spec)
         };
-        Admitted { put, companions, warnings }
+        Admitted {
+            put,
+            companions,
+            warnings,
+        }
     }
 }
 
@@ -246,25 +333,33 @@ pub async fn admit(cx: Context<'_>, request: WriteRequest<'_>) -> Result<Admitte
     Candidate::new(cx, request)?.admit().await
 }
 
-/// Runs [`admit`] on this thread, which may take seconds. It is for the origins for which no keys are generated.
+/// Runs [`admit`] on this thread, which may take seconds. It is for the origins for which no keys
+/// are generated.
 ///
 /// # Errors
 /// The resource breaks a rule of its origin, or it is a Mesh that needs keys.
-pub fn admit_blocking(cx: Context<'_>, request: WriteRequest<'_>) -> Result<Admitted, AdmissionError> {
+pub fn admit_blocking(
+    cx: Context<'_>,
+    request: WriteRequest<'_>,
+) -> Result<Admitted, AdmissionError> {
     let mut candidate = Candidate::new(cx, request)?;
     let draft = &mut candidate.draft;
     draft.run(table::CONTENT)?;
     if draft.needs_envoy_trial() {
         envoy::check_blocking(draft.key.kind, draft.encoded())?;
     }
-    crate::opa::compile(draft.rego_trials()?).map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
+    crate::opa::compile(draft.rego_trials()?)
+        .map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
     if draft.needs_mesh_resources() {
-        return Err(AdmissionError::Failed("the keys of a mesh cannot be generated on this thread".to_owned()));
+        return Err(AdmissionError::Failed(
+            "the keys of a mesh cannot be generated on this thread".to_owned(),
+        ));
     }
     Ok(candidate.finish(Vec::new()))
 }
 
-/// The warnings about a write that was admitted. `after` is the world with the write and all others of its command, if there are others.
+/// The warnings about a write that was admitted. `after` is the world with the write and all others
+/// of its command, if there are others.
 pub fn warnings(cx: Context<'_>, request: WriteRequest<'_>, after: Option<&World>) -> Vec<Warning> {
     Subject::of_write(cx, &request, &request.resource(cx.settings), after).warnings()
 }

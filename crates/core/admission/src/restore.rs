@@ -1,9 +1,13 @@
-//! Restores the meshes, keys and policies of a global from the copies that a frozen zone has of them.
+//! Restores the meshes, keys and policies of a global from the copies that a frozen zone has of
+//! them.
 //!
-//! Both sides list these resources in one form, so that they can be compared. The global then stores the zone's versions as they are: it made
-//! their defaults, labels and keys itself when they were first written, and must not make new ones.
+//! Both sides list these resources in one form, so that they can be compared. The global then
+//! stores the zone's versions as they are: it made their defaults, labels and keys itself when they
+//! were first written, and must not make new ones.
 
-use crate::{AdmissionError, Context, Origin, WriteRequest, admit_blocking, admit_deletion, hidden, synced};
+use crate::{
+    AdmissionError, Context, Origin, WriteRequest, admit_blocking, admit_deletion, hidden, synced,
+};
 use ikada_api_types::zone::{RestoreChange, SyncedResource};
 use ikada_model::{Key, Kind, Labels, Resource, kind::kds, kri, labels};
 use ikada_world::{Expect, Op, Put, World};
@@ -37,10 +41,17 @@ fn listed(r: &Resource, is_global: bool, skip_prefixes: &[String]) -> SyncedReso
     all.retain(|label, _| label != labels::ORIGIN && !is_skipped(label, skip_prefixes));
     let (mut name, mut name_in_zones) = (r.name().to_owned(), r.name().to_owned());
     if !keeps_name(r.kind()) {
-        let shown = r.label(labels::DISPLAY_NAME).filter(|shown| !shown.is_empty()).unwrap_or(r.name());
+        let shown = r
+            .label(labels::DISPLAY_NAME)
+            .filter(|shown| !shown.is_empty())
+            .unwrap_or(r.name());
         if is_global {
-            name_in_zones =
-                kri::synced_name(&r.key.mesh, shown, all.get(labels::ZONE).map(String::as_str), all.get(labels::NAMESPACE).map(String::as_str));
+            name_in_zones = kri::synced_name(
+                &r.key.mesh,
+                shown,
+                all.get(labels::ZONE).map(String::as_str),
+                all.get(labels::NAMESPACE).map(String::as_str),
+            );
         } else {
             shown.clone_into(&mut name);
         }
@@ -48,7 +59,11 @@ fn listed(r: &Resource, is_global: bool, skip_prefixes: &[String]) -> SyncedReso
     }
     let spec = r.spec.parsed();
     let spec = synced::canonical(r.kind(), &spec).unwrap_or(spec);
-    let mut shown = if r.kind().descriptor().admin_only { json!({}) } else { spec.clone() };
+    let mut shown = if r.kind().descriptor().admin_only {
+        json!({})
+    } else {
+        spec.clone()
+    };
     hidden::hide(r.kind(), r.spec.text(), &mut shown);
     SyncedResource {
         kind: r.kind().name().to_owned(),
@@ -63,11 +78,14 @@ fn listed(r: &Resource, is_global: bool, skip_prefixes: &[String]) -> SyncedReso
     }
 }
 
-/// What is written on the global, as this control plane has it. A zone lists its own secrets with `own: true` and without their contents: it has
-/// no copy of the global's secrets of these names. `skip_prefixes`: of labels that a global does not send.
+/// What is written on the global, as this control plane has it. A zone lists its own secrets with
+/// `own: true` and without their contents: it has no copy of the global's secrets of these names.
+/// `skip_prefixes`: of labels that a global does not send.
 pub fn list(world: &World, is_global: bool, skip_prefixes: &[String]) -> Vec<SyncedResource> {
     let item = |r: &Resource| {
-        let is_own = !is_global && r.kind().descriptor().has(kds::PROVIDED_BY_ZONE) && r.label(labels::ORIGIN) != Some("global");
+        let is_own = !is_global
+            && r.kind().descriptor().has(kds::PROVIDED_BY_ZONE)
+            && r.label(labels::ORIGIN) != Some("global");
         if is_own {
             keeps_name(r.kind()).then(|| SyncedResource {
                 kind: r.kind().name().to_owned(),
@@ -81,8 +99,15 @@ pub fn list(world: &World, is_global: bool, skip_prefixes: &[String]) -> Vec<Syn
             is_restorable(&r.key, &r.labels).then(|| listed(r, is_global, skip_prefixes))
         }
     };
-    let kinds = Kind::all().filter(|kind| kind.descriptor().has(kds::PROVIDED_BY_GLOBAL) && *kind != Kind::Config && !kind.is_access_control());
-    kinds.flat_map(|kind| world.list(kind)).filter_map(|r| item(r)).collect()
+    let kinds = Kind::all().filter(|kind| {
+        kind.descriptor().has(kds::PROVIDED_BY_GLOBAL)
+            && *kind != Kind::Config
+            && !kind.is_access_control()
+    });
+    kinds
+        .flat_map(|kind| world.list(kind))
+        .filter_map(|r| item(r))
+        .collect()
 }
 
 /// Why a change cannot be written on the global.
@@ -103,25 +128,58 @@ pub enum RestoreError {
 }
 
 /// The operations of a change. It may block for a while.
-pub fn operations(cx: Context<'_>, change: RestoreChange, skip_prefixes: &[String]) -> Result<Vec<Op>, RestoreError> {
-    let kind = Kind::by_name(&change.kind).ok_or_else(|| RestoreError::UnknownKind(change.kind.clone()))?;
-    let key = Key::new(kind, if kind.is_mesh_scoped() { &change.mesh } else { "" }, &change.name);
+pub fn operations(
+    cx: Context<'_>,
+    change: RestoreChange,
+    skip_prefixes: &[String],
+) -> Result<Vec<Op>, RestoreError> {
+    let kind = Kind::by_name(&change.kind)
+        .ok_or_else(|| RestoreError::UnknownKind(change.kind.clone()))?;
+    let key = Key::new(
+        kind,
+        if kind.is_mesh_scoped() {
+            &change.mesh
+        } else {
+            ""
+        },
+        &change.name,
+    );
     let (stored, mut all) = (cx.world.get(&key), change.labels);
     if !is_restorable(&key, &all) || stored.is_some_and(|r| !is_restorable(&key, &r.labels)) {
         return Err(RestoreError::NotSynced(key));
     }
     let expect = change.version.map_or(Expect::Absent, Expect::Version);
     let Some(spec) = change.spec else {
-        let rest = stored.map_or(Ok(Vec::new()), |stored| admit_deletion(cx, Origin::Restore, stored).map(|deletion| deletion.ops));
+        let rest = stored.map_or(Ok(Vec::new()), |stored| {
+            admit_deletion(cx, Origin::Restore, stored).map(|deletion| deletion.ops)
+        });
         let rest = rest.map_err(|e| RestoreError::InUse(key.clone(), e))?;
-        return Ok([Op::Delete { key, expect }].into_iter().chain(rest.into_iter().skip(1)).collect());
+        return Ok([Op::Delete { key, expect }]
+            .into_iter()
+            .chain(rest.into_iter().skip(1))
+            .collect());
     };
-    // Sync adds these two labels. No later write could remove them, so the files that the resource came from could not be applied again.
-    all.retain(|label, value| label != labels::ORIGIN && (label != labels::DISPLAY_NAME || *value != change.name || keeps_name(kind)));
-    let is_kept = |label: &str| label == labels::ORIGIN || label == labels::DISPLAY_NAME || is_skipped(label, skip_prefixes);
-    let kept = stored.iter().flat_map(|r| r.labels.iter()).filter(|(label, _)| is_kept(label));
+    // Sync adds these two labels. No later write could remove them, so the files that the resource
+    // came from could not be applied again.
+    all.retain(|label, value| {
+        label != labels::ORIGIN
+            && (label != labels::DISPLAY_NAME || *value != change.name || keeps_name(kind))
+    });
+    let is_kept = |label: &str| {
+        label == labels::ORIGIN || label == labels::DISPLAY_NAME || is_skipped(label, skip_prefixes)
+    };
+    let kept = stored
+        .iter()
+        .flat_map(|r| r.labels.iter())
+        .filter(|(label, _)| is_kept(label));
     all.extend(kept.map(|(label, value)| (label.clone(), value.clone())));
     let admitted = admit_blocking(cx, WriteRequest::copied(Origin::Restore, &key, &all, &spec));
-    let put = admitted.map_err(|e| RestoreError::Invalid(key.clone(), e))?.put;
-    Ok(vec![Op::Put(Put { owner: put.owner.filter(|_| stored.is_none()), expect, ..put })])
+    let put = admitted
+        .map_err(|e| RestoreError::Invalid(key.clone(), e))?
+        .put;
+    Ok(vec![Op::Put(Put {
+        owner: put.owner.filter(|_| stored.is_none()),
+        expect,
+        ..put
+    })])
 }

@@ -1,11 +1,12 @@
 //! The rows of [`crate::table::METADATA`] and [`crate::table::CONTENT`].
 
 use crate::{
-    AdmissionError, Origin, certificates, dataplane, external_services, hidden, import, limits::Limits, mesh, own_fields, pipeline::Draft,
-    revocations, synced,
+    AdmissionError, Origin, certificates, dataplane, external_services, hidden, import,
+    limits::Limits, mesh, own_fields, pipeline::Draft, revocations, synced,
 };
 use ikada_model::{
-    Kind, Labels, Mesh, Mode, Violation, Violations, dataplane::prepare_dataplane, decode, envoy_rules, ident, kinds, labels, labels::Rules,
+    Kind, Labels, Mesh, Mode, Violation, Violations, dataplane::prepare_dataplane, decode,
+    envoy_rules, ident, kinds, labels, labels::Rules,
 };
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -16,42 +17,72 @@ fn invalid(violation: Violation) -> AdmissionError {
     AdmissionError::Invalid(vec![violation])
 }
 
-/// A proxy could use these labels to pass for another proxy, or for one of another zone, and so escape the policies that select it. They are
-/// computed again where the control plane has a value. A wrong zone or mesh is rejected, as on REST.
+/// A proxy could use these labels to pass for another proxy, or for one of another zone, and so
+/// escape the policies that select it. They are computed again where the control plane has a value.
+/// A wrong zone or mesh is rejected, as on REST.
 pub(crate) fn drop_computed_labels(draft: &mut Draft<'_>) -> Outcome {
-    const COMPUTED: [&str; 6] = [labels::ORIGIN, labels::ENV, labels::DISPLAY_NAME, labels::MANAGED_BY, labels::GRACE_PERIOD, labels::PROXY_TYPE];
-    draft.labels.to_mut().retain(|name, _| !COMPUTED.contains(&name.as_str()));
+    const COMPUTED: [&str; 6] = [
+        labels::ORIGIN,
+        labels::ENV,
+        labels::DISPLAY_NAME,
+        labels::MANAGED_BY,
+        labels::GRACE_PERIOD,
+        labels::PROXY_TYPE,
+    ];
+    draft
+        .labels
+        .to_mut()
+        .retain(|name, _| !COMPUTED.contains(&name.as_str()));
     Ok(())
 }
 
-/// Whether a running proxy reconnects. What is stored of it is not checked again, because an earlier version may have accepted more.
+/// Whether a running proxy reconnects. What is stored of it is not checked again, because an
+/// earlier version may have accepted more.
 fn is_reconnecting(draft: &Draft<'_>) -> bool {
     draft.request.origin == Origin::Proxy && draft.current.is_some()
 }
 
 /// The labels, without those that a reconnecting proxy has stored already.
 fn unchecked_labels<'d>(draft: &'d Draft<'_>) -> Cow<'d, Labels> {
-    let Some(stored) = draft.current.filter(|_| is_reconnecting(draft)) else { return Cow::Borrowed(&draft.labels) };
+    let Some(stored) = draft.current.filter(|_| is_reconnecting(draft)) else {
+        return Cow::Borrowed(&draft.labels);
+    };
     let mut all = Labels::clone(&draft.labels);
-    all.retain(|name, value| [labels::ZONE, labels::MESH].contains(&name.as_str()) || stored.label(name) != Some(value.as_str()));
+    all.retain(|name, value| {
+        [labels::ZONE, labels::MESH].contains(&name.as_str())
+            || stored.label(name) != Some(value.as_str())
+    });
     Cow::Owned(all)
 }
 
 /// The mesh and the name as the body has them.
 fn written_names<'d>(draft: &'d Draft<'_>) -> (&'d str, &'d str) {
-    draft.request.body.map_or((&*draft.key.mesh, &*draft.key.name), |body| (body.mesh.as_deref().unwrap_or(""), body.name.as_str()))
+    draft
+        .request
+        .body
+        .map_or((&*draft.key.mesh, &*draft.key.name), |body| {
+            (body.mesh.as_deref().unwrap_or(""), body.name.as_str())
+        })
 }
 
-/// The body matches its path, and a zone can prefix the name with its own. Kuma lists the violations in this order.
+/// The body matches its path, and a zone can prefix the name with its own. Kuma lists the
+/// violations in this order.
 pub(crate) fn path_and_name_length(draft: &Draft<'_>, out: &mut Violations) {
     let (key, settings, (mesh, name)) = (draft.key, draft.cx.settings, written_names(draft));
     if *name != *key.name {
         out.add("name", "name from the URL has to be the same as in body");
     }
-    if settings.mode.is_federated() && settings.zone.len() + 1 + name.len() >= ident::MAX_LEN && !is_reconnecting(draft) {
+    if settings.mode.is_federated()
+        && settings.zone.len() + 1 + name.len() >= ident::MAX_LEN
+        && !is_reconnecting(draft)
+    {
         out.add("name", "the length of the name must be shorter");
     }
-    if draft.request.body.is_some_and(|body| body.type_name != key.kind.name()) {
+    if draft
+        .request
+        .body
+        .is_some_and(|body| body.type_name != key.kind.name())
+    {
         out.add("type", "type from the URL has to be the same as in body");
     }
     if key.kind.is_mesh_scoped() && *mesh != *key.mesh {
@@ -63,9 +94,19 @@ pub(crate) fn label_syntax_and_origin(draft: &Draft<'_>, out: &mut Violations) {
     let mut rules = draft.cx.settings.label_rules();
     if draft.request.origin == Origin::File {
         // A file may be meant for any zone, or for a global.
-        rules = Rules { zone: draft.labels.get(labels::ZONE).map_or("", String::as_str), disable_origin_validation: true, ..rules };
+        rules = Rules {
+            zone: draft.labels.get(labels::ZONE).map_or("", String::as_str),
+            disable_origin_validation: true,
+            ..rules
+        };
     }
-    labels::validate(&rules, draft.key.kind, &draft.key.mesh, &unchecked_labels(draft), out);
+    labels::validate(
+        &rules,
+        draft.key.kind,
+        &draft.key.mesh,
+        &unchecked_labels(draft),
+        out,
+    );
 }
 
 pub(crate) fn names(draft: &Draft<'_>, out: &mut Violations) {
@@ -82,13 +123,19 @@ pub(crate) fn writable_kind(draft: &Draft<'_>, out: &mut Violations) {
 }
 
 pub(crate) fn readable_by_older_versions(draft: &Draft<'_>, out: &mut Violations) {
-    if let Some(reason) = own_fields::refusal(draft.cx.world, draft.key, draft.encoded(), draft.cx.members) {
+    if let Some(reason) =
+        own_fields::refusal(draft.cx.world, draft.key, draft.encoded(), draft.cx.members)
+    {
         out.add("spec", reason);
     }
 }
 
 pub(crate) fn no_stand_in(draft: &Draft<'_>) -> Outcome {
-    if hidden::may_stand_in(draft.encoded().text()) && hidden::has_stand_in(draft.spec()) { Err(AdmissionError::HiddenKey) } else { Ok(()) }
+    if hidden::may_stand_in(draft.encoded().text()) && hidden::has_stand_in(draft.spec()) {
+        Err(AdmissionError::HiddenKey)
+    } else {
+        Ok(())
+    }
 }
 
 /// Does for a copy what decoding has done for a body.
@@ -105,7 +152,14 @@ pub(crate) fn decode_copy(draft: &mut Draft<'_>) -> Outcome {
 
 pub(crate) fn compute_labels(draft: &mut Draft<'_>) -> Outcome {
     let (settings, key) = (draft.cx.settings, draft.key);
-    labels::compute(settings.mode, &settings.zone, key.kind, &key.mesh, draft.request.spec, draft.labels.to_mut());
+    labels::compute(
+        settings.mode,
+        &settings.zone,
+        key.kind,
+        &key.mesh,
+        draft.request.spec,
+        draft.labels.to_mut(),
+    );
     Ok(())
 }
 
@@ -114,13 +168,24 @@ pub(crate) fn workload_label(draft: &Draft<'_>) -> Outcome {
     if draft.key.kind != Kind::Dataplane || draft.current.is_some() && !is_reconnecting(draft) {
         return Ok(());
     }
-    labels::check_workload(draft.cx.settings.mode, &unchecked_labels(draft)).map_err(AdmissionError::Workload)
+    labels::check_workload(draft.cx.settings.mode, &unchecked_labels(draft))
+        .map_err(AdmissionError::Workload)
 }
 
 pub(crate) fn immutable_labels(draft: &Draft<'_>, out: &mut Violations) {
-    if let Some(stored) = draft.current.filter(|stored| stored.labels != *draft.labels) {
+    if let Some(stored) = draft
+        .current
+        .filter(|stored| stored.labels != *draft.labels)
+    {
         // No immutable label is computed from the spec.
-        labels::check_immutable(&draft.cx.settings.computed_labels(draft.key, &stored.labels, &Value::Null), &draft.labels, out);
+        labels::check_immutable(
+            &draft
+                .cx
+                .settings
+                .computed_labels(draft.key, &stored.labels, &Value::Null),
+            &draft.labels,
+            out,
+        );
     }
 }
 
@@ -132,7 +197,8 @@ pub(crate) fn restore_hidden_keys(draft: &mut Draft<'_>) -> Outcome {
     hidden::restore(draft.spec_mut(), stored).map_err(AdmissionError::Invalid)
 }
 
-/// A spec as admission would store it. The mutating webhook of Kubernetes needs that before anything is validated.
+/// A spec as admission would store it. The mutating webhook of Kubernetes needs that before
+/// anything is validated.
 pub fn with_defaults(kind: Kind, spec: &Value) -> Cow<'_, Value> {
     decode::default_spec(kind, spec)
 }
@@ -146,8 +212,13 @@ pub(crate) fn fill_defaults(draft: &mut Draft<'_>) -> Outcome {
 
 /// Older resources, and those that control planes generate, have `_` and capitals in their names.
 pub(crate) fn lenient_names(draft: &Draft<'_>, out: &mut Violations) {
-    let (key, is_plain) = (draft.key, |b: u8| b.is_ascii_alphanumeric() || b"-_.:".contains(&b));
-    if key.name.len() > ident::MAX_LEN || !key.name.bytes().all(is_plain) || key.name.bytes().all(|b| b == b'.') {
+    let (key, is_plain) = (draft.key, |b: u8| {
+        b.is_ascii_alphanumeric() || b"-_.:".contains(&b)
+    });
+    if key.name.len() > ident::MAX_LEN
+        || !key.name.bytes().all(is_plain)
+        || key.name.bytes().all(|b| b == b'.')
+    {
         ident::validate_name(&key.name, out);
     }
     if key.kind.is_mesh_scoped() {
@@ -156,7 +227,13 @@ pub(crate) fn lenient_names(draft: &Draft<'_>, out: &mut Violations) {
 }
 
 pub(crate) fn schema(draft: &Draft<'_>, out: &mut Violations) {
-    out.extend(decode::validate(draft.key.kind, &draft.key.mesh, &draft.key.name, &draft.labels, draft.spec()));
+    out.extend(decode::validate(
+        draft.key.kind,
+        &draft.key.mesh,
+        &draft.key.name,
+        &draft.labels,
+        draft.spec(),
+    ));
 }
 
 pub(crate) fn schema_of_writes(draft: &Draft<'_>, out: &mut Violations) {
@@ -172,7 +249,13 @@ pub(crate) fn new_mesh_name(draft: &Draft<'_>, out: &mut Violations) {
 }
 
 pub(crate) fn client_subsets(draft: &Draft<'_>, out: &mut Violations) {
-    if draft.key.kind.descriptor().policy.is_some_and(|policy| policy.from) {
+    if draft
+        .key
+        .kind
+        .descriptor()
+        .policy
+        .is_some_and(|policy| policy.from)
+    {
         ikada_policy::check_clients(draft.spec()).unwrap_or_else(|e| out.add("spec.from", e));
     }
 }
@@ -188,8 +271,15 @@ pub(crate) fn label_limits(draft: &Draft<'_>, out: &mut Violations) {
     }
     for (name, value) in draft.labels.iter() {
         // Proxies bring labels that REST would reject.
-        let errors = if draft.key.kind.descriptor().is_proxy() { Vec::new() } else { labels::qualified_name_errors(name) };
-        let control = [name, value].iter().any(|text| text.contains(char::is_control)).then(|| "must not have control characters".to_owned());
+        let errors = if draft.key.kind.descriptor().is_proxy() {
+            Vec::new()
+        } else {
+            labels::qualified_name_errors(name)
+        };
+        let control = [name, value]
+            .iter()
+            .any(|text| text.contains(char::is_control))
+            .then(|| "must not have control characters".to_owned());
         for error in errors.into_iter().chain(control) {
             out.add("labels", format!("{name:?}: {error}"));
         }
@@ -201,17 +291,27 @@ pub(crate) fn revocation_list(draft: &Draft<'_>) -> Outcome {
 }
 
 pub(crate) fn rate_limits_of_external_services(draft: &Draft<'_>) -> Outcome {
-    external_services::check(draft.cx.world, draft.key.kind, &draft.key.mesh, draft.spec()).map_err(invalid)
+    external_services::check(
+        draft.cx.world,
+        draft.key.kind,
+        &draft.key.mesh,
+        draft.spec(),
+    )
+    .map_err(invalid)
 }
 
 /// The mesh of a Dataplane, or `None` for another kind.
 fn mesh_of_dataplane<'a>(draft: &Draft<'a>) -> Option<&'a Mesh> {
-    (draft.key.kind == Kind::Dataplane).then(|| draft.cx.world.mesh(&draft.key.mesh))??.view::<Mesh>()
+    (draft.key.kind == Kind::Dataplane)
+        .then(|| draft.cx.world.mesh(&draft.key.mesh))??
+        .view::<Mesh>()
 }
 
 pub(crate) fn complete_dataplane(draft: &mut Draft<'_>) -> Outcome {
     let (settings, is_new) = (draft.cx.settings, draft.current.is_none());
-    if let Some(mesh) = mesh_of_dataplane(draft).filter(|_| settings.complete_dataplanes && matches!(settings.mode, Mode::Zone { .. })) {
+    if let Some(mesh) = mesh_of_dataplane(draft)
+        .filter(|_| settings.complete_dataplanes && matches!(settings.mode, Mode::Zone { .. }))
+    {
         let spec = draft.spec_mut();
         *spec = prepare_dataplane(&settings.zone, mesh.mesh_services.mode, is_new, spec.take());
     }
@@ -219,8 +319,11 @@ pub(crate) fn complete_dataplane(draft: &mut Draft<'_>) -> Outcome {
 }
 
 pub(crate) fn mesh_membership(draft: &Draft<'_>) -> Outcome {
-    let Some(mesh) = mesh_of_dataplane(draft) else { return Ok(()) };
-    dataplane::check_membership(&draft.key.mesh, mesh, draft.spec()).map_err(AdmissionError::Membership)
+    let Some(mesh) = mesh_of_dataplane(draft) else {
+        return Ok(());
+    };
+    dataplane::check_membership(&draft.key.mesh, mesh, draft.spec())
+        .map_err(AdmissionError::Membership)
 }
 
 pub(crate) fn size(draft: &Draft<'_>, out: &mut Violations) {
@@ -228,7 +331,9 @@ pub(crate) fn size(draft: &Draft<'_>, out: &mut Violations) {
 }
 
 pub(crate) fn same_ca_under_mtls(draft: &Draft<'_>) -> Outcome {
-    let Some(stored) = draft.current.filter(|_| draft.key.kind == Kind::Mesh) else { return Ok(()) };
+    let Some(stored) = draft.current.filter(|_| draft.key.kind == Kind::Mesh) else {
+        return Ok(());
+    };
     mesh::check_enabled_backend(draft.cx.world, stored, draft.spec()).map_err(invalid)
 }
 
@@ -241,7 +346,12 @@ pub(crate) fn provided_cas(draft: &Draft<'_>, out: &mut Violations) {
 
 /// A Secret has no history, so the content that works must not be replaced by one that does not.
 pub(crate) fn secret_fits_its_users(draft: &Draft<'_>, out: &mut Violations) {
-    if let Some(stored) = draft.current.filter(|stored| stored.kind() == Kind::Secret && stored.spec != *draft.encoded()) {
-        certificates::broken_user(draft.cx, stored, draft.encoded()).into_iter().for_each(|reason| out.add("data", reason));
+    if let Some(stored) = draft
+        .current
+        .filter(|stored| stored.kind() == Kind::Secret && stored.spec != *draft.encoded())
+    {
+        certificates::broken_user(draft.cx, stored, draft.encoded())
+            .into_iter()
+            .for_each(|reason| out.add("data", reason));
     }
 }

@@ -3,21 +3,43 @@
 use ikada_model::{Kind, kinds};
 use serde_json::{Map, Value};
 
-/// Keeps `lastError`, `staleAddress`, `warnings` and `firstUse` of a proxy's insight, within limits. Kuma's message lacks them, but a global must be
-/// able to show them.
+/// Keeps `lastError`, `staleAddress`, `warnings` and `firstUse` of a proxy's insight, within
+/// limits. Kuma's message lacks them, but a global must be able to show them.
 fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     const MAX_TEXT: usize = 4096;
     const MAX_WARNINGS: usize = 20;
-    let shortened = |text: &Value| text.as_str().map(|text| Value::from(&text[..text.floor_char_boundary(MAX_TEXT)]));
-    canonical.extend(["lastError", "staleAddress"].into_iter().filter_map(|field| Some((field.to_owned(), shortened(&insight[field])?))));
-    let warnings: Vec<Value> = insight["warnings"].as_array().into_iter().flatten().filter_map(shortened).take(MAX_WARNINGS).collect();
+    let shortened = |text: &Value| {
+        text.as_str()
+            .map(|text| Value::from(&text[..text.floor_char_boundary(MAX_TEXT)]))
+    };
+    canonical.extend(
+        ["lastError", "staleAddress"]
+            .into_iter()
+            .filter_map(|field| Some((field.to_owned(), shortened(&insight[field])?))),
+    );
+    let warnings: Vec<Value> = insight["warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(shortened)
+        .take(MAX_WARNINGS)
+        .collect();
     if !warnings.is_empty() {
         canonical.insert("warnings".to_owned(), warnings.into());
     }
-    let count = |field: &str| Some((field.to_owned(), Value::from(insight["firstUse"][field].as_u64()?)));
+    let count = |field: &str| {
+        Some((
+            field.to_owned(),
+            Value::from(insight["firstUse"][field].as_u64()?),
+        ))
+    };
     if let Some((known, loaded)) = count("known").zip(count("loaded")) {
-        let reason = shortened(&insight["firstUse"]["reason"]).map(|reason| ("reason".to_owned(), reason));
-        canonical.insert("firstUse".to_owned(), Value::Object([known, loaded].into_iter().chain(reason).collect()));
+        let reason =
+            shortened(&insight["firstUse"]["reason"]).map(|reason| ("reason".to_owned(), reason));
+        canonical.insert(
+            "firstUse".to_owned(),
+            Value::Object([known, loaded].into_iter().chain(reason).collect()),
+        );
     }
 }
 
@@ -26,12 +48,22 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
 /// # Errors
 /// It cannot be read as one of this kind.
 pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, String> {
-    let mut canonical = kinds::spec_of(kind).canonical(Some(spec).filter(|s| s.is_object()).ok_or("the spec must be an object")?)?;
+    let mut canonical = kinds::spec_of(kind).canonical(
+        Some(spec)
+            .filter(|s| s.is_object())
+            .ok_or("the spec must be an object")?,
+    )?;
     // Its zone has not looked yet: the default would say that the service is down.
-    if let (Kind::MeshService, None, Some(fields)) = (kind, spec.get("state"), canonical.as_object_mut()) {
+    if let (Kind::MeshService, None, Some(fields)) =
+        (kind, spec.get("state"), canonical.as_object_mut())
+    {
         fields.remove("state");
     }
-    if let (Kind::DataplaneInsight | Kind::ZoneIngressInsight | Kind::ZoneEgressInsight, Some(fields)) = (kind, canonical.as_object_mut()) {
+    if let (
+        Kind::DataplaneInsight | Kind::ZoneIngressInsight | Kind::ZoneEgressInsight,
+        Some(fields),
+    ) = (kind, canonical.as_object_mut())
+    {
         keep_problems(spec, fields);
     }
     Ok(canonical)
@@ -45,12 +77,27 @@ mod tests {
     #[test]
     fn the_problems_of_a_proxy_reach_the_global_within_limits() {
         let sync = |insight: Value| canonical(Kind::DataplaneInsight, &insight).unwrap();
-        let insight = json!({"lastError": "cannot bind", "staleAddress": "192.0.2.1", "warnings": ["Envoy is too old"],
-            "firstUse": {"known": 9, "loaded": 2, "reason": "a patch"}});
+        let insight = json!({
+            "lastError": "cannot bind",
+            "staleAddress": "192.0.2.1",
+            "warnings": ["Envoy is too old"],
+            "firstUse": {"known": 9, "loaded": 2, "reason": "a patch"},
+        });
         assert_eq!(sync(insight.clone()), insight);
-        assert_eq!(sync(json!({"lastError": 7, "warnings": [{}], "firstUse": {"known": "x"}, "other": "x"})), json!({}));
+        assert_eq!(
+            sync(
+                json!({"lastError": 7, "warnings": [{}], "firstUse": {"known": "x"}, "other": "x"})
+            ),
+            json!({})
+        );
         let long = sync(json!({"lastError": "€".repeat(5000), "warnings": vec!["w"; 100]}));
-        assert_eq!((long["lastError"].as_str().unwrap().len(), long["warnings"].as_array().unwrap().len()), (4095, 20));
+        assert_eq!(
+            (
+                long["lastError"].as_str().unwrap().len(),
+                long["warnings"].as_array().unwrap().len()
+            ),
+            (4095, 20)
+        );
         assert_eq!(sync(long.clone()), long);
     }
 }

@@ -1,7 +1,9 @@
 //! Every rule of admission, in the order in which it is checked.
 //!
-//! A row applies to all origins except those that it names, so a new rule or origin is covered unless somebody exempts it. Each exemption is one of
-//! the constants below, whose comment gives the reason. The order of the rows and the places of [`Stop`] are Kuma's, and clients compare them.
+//! A row applies to all origins except those that it names, so a new rule or origin is covered
+//! unless somebody exempts it. Each exemption is one of the constants below, whose comment gives
+//! the reason. The order of the rows and the places of [`Stop`] are Kuma's, and clients compare
+//! them.
 
 use crate::{
     AdmissionError, delete,
@@ -27,9 +29,11 @@ const PREFLIGHT: Origins = Origin::Preflight.bit();
 
 /// Nobody is exempt.
 const NONE: Origins = 0;
-/// A control plane has admitted and completed this resource before. That may have been Kuma or an earlier Ikada, whose rules were looser.
+/// A control plane has admitted and completed this resource before. That may have been Kuma or an
+/// earlier Ikada, whose rules were looser.
 pub(crate) const COPY: Origins = SYNC | IMPORT | RESTORE | STORED;
-/// The rule stands in for one that a [`COPY`] is exempt from. The other origins get the strict one, or have decoded the body themselves.
+/// The rule stands in for one that a [`COPY`] is exempt from. The other origins get the strict one,
+/// or have decoded the body themselves.
 const NOT_A_COPY: Origins = !COPY;
 /// The rule needs stored resources or the control plane's settings, which `ikadactl` does not have.
 pub(crate) const OFFLINE: Origins = FILE | PREFLIGHT;
@@ -43,17 +47,21 @@ const PEER_DECIDES: Origins = SYNC;
 const NOT_A_PROXY: Origins = !PROXY;
 /// A proxy cannot set these labels, and the control plane replaces them when the proxy has moved.
 const RELABELLED: Origins = PROXY;
-/// The sender has the real key, and nothing stored gives a meaning to a stand-in. A client may send one to keep the stored key.
+/// The sender has the real key, and nothing stored gives a meaning to a stand-in. A client may send
+/// one to keep the stored key.
 const MAY_STAND_IN: Origins = !(IMPORT | RESTORE | KUBERNETES);
-/// The API server has checked the labels, and the control plane has computed its own afresh. Some of those are longer than REST allows.
+/// The API server has checked the labels, and the control plane has computed its own afresh. Some
+/// of those are longer than REST allows.
 const LABELLED_BY_KUBERNETES: Origins = KUBERNETES;
 /// A Dataplane is complete as its Pod describes it, and the kubelet runs the probes.
 const FROM_A_POD: Origins = KUBERNETES;
 /// Kubernetes does not own what a peer sends: KDS removes the label that says so.
 const NEVER_OF_KUBERNETES: Origins = SYNC;
-/// Decoding the body has checked this. A batch can be a rollback, which is read from the history, and a proxy may be reconnecting.
+/// Decoding the body has checked this. A batch can be a rollback, which is read from the history,
+/// and a proxy may be reconnecting.
 const DECODED: Origins = REST | OFFLINE | KUBERNETES;
-/// Only `validate` can meet such a kind. REST answers 405 before it reads the body, and copies include insights.
+/// Only `validate` can meet such a kind. REST answers 405 before it reads the body, and copies
+/// include insights.
 const KIND_IS_CHECKED: Origins = !FILE;
 /// KDS measures the resource together with its status, after it has attributed it to its zone.
 const MEASURED_BY_KDS: Origins = SYNC;
@@ -74,21 +82,36 @@ pub(crate) enum Rule {
 pub(crate) static METADATA: &[Rule] = &[
     Complete(NOT_A_PROXY, rules::drop_computed_labels),
     Collect(COPY | OFFLINE, rules::path_and_name_length),
-    Collect(COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES, rules::label_syntax_and_origin),
+    Collect(
+        COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES,
+        rules::label_syntax_and_origin,
+    ),
     Collect(COPY, rules::names),
     Collect(KIND_IS_CHECKED, rules::writable_kind),
-    Collect(PEER_DECIDES | ALREADY_STORED | OFFLINE, rules::readable_by_older_versions),
+    Collect(
+        PEER_DECIDES | ALREADY_STORED | OFFLINE,
+        rules::readable_by_older_versions,
+    ),
     Stop(AdmissionError::Metadata),
 ];
 
 /// The rules that follow.
 pub(crate) static CONTENT: &[Rule] = &[
-    Require(NEVER_OF_KUBERNETES | LEFT_TO_SERVER | ALREADY_STORED, writer::one_writer),
+    Require(
+        NEVER_OF_KUBERNETES | LEFT_TO_SERVER | ALREADY_STORED,
+        writer::one_writer,
+    ),
     Require(MAY_STAND_IN, rules::no_stand_in),
     Complete(NOT_A_COPY, rules::decode_copy),
     Complete(COPY | OFFLINE, rules::compute_labels),
-    Require(COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES, rules::workload_label),
-    Collect(COPY | OFFLINE | RELABELLED | LABELLED_BY_KUBERNETES, rules::immutable_labels),
+    Require(
+        COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES,
+        rules::workload_label,
+    ),
+    Collect(
+        COPY | OFFLINE | RELABELLED | LABELLED_BY_KUBERNETES,
+        rules::immutable_labels,
+    ),
     Stop(AdmissionError::Immutable),
     Complete(COPY | OFFLINE, rules::restore_hidden_keys),
     Complete(COPY, rules::fill_defaults),
@@ -106,7 +129,10 @@ pub(crate) static CONTENT: &[Rule] = &[
     Require(COPY | OFFLINE, rules::rate_limits_of_external_services),
     Complete(COPY | OFFLINE | FROM_A_POD, rules::complete_dataplane),
     Require(COPY | OFFLINE, rules::mesh_membership),
-    Collect(MEASURED_BY_KDS | ALREADY_STORED | LEFT_TO_SERVER, rules::size),
+    Collect(
+        MEASURED_BY_KDS | ALREADY_STORED | LEFT_TO_SERVER,
+        rules::size,
+    ),
     Stop(AdmissionError::Invalid),
     Require(COPY | OFFLINE, rules::same_ca_under_mtls),
     Collect(COPY | LEFT_TO_SERVER, rules::provided_cas),
@@ -114,16 +140,21 @@ pub(crate) static CONTENT: &[Rule] = &[
     Stop(AdmissionError::Invalid),
 ];
 
-/// The exemptions from the last rule, which is slow: Envoy's types accept the spec, and a proxy can be generated from it within the budget.
+/// The exemptions from the last rule, which is slow: Envoy's types accept the spec, and a proxy can
+/// be generated from it within the budget.
 pub(crate) const ENVOY_TRIAL: Origins = LEFT_TO_SERVER;
-/// The exemptions from another slow rule: the Rego modules of an OPA policy compile. A copy is stored even so, and its proxies fail closed.
+/// The exemptions from another slow rule: the Rego modules of an OPA policy compile. A copy is
+/// stored even so, and its proxies fail closed.
 pub(crate) const REGO_TRIAL: Origins = COPY | LEFT_TO_SERVER;
-/// The exemptions from the last step, which is slow too: a Mesh gets its CAs, its signing key and its default policies.
+/// The exemptions from the last step, which is slow too: a Mesh gets its CAs, its signing key and
+/// its default policies.
 pub(crate) const MESH_RESOURCES: Origins = COPY | OFFLINE;
-/// The default policies of a Mesh from Kubernetes are created there, as custom resources that its users can change.
+/// The default policies of a Mesh from Kubernetes are created there, as custom resources that its
+/// users can change.
 pub(crate) const DEFAULT_POLICIES: Origins = KUBERNETES;
 
-/// Nobody reads an answer of these origins. The writer got the warnings where the resource was written.
+/// Nobody reads an answer of these origins. The writer got the warnings where the resource was
+/// written.
 const NO_READER: Origins = PROXY | SYNC | RESTORE;
 /// A report on stored resources says only what does not work now.
 const REPORT: Origins = STORED;
@@ -131,12 +162,14 @@ const REPORT: Origins = STORED;
 const AS_IN_KUMA: Origins = IMPORT;
 /// The other origins are rejected for this, or have no reader.
 const NOT_AN_IMPORT: Origins = !IMPORT;
-/// The check matches the policy against all proxies, which would make a PUT slow. Clients ask `_effect` after their last write.
+/// The check matches the policy against all proxies, which would make a PUT slow. Clients ask
+/// `_effect` after their last write.
 const TOO_SLOW: Origins = REST | KUBERNETES;
 /// The exemptions of advice on a write.
 const NOT_WRITING: Origins = NO_READER | REPORT | AS_IN_KUMA;
 
-/// These origins ask for [`crate::warnings()`] later: a batch when its world is final, and a migration in its dry run.
+/// These origins ask for [`crate::warnings()`] later: a batch when its world is final, and a
+/// migration in its dry run.
 pub(crate) const WARNED_LATER: Origins = BATCH | IMPORT | STORED;
 
 type Advice = fn(&Subject<'_>) -> Vec<Warning>;
@@ -161,21 +194,31 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NOT_AN_IMPORT, warnings::left_out_values),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::patches),
     (NOT_WRITING | OFFLINE, warnings::conflicts),
-    (NO_READER | AS_IN_KUMA | OFFLINE, warnings::parts_without_effect),
-    (NO_READER | AS_IN_KUMA | OFFLINE | TOO_SLOW, warnings::idle_policy),
+    (
+        NO_READER | AS_IN_KUMA | OFFLINE,
+        warnings::parts_without_effect,
+    ),
+    (
+        NO_READER | AS_IN_KUMA | OFFLINE | TOO_SLOW,
+        warnings::idle_policy,
+    ),
 ];
 
-/// A restore has chosen the resource among the global's own, and may replace its users in the same command.
+/// A restore has chosen the resource among the global's own, and may replace its users in the same
+/// command.
 const REPLACED_TOGETHER: Origins = RESTORE;
 
 type DeletionRule = fn(&crate::Context<'_>, &Resource, &mut Violations);
 
-/// The rules of a deletion. The first one that is broken is reported. Sync and import do not ask: their source has deleted the resource, and
-/// what depends on it follows in any order.
+/// The rules of a deletion. The first one that is broken is reported. Sync and import do not ask:
+/// their source has deleted the resource, and what depends on it follows in any order.
 pub(crate) static DELETION: &[(Origins, DeletionRule)] = &[
     (KUBERNETES, writer::not_of_kubernetes),
     (!KUBERNETES, writer::of_kubernetes),
-    (REPLACED_TOGETHER | LABELLED_BY_KUBERNETES, delete::origin_label),
+    (
+        REPLACED_TOGETHER | LABELLED_BY_KUBERNETES,
+        delete::origin_label,
+    ),
     (NONE, delete::mesh_has_no_dataplanes),
     (NONE, delete::zone_is_offline),
     (REPLACED_TOGETHER, delete::secret_is_unused),

@@ -10,7 +10,15 @@ use std::{fs, path::Path};
 /// The functions of `model`, `policy` and `envoy` that are rows of the table, by module.
 const RULES: [(&str, &[&str]); 12] = [
     ("decode", &["validate", "warnings", "default_spec"]),
-    ("labels", &["validate", "validate_delete", "check_immutable", "check_workload"]),
+    (
+        "labels",
+        &[
+            "validate",
+            "validate_delete",
+            "check_immutable",
+            "check_workload",
+        ],
+    ),
     ("ident", &["validate", "validate_new_mesh_name"]),
     ("dataplane", &["prepare_dataplane"]),
     ("envoy_rules", &["check", "warnings"]),
@@ -19,7 +27,10 @@ const RULES: [(&str, &[&str]); 12] = [
     ("effect", &["idle"]),
     ("legacy", &["cautions"]),
     ("permission", &["with_other_form"]),
-    ("ikada_envoy", &["client_ca_flaw", "credentials_flaw", "listener_flaw"]),
+    (
+        "ikada_envoy",
+        &["client_ca_flaw", "credentials_flaw", "listener_flaw"],
+    ),
     ("trial", &["check"]),
 ];
 /// The crates that define them.
@@ -30,10 +41,20 @@ fn rules_in(source: &str) -> Vec<String> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut found = Vec::new();
     for (module, functions) in RULES {
-        for (at, prefix) in source.match_indices(&format!("{module}::")).filter(|(at, _)| !source[..*at].ends_with(is_word)) {
+        for (at, prefix) in source
+            .match_indices(&format!("{module}::"))
+            .filter(|(at, _)| !source[..*at].ends_with(is_word))
+        {
             let rest = &source[at + prefix.len()..];
-            let names = if rest.starts_with('{') { rest.split('}').next() } else { rest.split(|c| !is_word(c)).next() };
-            let used = names.unwrap_or_default().split(|c| !is_word(c)).filter(|name| functions.contains(name));
+            let names = if rest.starts_with('{') {
+                rest.split('}').next()
+            } else {
+                rest.split(|c| !is_word(c)).next()
+            };
+            let used = names
+                .unwrap_or_default()
+                .split(|c| !is_word(c))
+                .filter(|name| functions.contains(name));
             found.extend(used.map(|name| format!("{module}::{name}")));
         }
     }
@@ -42,11 +63,20 @@ fn rules_in(source: &str) -> Vec<String> {
 
 /// Adds each rule that the product code below a directory uses, with its file.
 fn scan(dir: &Path, found: &mut Vec<(String, String)>) {
-    for path in fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()).filter(|path| path.file_stem().unwrap() != "tests") {
+    for path in fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.file_stem().unwrap() != "tests")
+    {
         if path.is_dir() {
             scan(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.extend(rules_in(&fs::read_to_string(&path).unwrap()).into_iter().map(|rule| (rule, path.display().to_string())));
+            found.extend(
+                rules_in(&fs::read_to_string(&path).unwrap())
+                    .into_iter()
+                    .map(|rule| (rule, path.display().to_string())),
+            );
         }
     }
 }
@@ -54,18 +84,39 @@ fn scan(dir: &Path, found: &mut Vec<(String, String)>) {
 #[test]
 fn no_other_crate_calls_a_single_rule() {
     assert_eq!(
-        rules_in("use x::labels::{self, validate};\nmy_ident::validate(ident::validate_name(trial::check()))"),
+        rules_in(
+            "use x::labels::{self, \
+             validate};\nmy_ident::validate(ident::validate_name(trial::check()))"
+        ),
         ["labels::validate", "trial::check"]
     );
     let (mut own, mut foreign) = (Vec::new(), Vec::new());
     for dir in ikada_testkit::crate_folders() {
         if !OWNERS.iter().any(|owner| dir.ends_with(owner)) {
-            scan(&dir.join("src"), if dir.ends_with("admission") { &mut own } else { &mut foreign });
+            scan(
+                &dir.join("src"),
+                if dir.ends_with("admission") {
+                    &mut own
+                } else {
+                    &mut foreign
+                },
+            );
         }
     }
-    assert_eq!(foreign, [], "call `admit` with an origin, and exempt that origin in table.rs from what must not apply");
-    for rule in RULES.iter().flat_map(|(module, functions)| functions.iter().map(move |function| format!("{module}::{function}"))) {
-        assert!(own.iter().any(|(used, _)| *used == rule), "{rule} was renamed or removed");
+    assert_eq!(
+        foreign,
+        [],
+        "call `admit` with an origin, and exempt that origin in table.rs from what must not apply"
+    );
+    for rule in RULES.iter().flat_map(|(module, functions)| {
+        functions
+            .iter()
+            .map(move |function| format!("{module}::{function}"))
+    }) {
+        assert!(
+            own.iter().any(|(used, _)| *used == rule),
+            "{rule} was renamed or removed"
+        );
     }
 }
 
@@ -73,7 +124,13 @@ fn no_other_crate_calls_a_single_rule() {
 fn every_collected_violation_is_reported() {
     for rules in [table::METADATA, table::CONTENT] {
         for pair in rules.windows(2) {
-            assert!(!matches!(pair, [Rule::Collect(..), Rule::Require(..) | Rule::Complete(..)]), "a Stop is missing");
+            assert!(
+                !matches!(
+                    pair,
+                    [Rule::Collect(..), Rule::Require(..) | Rule::Complete(..)]
+                ),
+                "a Stop is missing"
+            );
         }
         assert!(matches!(rules.last(), Some(Rule::Stop(_))));
     }
@@ -81,34 +138,86 @@ fn every_collected_violation_is_reported() {
 
 #[test]
 fn only_a_kds_peer_may_write_what_a_member_cannot_read() {
-    let members = &[("node 7".to_owned(), Capabilities::of_format(2))].into_iter().collect();
+    let members = &[("node 7".to_owned(), Capabilities::of_format(2))]
+        .into_iter()
+        .collect();
     let allowed = json!({"spiffeID": {"type": "Prefix", "value": "spiffe://m"}, "method": "GET"});
-    let (key, spec) = (Key::new(Kind::MeshTrafficPermission, "m", "p"), Json::from(json!({"rules": [{"default": {"allow": [allowed]}}]})));
-    let error = |origin| admit_blocking(Context { members, ..Context::offline() }, WriteRequest::new(origin, &key, &Labels::new(), &spec)).err();
+    let (key, spec) = (
+        Key::new(Kind::MeshTrafficPermission, "m", "p"),
+        Json::from(json!({"rules": [{"default": {"allow": [allowed]}}]})),
+    );
+    let error = |origin| {
+        admit_blocking(
+            Context {
+                members,
+                ..Context::offline()
+            },
+            WriteRequest::new(origin, &key, &Labels::new(), &spec),
+        )
+        .err()
+    };
     for origin in [Origin::Rest, Origin::Batch, Origin::Import, Origin::Restore] {
-        assert!(matches!(error(origin), Some(AdmissionError::Metadata(all)) if all[0].message.starts_with("node 7")), "{origin:?}");
+        assert!(
+            matches!(
+                error(origin),
+                Some(AdmissionError::Metadata(all)) if all[0].message.starts_with("node 7")
+            ),
+            "{origin:?}"
+        );
     }
     assert_eq!(error(Origin::Sync), None);
 }
 
 #[test]
 fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
-    let pair = || ikada_pki::self_signed_server(&["shop.example".to_owned()], &[], std::time::SystemTime::now()).unwrap();
+    let pair = || {
+        ikada_pki::self_signed_server(
+            &["shop.example".to_owned()],
+            &[],
+            std::time::SystemTime::now(),
+        )
+        .unwrap()
+    };
     let (old, new) = (pair(), pair());
-    let secret = |name: &str, text: &str| (Key::new(Kind::Secret, "m", name), ikada_world::secrets::spec(text.as_bytes()));
-    let listener = json!({"port": 443, "protocol": "HTTPS", "tls": {"mode": "TERMINATE", "certificates": [{"secret": "site"}]}});
-    let tls = json!({"enabled": true, "clientCert": {"secret": "cert"}, "clientKey": {"secret": "key"}});
+    let secret = |name: &str, text: &str| {
+        (
+            Key::new(Kind::Secret, "m", name),
+            ikada_world::secrets::spec(text.as_bytes()),
+        )
+    };
+    let listener = json!({
+        "port": 443,
+        "protocol": "HTTPS",
+        "tls": {"mode": "TERMINATE", "certificates": [{"secret": "site"}]},
+    });
+    let tls =
+        json!({"enabled": true, "clientCert": {"secret": "cert"}, "clientKey": {"secret": "key"}});
     let stored = [
-        (Key::new(Kind::MeshGateway, "m", "edge"), Json::from(json!({"conf": {"listeners": [listener]}}))),
-        (Key::new(Kind::ExternalService, "m", "bank"), Json::from(json!({"networking": {"address": "bank.example:443", "tls": tls}}))),
+        (
+            Key::new(Kind::MeshGateway, "m", "edge"),
+            Json::from(json!({"conf": {"listeners": [listener]}})),
+        ),
+        (
+            Key::new(Kind::ExternalService, "m", "bank"),
+            Json::from(json!({"networking": {"address": "bank.example:443", "tls": tls}})),
+        ),
         secret("site", &(old.cert_pem.clone() + &old.key_pem)),
         secret("cert", &old.cert_pem),
         secret("key", &old.key_pem),
         secret("unused", &old.key_pem),
     ];
-    let put = |world, (key, spec)| crate::warnings::applied(&world, Op::Put(Put::new(key, Labels::new(), spec)), ikada_model::now());
+    let put = |world, (key, spec)| {
+        crate::warnings::applied(
+            &world,
+            Op::Put(Put::new(key, Labels::new(), spec)),
+            ikada_model::now(),
+        )
+    };
     let world = &stored.into_iter().fold(World::empty(), put);
-    let cx = Context { world, ..Context::offline() };
+    let cx = Context {
+        world,
+        ..Context::offline()
+    };
     for (name, text, is_accepted) in [
         ("site", new.cert_pem.clone() + &new.key_pem, true),
         ("site", new.cert_pem.clone() + &old.key_pem, false),
@@ -118,9 +227,18 @@ fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
         ("unused", "anything".to_owned(), true),
     ] {
         let (key, spec) = secret(name, &text);
-        let error = admit_blocking(cx, WriteRequest::new(Origin::Rest, &key, &Labels::new(), &spec)).err();
+        let error = admit_blocking(
+            cx,
+            WriteRequest::new(Origin::Rest, &key, &Labels::new(), &spec),
+        )
+        .err();
         assert_eq!(error.is_none(), is_accepted, "{name}: {error:?}");
     }
-    let deletion = crate::admit_deletion(cx, Origin::Rest, world.find(Kind::Secret, "m", "site").unwrap()).unwrap();
+    let deletion = crate::admit_deletion(
+        cx,
+        Origin::Rest,
+        world.find(Kind::Secret, "m", "site").unwrap(),
+    )
+    .unwrap();
     assert!(deletion.warnings[0].message.contains("edge"));
 }

@@ -1,9 +1,13 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
 use crate::{
-    Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa, own_fields, revocations, signing_keys, table,
+    Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa,
+    own_fields, revocations, signing_keys, table,
 };
-use ikada_model::{Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
+use ikada_model::{
+    Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules,
+    kind::kds, kinds,
+};
 use ikada_policy::{
     effect::{Idle, idle},
     legacy,
@@ -56,14 +60,34 @@ pub enum WarningKind {
 }
 
 impl WarningKind {
-    /// Whether the answer to a PUT has it in its body. The others go into a header, because programs may compare the body with Kuma's.
+    /// Whether the answer to a PUT has it in its body. The others go into a header, because
+    /// programs may compare the body with Kuma's.
     pub fn is_in_body(&self) -> bool {
-        use WarningKind::{Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions, RevocationList, SecretInUse};
-        matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions | SecretInUse)
+        use WarningKind::{
+            Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions,
+            RevocationList, SecretInUse,
+        };
+        matches!(
+            self,
+            Deprecated
+                | IgnoredField
+                | RevocationList
+                | FrozenZones
+                | IgnoredByZones
+                | MixedPermissions
+                | SecretInUse
+        )
     }
 
     pub(crate) fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
-        messages.into_iter().map(|message| Warning { kind: self.clone(), message, sources: Vec::new() }).collect()
+        messages
+            .into_iter()
+            .map(|message| Warning {
+                kind: self.clone(),
+                message,
+                sources: Vec::new(),
+            })
+            .collect()
     }
 
     /// Whether a later write may resolve it.
@@ -72,13 +96,28 @@ impl WarningKind {
     }
 
     /// Warnings that tell something about the resources of these kinds in a mesh.
-    pub(crate) fn about(self, mesh: &str, kinds: &[Kind], messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
+    pub(crate) fn about(
+        self,
+        mesh: &str,
+        kinds: &[Kind],
+        messages: impl IntoIterator<Item = String>,
+    ) -> Vec<Warning> {
         let sources = || kinds.iter().map(|kind| (*kind, mesh.to_owned())).collect();
-        self.of_findings(messages.into_iter().map(|text| Finding { text, sources: sources() }))
+        self.of_findings(messages.into_iter().map(|text| Finding {
+            text,
+            sources: sources(),
+        }))
     }
 
     fn of_findings(self, findings: impl IntoIterator<Item = Finding>) -> Vec<Warning> {
-        findings.into_iter().map(|Finding { text, sources }| Warning { kind: self.clone(), message: text, sources }).collect()
+        findings
+            .into_iter()
+            .map(|Finding { text, sources }| Warning {
+                kind: self.clone(),
+                message: text,
+                sources,
+            })
+            .collect()
     }
 }
 
@@ -94,18 +133,30 @@ pub struct Warning {
 }
 
 impl Warning {
-    /// The warning for a user who `reads` only some kinds in some meshes. One about a reference is left out, or the user could probe for names.
-    /// Any other is replaced by a text that names no resource.
+    /// The warning for a user who `reads` only some kinds in some meshes. One about a reference is
+    /// left out, or the user could probe for names. Any other is replaced by a text that names no
+    /// resource.
     pub fn shown_to(self, reads: impl Fn(Kind, &str) -> bool) -> Option<Warning> {
         if self.sources.iter().all(|(kind, mesh)| reads(*kind, mesh)) {
             return Some(self);
         }
         let (kind, message) = match self.kind {
-            WarningKind::Idle(Idle::Overridden(_)) => (WarningKind::Idle(Idle::Overridden([].into())), "policies that you may not read override it"),
+            WarningKind::Idle(Idle::Overridden(_)) => (
+                WarningKind::Idle(Idle::Overridden([].into())),
+                "policies that you may not read override it",
+            ),
             WarningKind::NoEffect | WarningKind::Idle(_) => return None,
-            kind => (kind, "this write may conflict with resources that you may not read. Ask an administrator to run `ikadactl diff` on it"),
+            kind => (
+                kind,
+                "this write may conflict with resources that you may not read. Ask an \
+                 administrator to run `ikadactl diff` on it",
+            ),
         };
-        Some(Warning { kind, message: message.to_owned(), sources: Vec::new() })
+        Some(Warning {
+            kind,
+            message: message.to_owned(),
+            sources: Vec::new(),
+        })
     }
 
     /// Its text in the answer to a write of this kind.
@@ -120,9 +171,24 @@ impl Warning {
 
 /// What does not work about a stored resource now.
 pub fn stored_warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Warning> {
-    let settings = Settings { mode, ..Settings::default() };
-    let cx = Context { settings: &settings, world, ..Context::offline() };
-    Subject { cx, origin: Origin::Stored, resource, given: &resource.spec, body: None, after: None }.warnings()
+    let settings = Settings {
+        mode,
+        ..Settings::default()
+    };
+    let cx = Context {
+        settings: &settings,
+        world,
+        ..Context::offline()
+    };
+    Subject {
+        cx,
+        origin: Origin::Stored,
+        resource,
+        given: &resource.spec,
+        body: None,
+        after: None,
+    }
+    .warnings()
 }
 
 /// The resource that the warnings are about.
@@ -139,12 +205,28 @@ pub(crate) struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    pub(crate) fn of_write(cx: Context<'a>, request: &WriteRequest<'a>, resource: &'a Resource, after: Option<&'a World>) -> Self {
-        Subject { cx, origin: request.origin, resource, given: request.encoded.unwrap_or(&resource.spec), body: request.body, after }
+    pub(crate) fn of_write(
+        cx: Context<'a>,
+        request: &WriteRequest<'a>,
+        resource: &'a Resource,
+        after: Option<&'a World>,
+    ) -> Self {
+        Subject {
+            cx,
+            origin: request.origin,
+            resource,
+            given: request.encoded.unwrap_or(&resource.spec),
+            body: request.body,
+            after,
+        }
     }
 
     pub(crate) fn warnings(&self) -> Vec<Warning> {
-        table::WARNINGS.iter().filter(|(exempt, _)| !self.origin.is_in(*exempt)).flat_map(|(_, advice)| advice(self)).collect()
+        table::WARNINGS
+            .iter()
+            .filter(|(exempt, _)| !self.origin.is_in(*exempt))
+            .flat_map(|(_, advice)| advice(self))
+            .collect()
     }
 
     /// The world with the resources beside which this one will be stored.
@@ -152,27 +234,50 @@ impl<'a> Subject<'a> {
         self.after.unwrap_or(self.cx.world)
     }
 
-    /// The same with this one in it, if it is a MeshGateway. The world decides which of them a gateway follows.
+    /// The same with this one in it, if it is a MeshGateway. The world decides which of them a
+    /// gateway follows.
     fn world_with_gateway(&self) -> Cow<'a, World> {
-        let Resource { key, labels, spec, .. } = self.resource;
+        let Resource {
+            key, labels, spec, ..
+        } = self.resource;
         if key.kind != Kind::MeshGateway || self.after.is_some() || self.origin == Origin::Stored {
             return Cow::Borrowed(self.world());
         }
-        Cow::Owned(applied(self.cx.world, Op::Put(Put::new(key.clone(), Labels::clone(labels), spec.clone())), self.cx.now))
+        Cow::Owned(applied(
+            self.cx.world,
+            Op::Put(Put::new(key.clone(), Labels::clone(labels), spec.clone())),
+            self.cx.now,
+        ))
     }
 
     /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
     fn spec(&self) -> &'a Value {
-        if self.resource.spec == *self.given { self.given.value() } else { self.resource.spec.value() }
+        if self.resource.spec == *self.given {
+            self.given.value()
+        } else {
+            self.resource.spec.value()
+        }
     }
 }
 
 /// A copy of a world with one more operation applied.
 pub(crate) fn applied(world: &World, op: Op, time: Timestamp) -> World {
-    world.apply(EntryMeta { index: world.index() + 1, time }, &Command { id: uuid::Uuid::new_v4().into_bytes(), ops: vec![op] }).0
+    world
+        .apply(
+            EntryMeta {
+                index: world.index() + 1,
+                time,
+            },
+            &Command {
+                id: uuid::Uuid::new_v4().into_bytes(),
+                ops: vec![op],
+            },
+        )
+        .0
 }
 
-/// Kuma's warnings about deprecated fields and names. They need no other resource, so a webhook can show them to any tenant.
+/// Kuma's warnings about deprecated fields and names. They need no other resource, so a webhook can
+/// show them to any tenant.
 pub fn deprecations(key: &Key, labels: &Labels, spec: &Value) -> Vec<String> {
     decode::warnings(key.kind, &key.mesh, &key.name, labels, spec)
 }
@@ -182,7 +287,10 @@ pub(crate) fn deprecated(s: &Subject<'_>) -> Vec<Warning> {
 }
 
 pub(crate) fn ignored_fields(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::IgnoredField.of(s.body.into_iter().flat_map(|body| body.unheeded.iter().cloned()))
+    WarningKind::IgnoredField.of(s
+        .body
+        .into_iter()
+        .flat_map(|body| body.unheeded.iter().cloned()))
 }
 
 pub(crate) fn revocation_list(s: &Subject<'_>) -> Vec<Warning> {
@@ -191,7 +299,11 @@ pub(crate) fn revocation_list(s: &Subject<'_>) -> Vec<Warning> {
 }
 
 pub(crate) fn signing_key(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::SigningKey.of(signing_keys::warning(s.cx.settings.mode, &s.resource.key, s.spec()))
+    WarningKind::SigningKey.of(signing_keys::warning(
+        s.cx.settings.mode,
+        &s.resource.key,
+        s.spec(),
+    ))
 }
 
 pub(crate) fn frozen_zones(s: &Subject<'_>) -> Vec<Warning> {
@@ -206,10 +318,22 @@ pub(crate) fn of_frozen_zones(cx: Context<'_>, kind: Kind) -> Vec<Warning> {
         return Vec::new();
     }
     let frozen: Vec<&str> = ikada_zone_state::holds::frozen_zones(cx.world).collect();
-    let more = if frozen.len() > NAMED { format!(" and {} more", frozen.len() - NAMED) } else { String::new() };
-    let names = frozen.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
+    let more = if frozen.len() > NAMED {
+        format!(" and {} more", frozen.len() - NAMED)
+    } else {
+        String::new()
+    };
+    let names = frozen
+        .iter()
+        .take(NAMED)
+        .copied()
+        .collect::<Vec<_>>()
+        .join(", ");
     WarningKind::FrozenZones.of((!frozen.is_empty()).then(|| {
-        format!("frozen zones will not get this change: {names}{more}. The global has lost data; `ikadactl inspect zones` shows how to go on")
+        format!(
+            "frozen zones will not get this change: {names}{more}. The global has lost data; \
+             `ikadactl inspect zones` shows how to go on"
+        )
     }))
 }
 
@@ -222,23 +346,43 @@ pub(crate) fn mixed_permissions(s: &Subject<'_>) -> Vec<Warning> {
     WarningKind::MixedPermissions.about(
         s.resource.mesh(),
         &[Kind::MeshTrafficPermission],
-        is_permission.then(|| permission::with_other_form(s.world(), s.resource)).flatten(),
+        is_permission
+            .then(|| permission::with_other_form(s.world(), s.resource))
+            .flatten(),
     )
 }
 
 fn opa_conf(s: &Subject<'_>) -> Option<kinds::mesh_opa::Conf> {
-    opa::KINDS.contains(&s.resource.kind()).then(|| kinds::mesh_opa::Conf::of(s.resource.kind(), s.spec()))?
+    opa::KINDS
+        .contains(&s.resource.kind())
+        .then(|| kinds::mesh_opa::Conf::of(s.resource.kind(), s.spec()))?
 }
 
 pub(crate) fn opa_settings(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::UnusedField.of(opa_conf(s).into_iter().flat_map(|conf| opa::unused(s.world(), s.resource, &conf)))
+    WarningKind::UnusedField.of(opa_conf(s)
+        .into_iter()
+        .flat_map(|conf| opa::unused(s.world(), s.resource, &conf)))
 }
 
 pub(crate) fn opa_modules(s: &Subject<'_>) -> Vec<Warning> {
-    let (Some(conf), mesh) = (opa_conf(s), s.resource.mesh()) else { return Vec::new() };
-    let of_secrets = if conf.secrets().next().is_some() { &[Kind::Secret][..] } else { &[] };
-    let mut all = WarningKind::NoEffect.about(mesh, of_secrets, opa::of_modules(s.world(), s.resource, &conf));
-    all.extend(WarningKind::Conflict.about(mesh, &[Kind::Dataplane, Kind::MeshOPA], opa::of_proxies(s.world(), s.resource, &conf)));
+    let (Some(conf), mesh) = (opa_conf(s), s.resource.mesh()) else {
+        return Vec::new();
+    };
+    let of_secrets = if conf.secrets().next().is_some() {
+        &[Kind::Secret][..]
+    } else {
+        &[]
+    };
+    let mut all = WarningKind::NoEffect.about(
+        mesh,
+        of_secrets,
+        opa::of_modules(s.world(), s.resource, &conf),
+    );
+    all.extend(WarningKind::Conflict.about(
+        mesh,
+        &[Kind::Dataplane, Kind::MeshOPA],
+        opa::of_proxies(s.world(), s.resource, &conf),
+    ));
     all
 }
 
@@ -248,24 +392,48 @@ pub(crate) fn inert_kind(s: &Subject<'_>) -> Vec<Warning> {
 
 pub(crate) fn legacy_policy(s: &Subject<'_>) -> Vec<Warning> {
     let key = &s.resource.key;
-    // The first TrafficRoute of a mesh is recognized by a world that has none, but a batch has applied it already.
+    // The first TrafficRoute of a mesh is recognized by a world that has none, but a batch has
+    // applied it already.
     let is_new_route = key.kind == Kind::TrafficRoute && s.cx.world.get(key).is_none();
-    let without = s.after.filter(|_| is_new_route).map(|after| applied(after, Op::Delete { key: key.clone(), expect: Expect::Any }, s.cx.now));
+    let without = s.after.filter(|_| is_new_route).map(|after| {
+        applied(
+            after,
+            Op::Delete {
+                key: key.clone(),
+                expect: Expect::Any,
+            },
+            s.cx.now,
+        )
+    });
     // A caution quotes the name of another resource only of these kinds.
     let named: &[Kind] = match key.kind {
-        Kind::TrafficPermission | Kind::ExternalService | Kind::TrafficRoute => &[Kind::TrafficPermission, Kind::ExternalService],
+        Kind::TrafficPermission | Kind::ExternalService | Kind::TrafficRoute => {
+            &[Kind::TrafficPermission, Kind::ExternalService]
+        }
         Kind::Timeout => &[Kind::MeshTimeout],
         Kind::Retry => &[Kind::MeshRetry],
         Kind::HealthCheck => &[Kind::MeshHealthCheck],
         Kind::CircuitBreaker => &[Kind::MeshCircuitBreaker],
         _ => &[],
     };
-    WarningKind::LegacyPolicy.about(&key.mesh, named, legacy::cautions(without.as_ref().unwrap_or(s.world()), key, s.given))
+    WarningKind::LegacyPolicy.about(
+        &key.mesh,
+        named,
+        legacy::cautions(without.as_ref().unwrap_or(s.world()), key, s.given),
+    )
 }
 
 /// The kinds that a warning about the certificate in a resource of this kind may name.
 pub(crate) fn users_of(kind: Kind) -> &'static [Kind] {
-    if kind == Kind::Secret { &[Kind::MeshGateway, Kind::ExternalService, Kind::MeshExternalService] } else { &[] }
+    if kind == Kind::Secret {
+        &[
+            Kind::MeshGateway,
+            Kind::ExternalService,
+            Kind::MeshExternalService,
+        ]
+    } else {
+        &[]
+    }
 }
 
 pub(crate) fn certificates(s: &Subject<'_>) -> Vec<Warning> {
@@ -296,7 +464,9 @@ pub(crate) fn log_format(s: &Subject<'_>) -> Vec<Warning> {
 pub(crate) fn left_out_values(s: &Subject<'_>) -> Vec<Warning> {
     let mut rejected = Violations::new();
     envoy_rules::check(s.resource.kind(), s.given.value(), &mut rejected);
-    let message = |violation| format!("Ikada leaves out a value that Envoy rejects, and applies the rest: {violation}");
+    let message = |violation| {
+        format!("Ikada leaves out a value that Envoy rejects, and applies the rest: {violation}")
+    };
     WarningKind::EnvoyValue.of(rejected.into_vec().into_iter().map(message))
 }
 
@@ -304,37 +474,76 @@ pub(crate) fn patches(s: &Subject<'_>) -> Vec<Warning> {
     let PatchRemarks { warnings, cautions } = PatchRemarks::of(s.resource.kind(), s.given.value());
     // An incomplete patch is no difference from Kuma.
     let cautions = cautions.into_iter().filter(|_| s.origin != Origin::Import);
-    [WarningKind::IgnoredField.of(warnings), WarningKind::IncompletePatch.of(cautions)].concat()
+    [
+        WarningKind::IgnoredField.of(warnings),
+        WarningKind::IncompletePatch.of(cautions),
+    ]
+    .concat()
 }
 
 pub(crate) fn parts_without_effect(s: &Subject<'_>) -> Vec<Warning> {
     if !no_effect::is_checked(s.resource.kind()) {
         return Vec::new();
     }
-    WarningKind::NoEffect.of_findings(no_effect::warnings(&s.world_with_gateway(), s.cx.settings.mode, s.resource))
+    WarningKind::NoEffect.of_findings(no_effect::warnings(
+        &s.world_with_gateway(),
+        s.cx.settings.mode,
+        s.resource,
+    ))
 }
 
 pub(crate) fn conflicts(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::Conflict.of_findings(no_effect::conflicts(s.cx.world, &s.world_with_gateway(), s.cx.settings.mode, s.resource))
+    WarningKind::Conflict.of_findings(no_effect::conflicts(
+        s.cx.world,
+        &s.world_with_gateway(),
+        s.cx.settings.mode,
+        s.resource,
+    ))
 }
 
 pub(crate) fn idle_policy(s: &Subject<'_>) -> Vec<Warning> {
     /// The most stronger policies that the warning names.
     const NAMED: usize = 5;
-    let Some(reason) = s.resource.kind().is_target_ref_policy().then(|| idle(s.world(), s.resource)).flatten() else { return Vec::new() };
+    let Some(reason) = s
+        .resource
+        .kind()
+        .is_target_ref_policy()
+        .then(|| idle(s.world(), s.resource))
+        .flatten()
+    else {
+        return Vec::new();
+    };
     let message = match &reason {
-        Idle::SelectsNobody => "its targetRef selects no proxy that this control plane knows".to_owned(),
-        Idle::NoDestination => "its `to` items name no service, port or route that this control plane knows".to_owned(),
+        Idle::SelectsNobody => {
+            "its targetRef selects no proxy that this control plane knows".to_owned()
+        }
+        Idle::NoDestination => {
+            "its `to` items name no service, port or route that this control plane knows".to_owned()
+        }
         Idle::NoMtls => "its mesh has neither mtls nor a MeshIdentity".to_owned(),
         Idle::Overridden(by) => {
             let more = (by.len() > NAMED).then(|| format!("{} more", by.len() - NAMED));
-            let names = by.iter().take(NAMED).cloned().chain(more).collect::<Vec<_>>().join(", ");
-            format!("each of its fields is overridden by {names} (the narrower target wins, then the name that sorts first)")
+            let names = by
+                .iter()
+                .take(NAMED)
+                .cloned()
+                .chain(more)
+                .collect::<Vec<_>>()
+                .join(", ");
+            format!(
+                "each of its fields is overridden by {names} (the narrower target wins, then the \
+                 name that sorts first)"
+            )
         }
     };
     let kinds: &[Kind] = match &reason {
         Idle::SelectsNobody => &[Kind::Dataplane],
-        Idle::NoDestination => &[Kind::Dataplane, Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService],
+        Idle::NoDestination => &[
+            Kind::Dataplane,
+            Kind::MeshService,
+            Kind::MeshExternalService,
+            Kind::MeshMultiZoneService,
+        ],
         Idle::NoMtls => &[],
         Idle::Overridden(_) => &[s.resource.kind()],
     };

@@ -1,7 +1,9 @@
-//! Runs a generation within its budget (see [`ikada_policy::budget`]), prices Envoy's messages, and names the policies that are too expensive.
+//! Runs a generation within its budget (see [`ikada_policy::budget`]), prices Envoy's messages, and
+//! names the policies that are too expensive.
 //!
-//! The functions that every generator builds with charge the budget themselves: reading a conf, packing and encoding a message, and creating
-//! a cluster, listener, route, filter or endpoint. A generator charges explicitly only where it copies a message or loops over two lists.
+//! The functions that every generator builds with charge the budget themselves: reading a conf,
+//! packing and encoding a message, and creating a cluster, listener, route, filter or endpoint. A
+//! generator charges explicitly only where it copies a message or loops over two lists.
 
 use crate::{
     context::{GenerateError, Generated, ProxyContext},
@@ -18,7 +20,8 @@ use std::cmp::Reverse;
 
 /// A message takes about this many times its encoded size while it is typed.
 const TYPED: usize = 8;
-/// A finished configuration is copied again on its way to the proxy, and is kept while the proxy is connected.
+/// A finished configuration is copied again on its way to the proxy, and is kept while the proxy is
+/// connected.
 const COPIES: usize = 3;
 /// How many policies of one kind an error names.
 const NAMED: usize = 3;
@@ -35,7 +38,13 @@ pub(crate) fn copy_packed<M: Message>(message: &M) {
 
 /// Charges a copy of a filter chain.
 pub(crate) fn copy_chain(chain: &Chain) {
-    budget::bytes(size_of::<Chain>() + chain.transport_socket.as_ref().map_or(0, Message::encoded_len));
+    budget::bytes(
+        size_of::<Chain>()
+            + chain
+                .transport_socket
+                .as_ref()
+                .map_or(0, Message::encoded_len),
+    );
     for filter in &chain.filters {
         match filter {
             NetworkFilter::Hcm(hcm) => {
@@ -59,23 +68,47 @@ pub(crate) fn deliver(resources: &[Generated]) {
 }
 
 /// Does part or all of a generation within the budget of the proxy.
-pub(crate) fn within<T>(context: &ProxyContext<'_>, work: impl FnOnce() -> Result<T, GenerateError>) -> Result<T, GenerateError> {
+pub(crate) fn within<T>(
+    context: &ProxyContext<'_>,
+    work: impl FnOnce() -> Result<T, GenerateError>,
+) -> Result<T, GenerateError> {
     budget::run(context.settings.budget, work).unwrap_or_else(|Exceeded { limit, kinds }| {
-        Err(GenerateError::OverBudget { limit, policies: kinds.into_iter().flat_map(|kind| largest(context, kind)).collect() })
+        Err(GenerateError::OverBudget {
+            limit,
+            policies: kinds
+                .into_iter()
+                .flat_map(|kind| largest(context, kind))
+                .collect(),
+        })
     })
 }
 
-/// The largest policies of a kind that apply to the proxy. Merged confs do not tell which policy a part came from, so size decides.
+/// The largest policies of a kind that apply to the proxy. Merged confs do not tell which policy a
+/// part came from, so size decides.
 fn largest(context: &ProxyContext<'_>, kind: Kind) -> Vec<String> {
     let (world, proxy) = (context.world, context.dataplane);
     let mut all: Vec<&Resource> = if proxy.kind() == Kind::Dataplane {
-        let applies = |policy: &&Resource| !kind.is_target_ref_policy() || !selection(world, proxy, policy).is_empty();
-        world.list_in(kind, proxy.mesh()).map(|policy| &**policy).filter(applies).collect()
+        let applies = |policy: &&Resource| {
+            !kind.is_target_ref_policy() || !selection(world, proxy, policy).is_empty()
+        };
+        world
+            .list_in(kind, proxy.mesh())
+            .map(|policy| &**policy)
+            .filter(applies)
+            .collect()
     } else {
         world.list(kind).map(|policy| &**policy).collect()
     };
     all.retain(|policy| context.include_shadow || !is_shadow(policy));
     all.sort_by_key(|policy| Reverse(policy.spec.text().len()));
-    let more = all.len().checked_sub(NAMED).filter(|more| *more > 0).map(|more| format!("{more} more of kind {kind}"));
-    all.iter().take(NAMED).map(|policy| policy.key.to_string()).chain(more).collect()
+    let more = all
+        .len()
+        .checked_sub(NAMED)
+        .filter(|more| *more > 0)
+        .map(|more| format!("{more} more of kind {kind}"));
+    all.iter()
+        .take(NAMED)
+        .map(|policy| policy.key.to_string())
+        .chain(more)
+        .collect()
 }

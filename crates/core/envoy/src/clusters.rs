@@ -1,4 +1,5 @@
-//! The cluster of a destination with its endpoints, as policies shape them. Proxies that see a destination alike share both.
+//! The cluster of a destination with its endpoints, as policies shape them. Proxies that see a
+//! destination alike share both.
 
 use crate::{
     context::{Generated, type_urls},
@@ -62,7 +63,8 @@ impl Remembered for ClusterKey {
     }
 }
 
-/// Adds the cluster of a destination, unless its name is `taken`. `assigned` learns what its endpoints are made from.
+/// Adds the cluster of a destination, unless its name is `taken`. `assigned` learns what its
+/// endpoints are made from.
 pub(crate) fn add(
     mesh_view: &MeshView<'_>,
     set: &mut ResourceSet,
@@ -77,7 +79,11 @@ pub(crate) fn add(
     set.uses_mesh_secrets |= c.uses_mesh_secrets;
     let spread = said.spread(mesh_view, &c.destination).map(Arc::new);
     let (endpoints, trace) = endpoints(mesh_view, &c.destination, spread.clone())?;
-    assigned.push(Made { destination: c.destination.clone(), spread, trace });
+    assigned.push(Made {
+        destination: c.destination.clone(),
+        spread,
+        trace,
+    });
     set.add_endpoints(endpoints);
     Ok(())
 }
@@ -102,19 +108,28 @@ fn cluster(
         membership: mesh_view.membership.clone(),
     };
     let make = |mesh_view: &MeshView<'_>| {
-        let servers = legacy.map_or_else(|| destination.direct_servers(mesh_view), LegacyCluster::servers);
-        let of_legacy = (!servers.is_empty()).then(|| direct(mesh_view, said, destination, &servers));
-        let item = of_legacy.or_else(|| destination.direct_service_cluster(mesh_view, &said.client.caller));
+        let servers = legacy.map_or_else(
+            || destination.direct_servers(mesh_view),
+            LegacyCluster::servers,
+        );
+        let of_legacy =
+            (!servers.is_empty()).then(|| direct(mesh_view, said, destination, &servers));
+        let item = of_legacy
+            .or_else(|| destination.direct_service_cluster(mesh_view, &said.client.caller));
         let is_direct = item.is_some();
         let mut item = item.unwrap_or_else(|| in_mesh(mesh_view, said, destination));
         let uses_mesh_secrets = item.cluster.transport_socket.is_some();
-        legacy.into_iter().for_each(|legacy| legacy.edit(&mut item, destination.protocol));
-        // As in Kuma, the policies of the client's mesh do not shape the cluster of a cross-mesh gateway.
+        legacy
+            .into_iter()
+            .for_each(|legacy| legacy.edit(&mut item, destination.protocol));
+        // As in Kuma, the policies of the client's mesh do not shape the cluster of a cross-mesh
+        // gateway.
         match destination.named_mesh() {
             Some(_) => item.track(),
             None => policies::edit_cluster(mesh_view, &mut item, destination, &effective, &client),
         }
-        // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no HTTP timeouts without one.
+        // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no
+        // HTTP timeouts without one.
         if destination.is_only_in_other_zones(mesh_view) {
             policies::omit_default_http_timeouts(&mut item);
         }
@@ -123,27 +138,52 @@ fn cluster(
             renew_connections(mesh_view, destination, &mut item);
         }
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
-        Ok(EncodedCluster { destination: destination.clone(), cluster, uses_mesh_secrets, is_direct })
+        Ok(EncodedCluster {
+            destination: destination.clone(),
+            cluster,
+            uses_mesh_secrets,
+            is_direct,
+        })
     };
     mesh_view.remembered(key, |mesh_view| budget::temporary(|| make(mesh_view)))
 }
 
 /// A cluster of ExternalServices that the proxy calls itself. It contains its endpoints.
-fn direct(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<Destination>, servers: &[&Arc<Resource>]) -> ClusterItem {
-    let mut item = external::direct_cluster(mesh_view, &said.client.caller, &destination.cluster, destination.protocol, servers);
+fn direct(
+    mesh_view: &MeshView<'_>,
+    said: &OutboundPolicies,
+    destination: &Arc<Destination>,
+    servers: &[&Arc<Resource>],
+) -> ClusterItem {
+    let mut item = external::direct_cluster(
+        mesh_view,
+        &said.client.caller,
+        &destination.cluster,
+        destination.protocol,
+        servers,
+    );
     if let Some(spread) = said.spread(mesh_view, destination) {
-        item.cluster.load_assignment = item.cluster.load_assignment.take().map(|endpoints| spread.arrange(endpoints));
+        item.cluster.load_assignment = item
+            .cluster
+            .load_assignment
+            .take()
+            .map(|endpoints| spread.arrange(endpoints));
     }
     item
 }
 
 /// A cluster of other proxies, whose endpoints are a resource of their own.
-fn in_mesh(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Destination) -> ClusterItem {
+fn in_mesh(
+    mesh_view: &MeshView<'_>,
+    said: &OutboundPolicies,
+    destination: &Destination,
+) -> ClusterItem {
     let mut item = eds(&destination.cluster);
     if destination.is_external(mesh_view) {
         item.speak_as(destination.protocol);
     } else {
-        // Sidecars speak HTTP/2 to each other whatever the application's protocol; TCP traffic does not look at the option.
+        // Sidecars speak HTTP/2 to each other whatever the application's protocol; TCP traffic does
+        // not look at the option.
         item.speak(HttpVersion::Two);
     }
     if destination.has_way_around(mesh_view) {
@@ -158,20 +198,39 @@ fn in_mesh(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Dest
 /// A cluster whose endpoints come over ADS.
 pub(crate) fn eds(name: &str) -> ClusterItem {
     let mut item = ClusterItem::new(name, DiscoveryType::Eds, ProxyPart::System);
-    item.cluster.eds_cluster_config = Some(EdsClusterConfig { eds_config: Some(ads()), ..Default::default() });
+    item.cluster.eds_cluster_config = Some(EdsClusterConfig {
+        eds_config: Some(ads()),
+        ..Default::default()
+    });
     item
 }
 
 /// Makes a cluster speak mTLS to a destination.
-pub(crate) fn secure(mesh_view: &MeshView<'_>, item: &mut ClusterItem, destination: &Destination, limits: &Limits) {
+pub(crate) fn secure(
+    mesh_view: &MeshView<'_>,
+    item: &mut ClusterItem,
+    destination: &Destination,
+    limits: &Limits,
+) {
     let servers = destination.servers(mesh_view);
-    let across = destination.other_mesh(mesh_view).map(|mesh| mesh_view.membership.trusting(mesh_view.naming.ca_secret(mesh)));
+    let across = destination.other_mesh(mesh_view).map(|mesh| {
+        mesh_view
+            .membership
+            .trusting(mesh_view.naming.ca_secret(mesh))
+    });
     let socket = |sni: &str| {
-        let mut socket = tls::upstream(across.as_ref().unwrap_or(mesh_view.membership), &servers, sni);
+        let mut socket = tls::upstream(
+            across.as_ref().unwrap_or(mesh_view.membership),
+            &servers,
+            sni,
+        );
         limits.apply(&mut socket);
         socket
     };
     item.cluster.transport_socket = Some(socket(&destination.sni(mesh_view)));
-    item.cluster.transport_socket_matches =
-        destination.older_snis(mesh_view).into_iter().map(|(zone, sni)| tls::for_zone(zone, socket(&sni))).collect();
+    item.cluster.transport_socket_matches = destination
+        .older_snis(mesh_view)
+        .into_iter()
+        .map(|(zone, sni)| tls::for_zone(zone, socket(&sni)))
+        .collect();
 }

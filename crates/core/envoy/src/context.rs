@@ -54,23 +54,27 @@ pub struct Settings {
     pub zone: String,
     /// `ipam.knownInternalCIDRs`, each `address/length`.
     pub known_internal_cidrs: Vec<String>,
-    /// Fallback for the readiness port when the proxy sent none (`bootstrapServer.params.readinessPort`); 0 = no fallback, which is an error
-    /// of generation.
+    /// Fallback for the readiness port when the proxy sent none
+    /// (`bootstrapServer.params.readinessPort`); 0 = no fallback, which is an error of generation.
     pub readiness_port: u32,
-    /// DNS names in addresses of dataplanes → IP, as the control plane resolved them. A name that is not here is unresolvable: such an
-    /// instance is left out of endpoints.
+    /// DNS names in addresses of dataplanes → IP, as the control plane resolved them. A name that
+    /// is not here is unresolvable: such an instance is left out of endpoints.
     pub hosts: Arc<BTreeMap<String, String>>,
     /// `dnsServer.domain`: suffix of the names of legacy services.
     pub dns_domain: String,
-    /// `dnsServer.serviceVipPort`: port of the outbounds of legacy services under transparent proxying.
+    /// `dnsServer.serviceVipPort`: port of the outbounds of legacy services under transparent
+    /// proxying.
     pub service_vip_port: u32,
-    /// `runtime.universal.spire.socketPath`: where the SPIRE agent listens that proxies do not say more about.
+    /// `runtime.universal.spire.socketPath`: where the SPIRE agent listens that proxies do not say
+    /// more about.
     pub spire_socket: String,
     /// `xdsServer.generationBudget`: how much generating one proxy may take.
     pub budget: Limits,
-    /// Ports on which a control plane trusts local callers. A sidecar that forwards to one of them never uses a local source address.
+    /// Ports on which a control plane trusts local callers. A sidecar that forwards to one of them
+    /// never uses a local source address.
     pub control_plane_ports: Vec<u32>,
-    /// `experimental.autoReachableServices`: a transparent proxy without lists gets only the services that it may be allowed to call.
+    /// `experimental.autoReachableServices`: a transparent proxy without lists gets only the
+    /// services that it may be allowed to call.
     pub auto_reachable_services: bool,
     /// The ranges from which services get their virtual IPs, each `address/length`.
     pub virtual_ip_pools: Vec<String>,
@@ -81,7 +85,10 @@ pub struct Settings {
 impl Settings {
     /// Nothing differs, but perhaps what names were resolved to.
     pub(crate) fn same_but_hosts(&self, other: &Settings) -> bool {
-        Settings { hosts: other.hosts.clone(), ..self.clone() } == *other
+        Settings {
+            hosts: other.hosts.clone(),
+            ..self.clone()
+        } == *other
     }
 }
 
@@ -157,24 +164,45 @@ pub struct TransparentProxyMetadata {
 }
 
 impl ProxyMetadata {
-    /// From the node metadata as JSON. Unknown keys are ignored, wrong types count as absent: a proxy must not be able to break its stream
-    /// by odd metadata.
+    /// From the node metadata as JSON. Unknown keys are ignored, wrong types count as absent: a
+    /// proxy must not be able to break its stream by odd metadata.
     pub fn from_json(v: &Value) -> Self {
-        let text = |k: &str| v.get(k).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let text = |k: &str| {
+            v.get(k)
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .to_owned()
+        };
         // Ports travel as text; numbers are accepted too.
         let number = |v: Option<&Value>| match v {
             Some(Value::String(s)) => s.parse().unwrap_or(0),
             // A protobuf Struct has only doubles.
-            Some(Value::Number(n)) => n.as_f64().filter(|f| (0.0..=65535.0).contains(f)).map_or(0, |f| f as u32),
+            Some(Value::Number(n)) => n
+                .as_f64()
+                .filter(|f| (0.0..=65535.0).contains(f))
+                .map_or(0, |f| f as u32),
             _ => 0u32,
         };
         let port = |k: &str| number(v.get(k));
         let redirect = |tp: &Value, which: &str, default: u32| {
-            let Some(r) = tp.pointer(&format!("/redirect/{which}")) else { return default };
-            if r.get("enabled").and_then(Value::as_bool) == Some(false) { 0 } else { r.get("port").map_or(default, |p| number(Some(p))) }
+            let Some(r) = tp.pointer(&format!("/redirect/{which}")) else {
+                return default;
+            };
+            if r.get("enabled").and_then(Value::as_bool) == Some(false) {
+                0
+            } else {
+                r.get("port").map_or(default, |p| number(Some(p)))
+            }
         };
         ProxyMetadata {
-            features: v.get("features").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect(),
+            features: v
+                .get("features")
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
             admin_port: port("dataplane.admin.port"),
             admin_address: text("dataplane.admin.address"),
             admin_socket_path: text("dataplane.admin.socketPath"),
@@ -186,13 +214,26 @@ impl ProxyMetadata {
             system_ca: text("systemCaPath"),
             metrics_cert: text("metricsCertPath"),
             metrics_key: text("metricsKeyPath"),
-            ipv6_enabled: v.get("ipv6Enabled").and_then(Value::as_bool).unwrap_or(true),
-            transparent_proxy: v.get("transparentProxy").filter(|t| t.is_object()).map(|tp| TransparentProxyMetadata {
-                ip_family_mode: tp.get("ipFamilyMode").and_then(Value::as_str).unwrap_or("dualstack").to_owned(),
-                inbound_port: redirect(tp, "inbound", 15006),
-                outbound_port: redirect(tp, "outbound", 15001),
-            }),
-            dataplane_resource: v.get("dataplane.resource").and_then(Value::as_str).map(str::to_owned),
+            ipv6_enabled: v
+                .get("ipv6Enabled")
+                .and_then(Value::as_bool)
+                .unwrap_or(true),
+            transparent_proxy: v
+                .get("transparentProxy")
+                .filter(|t| t.is_object())
+                .map(|tp| TransparentProxyMetadata {
+                    ip_family_mode: tp
+                        .get("ipFamilyMode")
+                        .and_then(Value::as_str)
+                        .unwrap_or("dualstack")
+                        .to_owned(),
+                    inbound_port: redirect(tp, "inbound", 15006),
+                    outbound_port: redirect(tp, "outbound", 15001),
+                }),
+            dataplane_resource: v
+                .get("dataplane.resource")
+                .and_then(Value::as_str)
+                .map(str::to_owned),
             version: v.get("version").cloned().unwrap_or(Value::Null),
             otel_env: v.get("otelEnvInventory").cloned().unwrap_or(Value::Null),
             dynamic: v.get("dynamicMetadata").cloned().unwrap_or(Value::Null),
@@ -200,7 +241,10 @@ impl ProxyMetadata {
     }
     /// What the proxy is for; it says so in the same metadata.
     pub fn proxy_kind(v: &Value) -> Result<ProxyKind, UnknownProxyKind> {
-        v.get("dataplane.proxyType").and_then(Value::as_str).unwrap_or_default().parse()
+        v.get("dataplane.proxyType")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .parse()
     }
     /// A feature flag was sent.
     pub fn has_feature(&self, name: &str) -> bool {
@@ -208,7 +252,8 @@ impl ProxyMetadata {
     }
 }
 
-/// Certificates and keys, PEM. Missing ones that the configuration refers to are an error of generation.
+/// Certificates and keys, PEM. Missing ones that the configuration refers to are an error of
+/// generation.
 #[derive(Clone, Default)]
 pub struct ProxySecrets {
     /// Own identity: certificate chain and private key.
@@ -223,12 +268,14 @@ pub struct ProxySecrets {
     pub unbound: bool,
     /// The configuration is for people: certificates and keys of external services are left out.
     pub redacted: bool,
-    /// For a ZoneEgress, its identity and the CA in each mesh. For a Dataplane, the CAs that cross-mesh traffic may need.
+    /// For a ZoneEgress, its identity and the CA in each mesh. For a Dataplane, the CAs that
+    /// cross-mesh traffic may need.
     pub meshes: BTreeMap<String, ProxySecrets>,
 }
 
 impl ProxySecrets {
-    /// What inspection shows instead of secrets: `CERT`, `KEY`, `CA`, and nothing for the admin listener.
+    /// What inspection shows instead of secrets: `CERT`, `KEY`, `CA`, and nothing for the admin
+    /// listener.
     pub fn dummy() -> Self {
         let pair = || Some(("CERT".to_owned(), "KEY".to_owned()));
         ProxySecrets {
@@ -287,7 +334,8 @@ pub enum GenerateError {
     OverBudget {
         /// What ran out.
         limit: Limit,
-        /// The policies that spent most of the budget. Empty if the proxy reaches too much of the mesh.
+        /// The policies that spent most of the budget. Empty if the proxy reaches too much of the
+        /// mesh.
         policies: Vec<String>,
     },
     /// A secret that the configuration refers to is not there (yet).
@@ -307,14 +355,22 @@ pub enum GenerateError {
 
 fn advice(policies: &[String]) -> String {
     match policies {
-        [] => "; reduce the services that the proxy reaches (reachableBackends), or raise xdsServer.generationBudget".to_owned(),
-        _ => format!(", mostly for {}; shorten the lists there, or select fewer proxies", policies.join(", ")),
+        [] => "; reduce the services that the proxy reaches (reachableBackends), or raise \
+               xdsServer.generationBudget"
+            .to_owned(),
+        _ => format!(
+            ", mostly for {}; shorten the lists there, or select fewer proxies",
+            policies.join(", ")
+        ),
     }
 }
 
 impl GenerateError {
     /// A stored resource does not have the form of its kind.
     pub(crate) fn unreadable(resource: &Resource) -> GenerateError {
-        GenerateError::Invalid { resource: resource.key.to_string(), message: "its spec cannot be read".into() }
+        GenerateError::Invalid {
+            resource: resource.key.to_string(),
+            message: "its spec cannot be read".into(),
+        }
     }
 }

@@ -1,7 +1,8 @@
-//! The configuration dump of an Envoy. Envoy hides private keys in it, but not the token with which it speaks to its control plane.
+//! The configuration dump of an Envoy. Envoy hides private keys in it, but not the token with which
+//! it speaks to its control plane.
 //!
-//! Whoever runs a proxy decides what its dump holds, and a tree of small objects takes a hundred times its text. The dump is therefore
-//! copied value by value, and never parsed as a whole.
+//! Whoever runs a proxy decides what its dump holds, and a tree of small objects takes a hundred
+//! times its text. The dump is therefore copied value by value, and never parsed as a whole.
 
 use ikada_model::hidden::{self, Position};
 use serde::{
@@ -11,25 +12,41 @@ use serde::{
 use std::fmt;
 
 const REDACTED: &str = "[redacted]";
-/// Headers whose values are credentials, in a gRPC service's initial metadata or wherever a patch adds them.
-const CREDENTIAL_HEADERS: [&str; 4] = ["authorization", "proxy-authorization", "cookie", "x-api-key"];
+/// Headers whose values are credentials, in a gRPC service's initial metadata or wherever a patch
+/// adds them.
+const CREDENTIAL_HEADERS: [&str; 4] = [
+    "authorization",
+    "proxy-authorization",
+    "cookie",
+    "x-api-key",
+];
 /// A longer string is not searched for keys, which may take parsing it. It is left out.
 const MAX_STRING: usize = 1 << 20;
 
-/// Takes credentials out of a dump, and keys from where Envoy does not expect them, such as a script of a MeshProxyPatch.
+/// Takes credentials out of a dump, and keys from where Envoy does not expect them, such as a
+/// script of a MeshProxyPatch.
 ///
 /// # Errors
 /// The dump is not JSON, or the result would be much larger than the dump.
 pub fn redact(dump: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     let limit = dump.len() + dump.len() / 4 + 4096;
-    let (mut out, mut reader) = (Vec::with_capacity(limit), serde_json::Deserializer::from_slice(dump));
-    Copier { out: &mut out, limit, position: Position::default() }.deserialize(&mut reader)?;
+    let (mut out, mut reader) = (
+        Vec::with_capacity(limit),
+        serde_json::Deserializer::from_slice(dump),
+    );
+    Copier {
+        out: &mut out,
+        limit,
+        position: Position::default(),
+    }
+    .deserialize(&mut reader)?;
     reader.end()?;
     out.shrink_to_fit();
     Ok(out)
 }
 
-/// Copies one value to the output. It yields whether the value is the name of a header that holds a credential.
+/// Copies one value to the output. It yields whether the value is the name of a header that holds a
+/// credential.
 struct Copier<'a> {
     out: &'a mut Vec<u8>,
     limit: usize,
@@ -38,14 +55,20 @@ struct Copier<'a> {
 
 impl Copier<'_> {
     fn at(&mut self, position: Position) -> Copier<'_> {
-        Copier { out: self.out, limit: self.limit, position }
+        Copier {
+            out: self.out,
+            limit: self.limit,
+            position,
+        }
     }
 
     fn write<E: de::Error>(&mut self, value: impl Serialize) -> Result<bool, E> {
         if self.out.len() > self.limit {
             return Err(E::custom("it grows too much when its secrets are replaced"));
         }
-        serde_json::to_writer(&mut *self.out, &value).map(|()| false).map_err(E::custom)
+        serde_json::to_writer(&mut *self.out, &value)
+            .map(|()| false)
+            .map_err(E::custom)
     }
 
     /// Ends an object or a list, in which every item is followed by a comma.
@@ -91,7 +114,11 @@ impl<'de> Visitor<'de> for Copier<'_> {
         }
         match self.position.secret_form(text) {
             Some(form) => self.write(hidden::write(REDACTED, form)),
-            None => self.write(text).map(|_| CREDENTIAL_HEADERS.iter().any(|name| name.eq_ignore_ascii_case(text))),
+            None => self.write(text).map(|_| {
+                CREDENTIAL_HEADERS
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(text))
+            }),
         }
     }
 
@@ -121,7 +148,8 @@ impl<'de> Visitor<'de> for Copier<'_> {
             self.out.push(b',');
         }
         if let Some(value) = value.filter(|_| is_credential) {
-            self.out.splice(value, format!("\"{REDACTED}\"").into_bytes());
+            self.out
+                .splice(value, format!("\"{REDACTED}\"").into_bytes());
         }
         self.close(b'}');
         Ok(false)
@@ -136,14 +164,36 @@ mod tests {
     #[test]
     fn credentials_and_keys_go_and_nothing_else() {
         let dump = |secret: &str| {
-            let service = json!({"initial_metadata": [7, {"key": "Authorization", "value": secret}, {"key": "team", "value": "a"}]});
-            let route =
-                json!({"request_headers_to_add": [{"header": {"key": "x-api-key", "value": secret}}], "weight": -0.5, "on": true, "none": null});
-            json!({"configs": [{"grpc_services": [{}, [], service]}, route, {"private_key": {"inline_string": secret}, "name": "a \"b\",\n"}]})
+            let service = json!({
+                "initial_metadata": [
+                    7,
+                    {"key": "Authorization", "value": secret},
+                    {"key": "team", "value": "a"},
+                ],
+            });
+            let route = json!({
+                "request_headers_to_add": [{"header": {"key": "x-api-key", "value": secret}}],
+                "weight": -0.5,
+                "on": true,
+                "none": null,
+            });
+            json!({
+                "configs": [
+                    {"grpc_services": [{}, [], service]},
+                    route,
+                    {"private_key": {"inline_string": secret}, "name": "a \"b\",\n"},
+                ],
+            })
         };
         let shown = redact(format!("{:#}", dump("a.b.c")).as_bytes()).unwrap();
-        assert_eq!(serde_json::from_slice::<Value>(&shown).unwrap(), dump(REDACTED));
-        assert_eq!(redact(br#"{"value": "a.b.c", "key": "cookie"}"#).unwrap(), br#"{"value":"[redacted]","key":"cookie"}"#);
+        assert_eq!(
+            serde_json::from_slice::<Value>(&shown).unwrap(),
+            dump(REDACTED)
+        );
+        assert_eq!(
+            redact(br#"{"value": "a.b.c", "key": "cookie"}"#).unwrap(),
+            br#"{"value":"[redacted]","key":"cookie"}"#
+        );
     }
 
     #[test]

@@ -27,15 +27,27 @@ pub fn generate(context: &ProxyContext<'_>) -> Result<Vec<Generated>, GenerateEr
 }
 
 /// [`generate`] for one of many proxies, see [`Memo`]. The result is the same.
-pub fn generate_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Vec<Generated>, GenerateError> {
+pub fn generate_shared(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+) -> Result<Vec<Generated>, GenerateError> {
     generate_traced(context, memo).resources
 }
 
 /// The first step of [`generate_shared`] alone: what policies say about the proxy.
 pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, GenerateError> {
     let own_mesh = MeshOfProxy::of(context)?;
-    let options = MatchOptions { include_shadow: context.include_shadow, ..Default::default() };
-    budget::within(context, || Ok(matching::matched(&view(context, memo, &own_mesh)?.mesh_view, context.dataplane, &options)))
+    let options = MatchOptions {
+        include_shadow: context.include_shadow,
+        ..Default::default()
+    };
+    budget::within(context, || {
+        Ok(matching::matched(
+            &view(context, memo, &own_mesh)?.mesh_view,
+            context.dataplane,
+            &options,
+        ))
+    })
 }
 
 /// Does some work with the view of a Dataplane, within the budget of a generation.
@@ -54,7 +66,8 @@ pub struct Generation {
     pub resources: Result<Vec<Generated>, GenerateError>,
     /// What it depended on: as long as nothing of that changes, another generation gives the same.
     pub reach: Reach,
-    /// To make only those anew that a change of other Dataplanes changes. `None` where more may change with them.
+    /// To make only those anew that a change of other Dataplanes changes. `None` where more may
+    /// change with them.
     pub assignments: Option<Assignments>,
     /// What waits for a first use, if the proxy has asked for that.
     pub first_use: Option<FirstUse>,
@@ -64,10 +77,25 @@ pub struct Generation {
 pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
         // What concerns a zone proxy follows from its type.
-        let resources = budget::within(context, || zone_proxy::generate::generate(context, memo, role).inspect(|all| budget::deliver(all)));
-        return Generation { resources, reach: Reach::default(), assignments: None, first_use: None };
+        let resources = budget::within(context, || {
+            zone_proxy::generate::generate(context, memo, role).inspect(|all| budget::deliver(all))
+        });
+        return Generation {
+            resources,
+            reach: Reach::default(),
+            assignments: None,
+            first_use: None,
+        };
     }
-    let failed = |e| Generation { resources: Err(e), reach: Reach { unknown: true, ..Reach::default() }, assignments: None, first_use: None };
+    let failed = |e| Generation {
+        resources: Err(e),
+        reach: Reach {
+            unknown: true,
+            ..Reach::default()
+        },
+        assignments: None,
+        first_use: None,
+    };
     let own_mesh = match MeshOfProxy::of(context) {
         Ok(own_mesh) => own_mesh,
         Err(e) => return failed(e),
@@ -77,15 +105,27 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
         Err(e) => return failed(e),
     };
     let (mut protocols, mut assigned, mut first_use) = (None, None, None);
-    let resources =
-        budget::within(context, || sidecar::generate(&proxy, &mut protocols, &mut assigned, &mut first_use).inspect(|all| budget::deliver(all)));
+    let resources = budget::within(context, || {
+        sidecar::generate(&proxy, &mut protocols, &mut assigned, &mut first_use)
+            .inspect(|all| budget::deliver(all))
+    });
     let others = proxy.world.on_dataplanes().filter(|_| resources.is_ok());
-    protocols.iter().chain(&assigned).for_each(|made| proxy.world.note_all(made.trace.clone()));
+    protocols
+        .iter()
+        .chain(&assigned)
+        .for_each(|made| proxy.world.note_all(made.trace.clone()));
     let reach = proxy.world.reach(resources.is_err());
-    Generation { resources, reach, assignments: others.and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))), first_use }
+    Generation {
+        resources,
+        reach,
+        assignments: others
+            .and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))),
+        first_use,
+    }
 }
 
-/// What the generators make before any policy: admin, transparent proxying, DNS and inbounds; no outbounds and no secrets.
+/// What the generators make before any policy: admin, transparent proxying, DNS and inbounds; no
+/// outbounds and no secrets.
 pub fn generate_base(context: &ProxyContext<'_>) -> Result<Vec<Generated>, GenerateError> {
     let memo = Memo::default();
     let own_mesh = MeshOfProxy::of(context)?;
@@ -103,27 +143,74 @@ struct MeshOfProxy<'a> {
 impl<'a> MeshOfProxy<'a> {
     fn of(context: &ProxyContext<'a>) -> Result<MeshOfProxy<'a>, GenerateError> {
         let name = context.dataplane.mesh();
-        let stored = context.world.mesh(name).ok_or_else(|| GenerateError::NoMesh(name.to_owned()))?;
-        let mesh = stored.view::<Mesh>().ok_or_else(|| GenerateError::unreadable(stored))?;
+        let stored = context
+            .world
+            .mesh(name)
+            .ok_or_else(|| GenerateError::NoMesh(name.to_owned()))?;
+        let mesh = stored
+            .view::<Mesh>()
+            .ok_or_else(|| GenerateError::unreadable(stored))?;
         // Without the backend the listeners would be open.
-        if let Some(mtls) = mesh.mtls.as_ref().filter(|m| !m.enabled_backend.is_empty() && mesh.enabled_backend().is_none()) {
-            let message = format!("mtls.enabledBackend {:?} is none of mtls.backends", mtls.enabled_backend);
-            return Err(GenerateError::Invalid { resource: stored.key.to_string(), message });
+        if let Some(mtls) = mesh
+            .mtls
+            .as_ref()
+            .filter(|m| !m.enabled_backend.is_empty() && mesh.enabled_backend().is_none())
+        {
+            let message = format!(
+                "mtls.enabledBackend {:?} is none of mtls.backends",
+                mtls.enabled_backend
+            );
+            return Err(GenerateError::Invalid {
+                resource: stored.key.to_string(),
+                message,
+            });
         }
         let exclusive = mesh.mesh_services.mode == MeshServicesMode::Exclusive;
-        let naming = Naming { unified: exclusive && context.metadata.has_feature("feature-unified-resource-naming") };
-        Ok(MeshOfProxy { mesh, naming, membership: Arc::new(identity::membership(context, mesh, naming)?) })
+        let naming = Naming {
+            unified: exclusive
+                && context
+                    .metadata
+                    .has_feature("feature-unified-resource-naming"),
+        };
+        Ok(MeshOfProxy {
+            mesh,
+            naming,
+            membership: Arc::new(identity::membership(context, mesh, naming)?),
+        })
     }
 }
 
-fn view<'a>(context: &'a ProxyContext<'a>, memo: &'a Memo, own_mesh: &'a MeshOfProxy<'a>) -> Result<ProxyView<'a>, GenerateError> {
+fn view<'a>(
+    context: &'a ProxyContext<'a>,
+    memo: &'a Memo,
+    own_mesh: &'a MeshOfProxy<'a>,
+) -> Result<ProxyView<'a>, GenerateError> {
     let resource = context.dataplane;
     let mesh_name = resource.mesh();
     let tick = memo.see(context.world, context.settings);
     let world = Tracked::new(context.world, context.settings);
-    let dataplane = resource.view::<Dataplane>().ok_or_else(|| GenerateError::unreadable(resource))?;
+    let dataplane = resource
+        .view::<Dataplane>()
+        .ok_or_else(|| GenerateError::unreadable(resource))?;
     world.mesh(mesh_name);
-    let MeshOfProxy { mesh, naming, membership } = own_mesh;
-    let mesh_view = MeshView { world, memo, tick, mesh_name, mesh, naming: *naming, membership, ipv6: context.metadata.ipv6_enabled };
-    Ok(ProxyView { mesh_view, context, dataplane })
+    let MeshOfProxy {
+        mesh,
+        naming,
+        membership,
+    } = own_mesh;
+    let mesh_view = MeshView {
+        world,
+        memo,
+        tick,
+        mesh_name,
+        mesh,
+        naming: *naming,
+        membership,
+        ipv6: context.metadata.ipv6_enabled,
+    };
+    Ok(ProxyView {
+        mesh_view,
+        context,
+        dataplane,
+    })
 }

@@ -1,13 +1,14 @@
 //! Generates a proxy's Envoy resources from a `World`, and renders them as JSON.
 //!
-//! It reads no clock, environment, randomness or files. The same world and proxy give the same bytes in every process, so a resource's
-//! [`Generated::version`] is the same on every node.
+//! It reads no clock, environment, randomness or files. The same world and proxy give the same
+//! bytes in every process, so a resource's [`Generated::version`] is the same on every node.
 //!
 //! Of the first seven items, each imports only those below it.
 //!
 //! - `generate`: the entry points. `context` has their inputs and outputs.
-//! - `sidecar`, `ingress`, `egress`: the resources of each type of proxy, and their order. `zone_proxy` has what the last two share.
-//!   `gateway` and `zone_listeners` add to a sidecar what makes it a builtin gateway or a zone proxy.
+//! - `sidecar`, `ingress`, `egress`: the resources of each type of proxy, and their order.
+//!   `zone_proxy` has what the last two share. `gateway` and `zone_listeners` add to a sidecar what
+//!   makes it a builtin gateway or a zone proxy.
 //! - `clusters`: the cluster of a destination.
 //! - `policies`: applies each kind of policy to the generated resources.
 //! - `parts`: what proxies are made of, such as the admin listener and inbounds.
@@ -15,11 +16,13 @@
 //! - `view`: a mesh and a proxy as all of the above see them.
 //! - `memo`: caches results that proxies share, and tracks the inputs of each.
 //! - `wire`: builds and encodes Envoy's messages.
-//! - `ports`: lists the inbounds and outbounds of a proxy and the confs that apply to each, for people.
+//! - `ports`: lists the inbounds and outbounds of a proxy and the confs that apply to each, for
+//!   people.
 //! - `first_use`: marks what a sidecar can load at its first use.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
-//! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy that is being written.
+//! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy
+//!   that is being written.
 
 pub mod bootstrap;
 mod budget;
@@ -47,12 +50,17 @@ mod wire;
 mod zone_listeners;
 mod zone_proxy;
 
-pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls};
+pub use context::{
+    GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
+    TransparentProxyMetadata, type_urls,
+};
 pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use first_use::FirstUse;
 pub use gateway::{CLIENT_CA_PREFIX, client_ca_flaw, listener_flaw, route_kind, virtual_hosts};
-pub use generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared};
+pub use generate::{
+    Generation, generate, generate_base, generate_shared, generate_traced, match_shared,
+};
 pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};
 pub use memo::{
@@ -61,7 +69,10 @@ pub use memo::{
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
-pub use policies::{OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT, legacy::kinds as legacy_kinds, proxy_patch::apply_modifications};
+pub use policies::{
+    OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT, legacy::kinds as legacy_kinds,
+    proxy_patch::apply_modifications,
+};
 pub use versions::version_warnings;
 pub use wire::{encode, json};
 pub use zone_proxy::subsets::ROUTE_KINDS;

@@ -1,4 +1,5 @@
-//! Lists the inbounds and outbounds of a Dataplane, and the policies, Mesh settings and defaults that configure each of them.
+//! Lists the inbounds and outbounds of a Dataplane, and the policies, Mesh settings and defaults
+//! that configure each of them.
 
 pub use crate::policies::sections::{Condition, Section};
 use crate::{
@@ -45,13 +46,16 @@ pub(crate) enum Place {
 pub struct Port {
     /// What it is for.
     pub role: Role,
-    /// The name of its Envoy listener. A gateway's backend has none, and has the name of its cluster.
+    /// The name of its Envoy listener. A gateway's backend has none, and has the name of its
+    /// cluster.
     pub name: String,
-    /// The address and port of its listener. For a gateway's backend, those of the gateway's listener.
+    /// The address and port of its listener. For a gateway's backend, those of the gateway's
+    /// listener.
     pub address: InboundKey,
     /// The service that it belongs to or leads to.
     pub service: String,
-    /// The MeshService, MeshMultiZoneService or MeshExternalService that it leads to, and the port of that.
+    /// The MeshService, MeshMultiZoneService or MeshExternalService that it leads to, and the port
+    /// of that.
     pub destination: Option<(Arc<Resource>, u32)>,
     /// The tags of the inbound, or those that select the destination.
     pub tags: Tags,
@@ -75,16 +79,38 @@ impl Port {
 
     fn inbound(role: Role, name: String, address: InboundKey, protocol: Protocol) -> Port {
         let place = Place::Inbound(address.clone());
-        Port { role, name, address, service: String::new(), destination: None, tags: Tags::new(), protocol, place }
+        Port {
+            role,
+            name,
+            address,
+            service: String::new(),
+            destination: None,
+            tags: Tags::new(),
+            protocol,
+            place,
+        }
     }
 
     fn leading_to(to: &Arc<Destination>, name: String, address: InboundKey) -> Port {
         let (service, destination, tags) = match &to.target {
-            Target::Resource { resource, port } => (resource.display_name(), Some((resource.clone(), port.port)), Tags::new()),
+            Target::Resource { resource, port } => (
+                resource.display_name(),
+                Some((resource.clone(), port.port)),
+                Tags::new(),
+            ),
             Target::Legacy { tags } => (to.label(), None, Tags::clone(tags)),
         };
         let place = Place::Outbound(to.clone());
-        Port { role: Role::Outbound, name, address, service: service.to_owned(), destination, tags, protocol: to.protocol, place }
+        Port {
+            role: Role::Outbound,
+            name,
+            address,
+            service: service.to_owned(),
+            destination,
+            tags,
+            protocol: to.protocol,
+            place,
+        }
     }
 }
 
@@ -101,13 +127,28 @@ pub fn ports(context: &ProxyContext<'_>, memo: &Memo) -> Result<Ports, GenerateE
     with_view(context, memo, |proxy| list(proxy, &matched(proxy)))
 }
 
-/// What configures the port with this name, or else the proxy as a whole. The result is `None` if the proxy has no such port.
-pub fn sections(context: &ProxyContext<'_>, memo: &Memo, port: Option<&str>) -> Result<Option<Vec<Section>>, GenerateError> {
+/// What configures the port with this name, or else the proxy as a whole. The result is `None` if
+/// the proxy has no such port.
+pub fn sections(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    port: Option<&str>,
+) -> Result<Option<Vec<Section>>, GenerateError> {
     with_view(context, memo, |proxy| {
         let matched = matched(proxy);
-        let (ports, sections) = (list(proxy, &matched)?, Sections { proxy, matched: &matched });
+        let (ports, sections) = (
+            list(proxy, &matched)?,
+            Sections {
+                proxy,
+                matched: &matched,
+            },
+        );
         Ok(match port {
-            Some(name) => ports.all.iter().find(|port| port.name == name).map(|port| sections.of_port(port)),
+            Some(name) => ports
+                .all
+                .iter()
+                .find(|port| port.name == name)
+                .map(|port| sections.of_port(port)),
             None => Some(sections.of_proxy(ports.is_transparent)),
         })
     })
@@ -120,38 +161,106 @@ fn matched(proxy: &ProxyView<'_>) -> Matched {
 fn list(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Ports, GenerateError> {
     let (networking, mut all) = (&proxy.dataplane.networking, Vec::new());
     for found in inbounds(proxy)? {
-        let address = InboundKey { address: networking.inbound_address(found.inbound).to_owned(), port: found.inbound.port };
-        let (service, tags) = (found.inbound.service().unwrap_or_default().to_owned(), found.inbound.tags.clone());
-        all.push(Port { service, tags, ..Port::inbound(Role::Inbound, found.listener, address, found.protocol) });
+        let address = InboundKey {
+            address: networking.inbound_address(found.inbound).to_owned(),
+            port: found.inbound.port,
+        };
+        let (service, tags) = (
+            found.inbound.service().unwrap_or_default().to_owned(),
+            found.inbound.tags.clone(),
+        );
+        all.push(Port {
+            service,
+            tags,
+            ..Port::inbound(Role::Inbound, found.listener, address, found.protocol)
+        });
     }
     for listener in &networking.listeners {
-        let role = if listener.kind == Kind::ZoneIngress.name() { Role::ZoneIngress } else { Role::ZoneEgress };
-        let address = if listener.address.is_empty() { &networking.address } else { &listener.address };
-        let address = InboundKey { address: address.clone(), port: listener.port };
-        all.push(Port::inbound(role, crate::zone_listeners::name(listener), address, Protocol::Tls));
+        let role = if listener.kind == Kind::ZoneIngress.name() {
+            Role::ZoneIngress
+        } else {
+            Role::ZoneEgress
+        };
+        let address = if listener.address.is_empty() {
+            &networking.address
+        } else {
+            &listener.address
+        };
+        let address = InboundKey {
+            address: address.clone(),
+            port: listener.port,
+        };
+        all.push(Port::inbound(
+            role,
+            crate::zone_listeners::name(listener),
+            address,
+            Protocol::Tls,
+        ));
     }
     if proxy.dataplane.is_builtin_gateway() {
         all.extend(gateway_listeners(proxy));
-        for gateway::RoutedBackend { cluster, listener, destination: to, protocol } in gateway::backends_of(proxy, matched)? {
+        for gateway::RoutedBackend {
+            cluster,
+            listener,
+            destination: to,
+            protocol,
+        } in gateway::backends_of(proxy, matched)?
+        {
             let port = Port::leading_to(&to, cluster, listener.listener.clone());
-            all.push(Port { role: Role::GatewayBackend, protocol, place: Place::Backend(to, listener), ..port });
+            all.push(Port {
+                role: Role::GatewayBackend,
+                protocol,
+                place: Place::Backend(to, listener),
+                ..port
+            });
         }
     }
     let (outbounds, is_transparent) = sidecar::outbounds_of(proxy)?;
     all.extend(outbounds.iter().map(|outbound| {
-        let name = proxy.naming.outbound_listener(&outbound.address, outbound.port, outbound.destination.kri.as_ref());
-        Port::leading_to(&outbound.destination, name, InboundKey { address: outbound.address.clone(), port: outbound.port })
+        let name = proxy.naming.outbound_listener(
+            &outbound.address,
+            outbound.port,
+            outbound.destination.kri.as_ref(),
+        );
+        Port::leading_to(
+            &outbound.destination,
+            name,
+            InboundKey {
+                address: outbound.address.clone(),
+                port: outbound.port,
+            },
+        )
     }));
-    Ok(Ports { is_transparent, all })
+    Ok(Ports {
+        is_transparent,
+        all,
+    })
 }
 
 fn gateway_listeners(proxy: &ProxyView<'_>) -> Vec<Port> {
-    let gateway = selected_gateway(proxy.world.unrecorded(), proxy.context.dataplane, proxy.dataplane);
-    let Some((gateway, spec)) = gateway.and_then(|gateway| Some((gateway, gateway.view::<MeshGateway>()?))) else { return Vec::new() };
-    let listeners = ikada_policy::gateway::ports(spec, proxy.dataplane).into_iter().map(|port| {
-        let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
-        let protocol = if port.is_http() { Protocol::Http } else { Protocol::Tcp };
-        Port { service: gateway.display_name().to_owned(), ..Port::inbound(Role::GatewayListener, name, port.key, protocol) }
-    });
+    let gateway = selected_gateway(
+        proxy.world.unrecorded(),
+        proxy.context.dataplane,
+        proxy.dataplane,
+    );
+    let Some((gateway, spec)) =
+        gateway.and_then(|gateway| Some((gateway, gateway.view::<MeshGateway>()?)))
+    else {
+        return Vec::new();
+    };
+    let listeners = ikada_policy::gateway::ports(spec, proxy.dataplane)
+        .into_iter()
+        .map(|port| {
+            let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
+            let protocol = if port.is_http() {
+                Protocol::Http
+            } else {
+                Protocol::Tcp
+            };
+            Port {
+                service: gateway.display_name().to_owned(),
+                ..Port::inbound(Role::GatewayListener, name, port.key, protocol)
+            }
+        });
     listeners.collect()
 }

@@ -1,9 +1,13 @@
-//! Generates a minimal proxy with nothing but one policy, to find out whether that policy alone exceeds the budget.
+//! Generates a minimal proxy with nothing but one policy, to find out whether that policy alone
+//! exceeds the budget.
 //!
-//! The proxy is transparent, has mTLS, and has one HTTP inbound and one outbound. Real proxies have more, and policies add up, so a policy
-//! that passes here may still exceed the budget of a real proxy.
+//! The proxy is transparent, has mTLS, and has one HTTP inbound and one outbound. Real proxies have
+//! more, and policies add up, so a policy that passes here may still exceed the budget of a real
+//! proxy.
 
-use crate::{GenerateError, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate, policies::Policy};
+use crate::{
+    GenerateError, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate, policies::Policy,
+};
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_policy::budget::{self, Limit, Limits};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
@@ -11,7 +15,8 @@ use serde_json::{Value, json};
 
 /// The name of the mesh, the proxy, its service and the policy.
 const NAME: &str = "trial";
-/// A smaller policy cannot come near the budget on a minimal proxy, unless it is a patch, which can copy what it has copied before.
+/// A smaller policy cannot come near the budget on a minimal proxy, unless it is a patch, which can
+/// copy what it has copied before.
 const SMALL_BYTES: usize = 4096;
 
 /// Whether a policy with a spec of this many bytes is worth a trial.
@@ -24,28 +29,69 @@ pub fn is_needed(kind: Kind, bytes: usize) -> bool {
 /// # Errors
 /// The limit of [`Limits::POLICY`] that it exceeds.
 pub fn check(kind: Kind, spec: &Value) -> Result<(), Limit> {
-    let mesh = json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
-    let proxy = json!({"networking": {
-        "address": "192.0.2.1",
-        "inbound": [{"port": 8080, "tags": {"kuma.io/service": NAME, "kuma.io/protocol": "http"}}],
-        "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"},
-    }});
+    let mesh =
+        json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
+    let proxy = json!({
+        "networking": {
+            "address": "192.0.2.1",
+            "inbound": [{
+                "port": 8080,
+                "tags": {"kuma.io/service": NAME, "kuma.io/protocol": "http"},
+            }],
+            "transparentProxying": {
+                "redirectPortInbound": 15006,
+                "redirectPortOutbound": 15001,
+                "ipFamilyMode": "IPv4",
+            },
+        },
+    });
     let vips = json!({format!("0:{NAME}"): {"address": "240.0.0.1"}});
-    let put = |kind, name: &str, spec: &Value| Op::Put(Put::new(Key::new(kind, NAME, name), Labels::new(), Json::from_value(spec)));
+    let put = |kind, name: &str, spec: &Value| {
+        Op::Put(Put::new(
+            Key::new(kind, NAME, name),
+            Labels::new(),
+            Json::from_value(spec),
+        ))
+    };
     let ops = vec![
         put(Kind::Mesh, NAME, &mesh),
         put(Kind::Dataplane, NAME, &proxy),
-        put(Kind::Config, &format!("kuma-{NAME}-dns-vips"), &json!({"config": vips.to_string()})),
+        put(
+            Kind::Config,
+            &format!("kuma-{NAME}-dns-vips"),
+            &json!({"config": vips.to_string()}),
+        ),
         put(kind, NAME, &aimed_at_trial(spec.clone())),
     ];
-    let (world, ..) = World::default().apply(EntryMeta { index: 1, time: Timestamp::ZERO }, &Command { id: [0; 16], ops });
-    let Some(dataplane) = world.find(Kind::Dataplane, NAME, NAME) else { return Ok(()) };
-    let (metadata, settings) = (ProxyMetadata::default(), Settings { budget: Limits::POLICY, ..Settings::default() });
-    let context =
-        ProxyContext { world: &world, dataplane, metadata: &metadata, settings: &settings, secrets: &ProxySecrets::dummy(), include_shadow: false };
+    let (world, ..) = World::default().apply(
+        EntryMeta {
+            index: 1,
+            time: Timestamp::ZERO,
+        },
+        &Command { id: [0; 16], ops },
+    );
+    let Some(dataplane) = world.find(Kind::Dataplane, NAME, NAME) else {
+        return Ok(());
+    };
+    let (metadata, settings) = (
+        ProxyMetadata::default(),
+        Settings {
+            budget: Limits::POLICY,
+            ..Settings::default()
+        },
+    );
+    let context = ProxyContext {
+        world: &world,
+        dataplane,
+        metadata: &metadata,
+        settings: &settings,
+        secrets: &ProxySecrets::dummy(),
+        include_shadow: false,
+    };
     match generate(&context) {
         Err(GenerateError::OverBudget { limit, .. }) => Err(limit),
-        // Other errors, such as a patch of a field that this proxy lacks, say nothing about real proxies.
+        // Other errors, such as a patch of a field that this proxy lacks, say nothing about real
+        // proxies.
         _ => Ok(()),
     }
 }
@@ -55,11 +101,20 @@ fn aimed_at_trial(mut spec: Value) -> Value {
     if let Some(fields) = spec.as_object_mut() {
         fields.remove("targetRef");
     }
-    let items = spec.get_mut("to").and_then(Value::as_array_mut).into_iter().flatten();
+    let items = spec
+        .get_mut("to")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     if let Some(Value::Object(largest)) = items.max_by_key(|item| budget::weight(item))
-        && largest.get("targetRef").is_none_or(|target| target["kind"] != "Mesh")
+        && largest
+            .get("targetRef")
+            .is_none_or(|target| target["kind"] != "Mesh")
     {
-        largest.insert("targetRef".to_owned(), json!({"kind": "MeshService", "name": NAME}));
+        largest.insert(
+            "targetRef".to_owned(),
+            json!({"kind": "MeshService", "name": NAME}),
+        );
     }
     spec
 }

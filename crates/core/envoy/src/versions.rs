@@ -1,6 +1,7 @@
 //! Policies that need a newer Envoy than a proxy runs.
 //!
-//! An older Envoy ignores a field that it does not know, or rejects the listener. Neither tells the operator that the version is the cause.
+//! An older Envoy ignores a field that it does not know, or rejects the listener. Neither tells the
+//! operator that the version is the cause.
 
 use crate::{context::ProxyContext, generate::match_shared, memo::Memo};
 use ikada_model::Kind;
@@ -24,7 +25,9 @@ const REQUIREMENTS: [Requirement; 2] = [
     Requirement {
         kinds: &[Kind::MeshAccessLog],
         since: 37,
-        is_used: |item| items(&item["default"]["backends"]).any(|backend| backend["type"] == "OpenTelemetry"),
+        is_used: |item| {
+            items(&item["default"]["backends"]).any(|backend| backend["type"] == "OpenTelemetry")
+        },
         consequence: "it rejects listeners that have an OpenTelemetry access log",
     },
     // `on_downstream_tls_handshake` of the network filter `set_filter_state`.
@@ -42,24 +45,55 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 /// The minor version of `1.36.4` or `v1.37.0-dev`.
 fn minor(version: &str) -> Option<u32> {
-    version.trim_start_matches('v').strip_prefix("1.")?.split('.').next()?.parse().ok()
+    version
+        .trim_start_matches('v')
+        .strip_prefix("1.")?
+        .split('.')
+        .next()?
+        .parse()
+        .ok()
 }
 
-/// One warning for each policy that selects a Dataplane and needs a newer Envoy than its proxy reports.
+/// One warning for each policy that selects a Dataplane and needs a newer Envoy than its proxy
+/// reports.
 pub fn version_warnings(context: &ProxyContext<'_>, memo: &Memo) -> Vec<String> {
-    let Some(minor) = context.metadata.version["envoy"]["version"].as_str().and_then(minor) else { return Vec::new() };
-    let unmet = || REQUIREMENTS.iter().filter(move |requirement| minor < requirement.since);
+    let Some(minor) = context.metadata.version["envoy"]["version"]
+        .as_str()
+        .and_then(minor)
+    else {
+        return Vec::new();
+    };
+    let unmet = || {
+        REQUIREMENTS
+            .iter()
+            .filter(move |requirement| minor < requirement.since)
+    };
     if context.dataplane.kind() != Kind::Dataplane || unmet().next().is_none() {
         return Vec::new();
     }
-    let Ok(matched) = match_shared(context, memo) else { return Vec::new() };
+    let Ok(matched) = match_shared(context, memo) else {
+        return Vec::new();
+    };
     let mut warnings = Vec::new();
-    for Requirement { kinds, since, is_used, consequence } in unmet() {
+    for Requirement {
+        kinds,
+        since,
+        is_used,
+        consequence,
+    } in unmet()
+    {
         for policy in kinds.iter().flat_map(|kind| &matched.of(*kind).policies) {
             let spec = policy.spec.value();
-            if ["rules", "from", "to"].into_iter().flat_map(|list| items(&spec[list])).any(is_used) {
+            if ["rules", "from", "to"]
+                .into_iter()
+                .flat_map(|list| items(&spec[list]))
+                .any(is_used)
+            {
                 let (kind, name) = (policy.kind(), policy.name());
-                warnings.push(format!("{kind} {name:?} needs Envoy 1.{since} or newer, and this proxy runs 1.{minor}: {consequence}"));
+                warnings.push(format!(
+                    "{kind} {name:?} needs Envoy 1.{since} or newer, and this proxy runs \
+                     1.{minor}: {consequence}"
+                ));
             }
         }
     }

@@ -12,7 +12,8 @@ use ikada_model::{Dataplane, Mesh, mesh::TlsMode};
 use ikada_policy::budget;
 use std::{ops::Deref, sync::Arc};
 
-/// What outbounds are made from: a mesh as proxies with the same features see it, and nothing of a single proxy.
+/// What outbounds are made from: a mesh as proxies with the same features see it, and nothing of a
+/// single proxy.
 pub(crate) struct MeshView<'a> {
     pub(crate) world: Tracked<'a>,
     pub(crate) memo: &'a Memo,
@@ -42,7 +43,8 @@ impl<'a> Deref for ProxyView<'a> {
     }
 }
 
-/// Why an outbound cannot be made. It is the same for every proxy that has the outbound, and becomes an error that names the proxy.
+/// Why an outbound cannot be made. It is the same for every proxy that has the outbound, and
+/// becomes an error that names the proxy.
 pub(crate) enum Refusal {
     /// The proxy asks for what cannot be.
     Invalid(String),
@@ -77,7 +79,10 @@ impl<'a> ProxyView<'a> {
         make: impl FnOnce(&ProxyView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<K::Value, Refusal> {
         self.remembered(key, |mesh_view| {
-            let again = ProxyView { mesh_view: self.mesh_view.again(), ..*self };
+            let again = ProxyView {
+                mesh_view: self.mesh_view.again(),
+                ..*self
+            };
             let made = make(&again);
             mesh_view.world.note_all(again.world.trace(mesh_view.tick));
             made
@@ -85,7 +90,10 @@ impl<'a> ProxyView<'a> {
     }
     /// An error that names the dataplane.
     pub(crate) fn invalid(&self, message: impl Into<String>) -> GenerateError {
-        GenerateError::Invalid { resource: self.context.dataplane.key.to_string(), message: message.into() }
+        GenerateError::Invalid {
+            resource: self.context.dataplane.key.to_string(),
+            message: message.into(),
+        }
     }
     /// An outbound cannot be made.
     pub(crate) fn refused(&self, refusal: Refusal) -> GenerateError {
@@ -103,7 +111,8 @@ impl<'a> MeshView<'a> {
         world.mesh(self.mesh_name);
         MeshView { world, ..*self }
     }
-    /// What is known under a key, or else is made from this place and remembered with what was read of the world for it.
+    /// What is known under a key, or else is made from this place and remembered with what was read
+    /// of the world for it.
     pub(crate) fn remembered<K: Remembered>(
         &self,
         key: K,
@@ -119,9 +128,12 @@ impl<'a> MeshView<'a> {
         key: K,
         make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<(K::Value, Arc<Trace>), Refusal> {
-        self.memo.get(self.tick, &key).map_or_else(|| self.made(key, make), Ok)
+        self.memo
+            .get(self.tick, &key)
+            .map_or_else(|| self.made(key, make), Ok)
     }
-    /// [`MeshView::remembered`] of something that has traces of its own, which are left to the caller to note. `holds`: they are right.
+    /// [`MeshView::remembered`] of something that has traces of its own, which are left to the
+    /// caller to note. `holds`: they are right.
     pub(crate) fn remembered_while<K: Remembered>(
         &self,
         key: K,
@@ -133,12 +145,33 @@ impl<'a> MeshView<'a> {
         self.world.note_all(trace);
         Ok(value)
     }
-    /// [`MeshView::remembered_while`] with a key that cannot be incomplete. `make` is a plain function, so it sees only the key and the view. The
-    /// view's own fields are added to the key here, and its reads of the world are tracked. The key's weights are bytes.
-    pub(crate) fn derived<K: Remembered>(&self, key: K, holds: impl FnOnce(&K::Value) -> bool, make: fn(&MeshView<'_>, &K) -> K::Value) -> K::Value {
+    /// [`MeshView::remembered_while`] with a key that cannot be incomplete. `make` is a plain
+    /// function, so it sees only the key and the view. The view's own fields are added to the key
+    /// here, and its reads of the world are tracked. The key's weights are bytes.
+    pub(crate) fn derived<K: Remembered>(
+        &self,
+        key: K,
+        holds: impl FnOnce(&K::Value) -> bool,
+        make: fn(&MeshView<'_>, &K) -> K::Value,
+    ) -> K::Value {
         // The pattern names every field, so that a new one cannot be forgotten.
-        let MeshView { world: _, memo, tick, mesh_name, mesh: _, naming, membership, ipv6 } = *self;
-        let key = InView { key, mesh: mesh_name.to_owned(), naming, membership: membership.clone(), ipv6 };
+        let MeshView {
+            world: _,
+            memo,
+            tick,
+            mesh_name,
+            mesh: _,
+            naming,
+            membership,
+            ipv6,
+        } = *self;
+        let key = InView {
+            key,
+            mesh: mesh_name.to_owned(),
+            naming,
+            membership: membership.clone(),
+            ipv6,
+        };
         let known = memo.get_if(tick, &key, |(value, _)| holds(value));
         let ((value, _), trace) = known.unwrap_or_else(|| {
             let mesh_view = self.again();
@@ -151,7 +184,11 @@ impl<'a> MeshView<'a> {
         self.world.note_all(trace);
         value
     }
-    fn made<K: Remembered>(&self, key: K, make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>) -> Result<(K::Value, Arc<Trace>), Refusal> {
+    fn made<K: Remembered>(
+        &self,
+        key: K,
+        make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
+    ) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();
         let (value, cost) = budget::measure(|| make(&mesh_view));
         let trace = mesh_view.world.trace(self.tick);
@@ -162,11 +199,21 @@ impl<'a> MeshView<'a> {
     }
     /// `ipam.knownInternalCIDRs`, without the IPv6 ones when the proxy has no IPv6.
     pub(crate) fn known_internal(&self) -> Vec<String> {
-        self.world.settings().known_internal_cidrs.iter().filter(|c| self.ipv6 || !c.contains(':')).cloned().collect()
+        self.world
+            .settings()
+            .known_internal_cidrs
+            .iter()
+            .filter(|c| self.ipv6 || !c.contains(':'))
+            .cloned()
+            .collect()
     }
     /// The loopback ranges of the proxy's address families.
     pub(crate) fn loopback(&self) -> Vec<String> {
-        ["127.0.0.1/32", "::1/128"].into_iter().filter(|c| self.ipv6 || !c.contains(':')).map(str::to_owned).collect()
+        ["127.0.0.1/32", "::1/128"]
+            .into_iter()
+            .filter(|c| self.ipv6 || !c.contains(':'))
+            .map(str::to_owned)
+            .collect()
     }
     /// Mode of the enabled mTLS backend.
     pub(crate) fn mtls(&self) -> Option<TlsMode> {
@@ -174,6 +221,10 @@ impl<'a> MeshView<'a> {
     }
     /// Whom inbounds take for a client: with a MeshIdentity members of the mesh and nobody else.
     pub(crate) fn inbound_tls(&self) -> Option<TlsMode> {
-        if self.membership.has_identity() { Some(TlsMode::Strict) } else { self.mtls() }
+        if self.membership.has_identity() {
+            Some(TlsMode::Strict)
+        } else {
+            self.mtls()
+        }
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::{Explainer, envoy_names::Configuration, zone::Zone};
 use ikada_api_types::effective::{
-    EffectiveConfig, EffectiveSection, EffectiveSetting, NamedResource, OverriddenSetting, PortRole, ProxyPort, ProxyPorts, TrafficCondition,
+    EffectiveConfig, EffectiveSection, EffectiveSetting, NamedResource, OverriddenSetting,
+    PortRole, ProxyPort, ProxyPorts, TrafficCondition,
 };
 use ikada_envoy::{
     GenerateError,
@@ -52,38 +53,77 @@ struct Names<'w> {
 
 impl Names<'_> {
     fn of(self, resource: &Resource) -> NamedResource {
-        let stored = self.global.and_then(|global| find_by_kri(global, &Kri::of(resource)));
+        let stored = self
+            .global
+            .and_then(|global| find_by_kri(global, &Kri::of(resource)));
         named(stored.map_or(resource, |stored| &**stored))
     }
 
     fn of_source(self, source: &Source) -> Option<NamedResource> {
-        let Source::Resource(resource) = source else { return None };
+        let Source::Resource(resource) = source else {
+            return None;
+        };
         budget::bytes(size_of::<NamedResource>() + 3 * resource.name().len());
         Some(self.of(resource))
     }
 
     fn sources(self, section: &Section) -> Vec<NamedResource> {
         let mut seen = BTreeSet::new();
-        section.layers.iter().filter_map(|layer| self.of_source(&layer.source)).filter(|source| seen.insert(source.name.clone())).collect()
+        section
+            .layers
+            .iter()
+            .filter_map(|layer| self.of_source(&layer.source))
+            .filter(|source| seen.insert(source.name.clone()))
+            .collect()
     }
 
     fn section(self, section: &Section) -> EffectiveSection {
         let settings = attribute(&section.layers).into_iter().map(|found| {
             let overridden = found.overridden.into_iter();
-            let overrides = overridden.map(|(source, value)| OverriddenSetting { path: found.path.clone(), value, source: self.of_source(&source) });
+            let overrides = overridden.map(|(source, value)| OverriddenSetting {
+                path: found.path.clone(),
+                value,
+                source: self.of_source(&source),
+            });
             let overrides = overrides.collect();
-            EffectiveSetting { path: found.path, value: found.value, source: self.of_source(&found.source), overrides }
+            EffectiveSetting {
+                path: found.path,
+                value: found.value,
+                source: self.of_source(&found.source),
+                overrides,
+            }
         });
         let all = TrafficCondition::default();
         let when = match &section.condition {
             Condition::Always => all,
-            Condition::Client(client) => TrafficCondition { client: Some(json!(client)), ..all },
-            Condition::ClientTags(tags) => TrafficCondition { client_tags: Some(tags.clone()), ..all },
-            Condition::Requests(matches) => TrafficCondition { requests: Some(matches.clone()), ..all },
-            Condition::Forwarded => TrafficCondition { forwarded: Some(true), ..all },
+            Condition::Client(client) => TrafficCondition {
+                client: Some(json!(client)),
+                ..all
+            },
+            Condition::ClientTags(tags) => TrafficCondition {
+                client_tags: Some(tags.clone()),
+                ..all
+            },
+            Condition::Requests(matches) => TrafficCondition {
+                requests: Some(matches.clone()),
+                ..all
+            },
+            Condition::Forwarded => TrafficCondition {
+                forwarded: Some(true),
+                ..all
+            },
         };
-        let (kind, note) = (section.kind.name().to_owned(), section.note.map(str::to_owned));
-        EffectiveSection { kind, when, settings: settings.collect(), sources: self.sources(section), note }
+        let (kind, note) = (
+            section.kind.name().to_owned(),
+            section.note.map(str::to_owned),
+        );
+        EffectiveSection {
+            kind,
+            when,
+            settings: settings.collect(),
+            sources: self.sources(section),
+            note,
+        }
     }
 
     fn port(self, port: Port, configuration: &Configuration<'_>) -> ProxyPort {
@@ -95,13 +135,24 @@ impl Names<'_> {
             Role::Outbound => PortRole::Outbound,
             Role::GatewayBackend => PortRole::GatewayBackend,
         };
-        let names = if role == PortRole::GatewayBackend { configuration.of_cluster(&port.name) } else { configuration.of_listener(&port.name) };
+        let names = if role == PortRole::GatewayBackend {
+            configuration.of_cluster(&port.name)
+        } else {
+            configuration.of_listener(&port.name)
+        };
         ProxyPort {
             role,
             protocol: port.protocol().to_owned(),
-            destination: port.destination.as_ref().map(|(resource, _)| self.of(resource)),
+            destination: port
+                .destination
+                .as_ref()
+                .map(|(resource, _)| self.of(resource)),
             destination_port: port.destination.as_ref().map(|(_, port)| *port),
-            tls: if matches!(role, PortRole::Outbound | PortRole::GatewayBackend) { names.originates_tls } else { names.terminates_tls },
+            tls: if matches!(role, PortRole::Outbound | PortRole::GatewayBackend) {
+                names.originates_tls
+            } else {
+                names.terminates_tls
+            },
             clusters: names.clusters.into_iter().collect(),
             route_configurations: names.route_configurations.into_iter().collect(),
             stat_prefixes: names.stat_prefixes.into_iter().collect(),
@@ -116,37 +167,80 @@ impl Names<'_> {
 
 impl Explainer {
     /// The zone of a Dataplane, and the Dataplane as that zone has it.
-    fn locate(&self, world: &World, proxy: &Resource) -> Result<(Zone, Arc<Resource>), EffectiveError> {
+    fn locate(
+        &self,
+        world: &World,
+        proxy: &Resource,
+    ) -> Result<(Zone, Arc<Resource>), EffectiveError> {
         let zone = self.zone(world, self.zone_of(proxy));
-        let own = zone.world.get(&self.key_in_zone(proxy)).cloned().ok_or(EffectiveError::NoZone)?;
+        let own = zone
+            .world
+            .get(&self.key_in_zone(proxy))
+            .cloned()
+            .ok_or(EffectiveError::NoZone)?;
         Ok((zone, own))
     }
 
     /// Lists the inbounds and outbounds of a Dataplane, with the names that Envoy has for them.
     pub fn ports(&self, world: &World, proxy: &Resource) -> Result<ProxyPorts, EffectiveError> {
-        let ((zone, proxy), names) = (self.locate(world, proxy)?, Names { global: self.is_global.then_some(world) });
+        let ((zone, proxy), names) = (
+            self.locate(world, proxy)?,
+            Names {
+                global: self.is_global.then_some(world),
+            },
+        );
         let found = zone.with_context(&proxy, ports::ports)?;
         let generated = zone.generate(&proxy);
         let configuration = Configuration::new(generated.as_deref().unwrap_or_default());
-        let ports = found.all.into_iter().map(|port| names.port(port, &configuration)).collect();
-        Ok(ProxyPorts { transparent: found.is_transparent, ports, error: generated.as_ref().err().map(ToString::to_string) })
+        let ports = found
+            .all
+            .into_iter()
+            .map(|port| names.port(port, &configuration))
+            .collect();
+        Ok(ProxyPorts {
+            transparent: found.is_transparent,
+            ports,
+            error: generated.as_ref().err().map(ToString::to_string),
+        })
     }
 
     /// The effective configuration of the port with this name, or else of the Dataplane as a whole.
-    pub fn effective(&self, world: &World, proxy: &Resource, port: Option<&str>) -> Result<EffectiveConfig, EffectiveError> {
-        let ((zone, proxy), names) = (self.locate(world, proxy)?, Names { global: self.is_global.then_some(world) });
+    pub fn effective(
+        &self,
+        world: &World,
+        proxy: &Resource,
+        port: Option<&str>,
+    ) -> Result<EffectiveConfig, EffectiveError> {
+        let ((zone, proxy), names) = (
+            self.locate(world, proxy)?,
+            Names {
+                global: self.is_global.then_some(world),
+            },
+        );
         let sections_of = |port: Option<&str>| -> Result<Vec<Section>, EffectiveError> {
-            let found = zone.with_context(&proxy, |context, memo| ports::sections(context, memo, port))?;
+            let found =
+                zone.with_context(&proxy, |context, memo| ports::sections(context, memo, port))?;
             found.ok_or_else(|| EffectiveError::NoPort(port.unwrap_or_default().to_owned()))
         };
         let whole = sections_of(None)?;
         let of_port = port.map(|port| sections_of(Some(port))).transpose()?;
         let answer = budget::run(self.settings.budget, || {
-            let patches = whole.iter().filter(|section| matches!(section.kind, Kind::MeshProxyPatch | Kind::ProxyTemplate));
-            let sections = of_port.as_ref().unwrap_or(&whole).iter().map(|section| names.section(section));
+            let patches = whole.iter().filter(|section| {
+                matches!(section.kind, Kind::MeshProxyPatch | Kind::ProxyTemplate)
+            });
+            let sections = of_port
+                .as_ref()
+                .unwrap_or(&whole)
+                .iter()
+                .map(|section| names.section(section));
             EffectiveConfig {
-                // A rule of a route says something even without values: its requests go to the destination itself.
-                sections: sections.filter(|section| !section.settings.is_empty() || section.kind == Kind::MeshHTTPRoute.name()).collect(),
+                // A rule of a route says something even without values: its requests go to the
+                // destination itself.
+                sections: sections
+                    .filter(|section| {
+                        !section.settings.is_empty() || section.kind == Kind::MeshHTTPRoute.name()
+                    })
+                    .collect(),
                 patched_by: patches.flat_map(|section| names.sources(section)).collect(),
             }
         });

@@ -30,13 +30,26 @@ impl EnvoyNames {
 
     /// Adds the clusters of a route's action or of a TCP proxy.
     fn add_targets(&mut self, action: &Value) {
-        let weighted = list(&action["weightedClusters"]["clusters"]).iter().map(|cluster| &cluster["name"]);
-        let mirrors = list(&action["requestMirrorPolicies"]).iter().map(|mirror| &mirror["cluster"]);
-        self.clusters.extend(weighted.chain(mirrors).chain([&action["cluster"]]).filter_map(Value::as_str).map(str::to_owned));
+        let weighted = list(&action["weightedClusters"]["clusters"])
+            .iter()
+            .map(|cluster| &cluster["name"]);
+        let mirrors = list(&action["requestMirrorPolicies"])
+            .iter()
+            .map(|mirror| &mirror["cluster"]);
+        self.clusters.extend(
+            weighted
+                .chain(mirrors)
+                .chain([&action["cluster"]])
+                .filter_map(Value::as_str)
+                .map(str::to_owned),
+        );
     }
 
     fn add_routes(&mut self, configuration: &Value) {
-        for route in list(&configuration["virtualHosts"]).iter().flat_map(|host| list(&host["routes"])) {
+        for route in list(&configuration["virtualHosts"])
+            .iter()
+            .flat_map(|host| list(&host["routes"]))
+        {
             self.add_targets(&route["route"]);
         }
     }
@@ -44,17 +57,28 @@ impl EnvoyNames {
 
 impl<'a> Configuration<'a> {
     pub(crate) fn new(resources: &'a [Generated]) -> Self {
-        Configuration(resources.iter().map(|resource| ((resource.type_url, &*resource.name), resource)).collect())
+        Configuration(
+            resources
+                .iter()
+                .map(|resource| ((resource.type_url, &*resource.name), resource))
+                .collect(),
+        )
     }
 
     /// The JSON form of a resource, which is null if the resource is missing or too large.
     fn read(&self, type_url: &str, name: &str) -> Value {
         let resources: &HashMap<(&str, &str), &Generated> = &self.0;
-        resources.get(&(type_url, name)).and_then(|resource| read(resource)).unwrap_or_default()
+        resources
+            .get(&(type_url, name))
+            .and_then(|resource| read(resource))
+            .unwrap_or_default()
     }
 
     pub(crate) fn of_cluster(&self, name: &str) -> EnvoyNames {
-        self.with_clusters(EnvoyNames { clusters: [name.to_owned()].into(), ..EnvoyNames::default() })
+        self.with_clusters(EnvoyNames {
+            clusters: [name.to_owned()].into(),
+            ..EnvoyNames::default()
+        })
     }
 
     pub(crate) fn of_listener(&self, name: &str) -> EnvoyNames {
@@ -62,13 +86,21 @@ impl<'a> Configuration<'a> {
         if listener.is_null() {
             return names;
         }
-        let scope = listener["statPrefix"].as_str().map_or_else(|| route::address(&listener["address"]), str::to_owned);
+        let scope = listener["statPrefix"]
+            .as_str()
+            .map_or_else(|| route::address(&listener["address"]), str::to_owned);
         names.add_prefix(&format!("listener.{scope}."));
         for chain in list(&listener["filterChains"]) {
             names.terminates_tls |= !chain["transportSocket"].is_null();
-            for filter in list(&chain["filters"]).iter().map(|filter| &filter["typedConfig"]) {
+            for filter in list(&chain["filters"])
+                .iter()
+                .map(|filter| &filter["typedConfig"])
+            {
                 let prefix = filter["statPrefix"].as_str().unwrap_or_default();
-                match filter["@type"].as_str().and_then(|url| url.rsplit('.').next()) {
+                match filter["@type"]
+                    .as_str()
+                    .and_then(|url| url.rsplit('.').next())
+                {
                     Some("HttpConnectionManager") => {
                         names.add_prefix(&format!("http.{prefix}."));
                         names.add_routes(&filter["routeConfig"]);
@@ -92,8 +124,12 @@ impl<'a> Configuration<'a> {
     fn with_clusters(&self, mut names: EnvoyNames) -> EnvoyNames {
         for name in names.clusters.clone() {
             let cluster = self.read(type_urls::CLUSTER, &name);
-            names.originates_tls |= !cluster["transportSocket"].is_null() || !list(&cluster["transportSocketMatches"]).is_empty();
-            names.add_prefix(&format!("cluster.{}.", cluster["altStatName"].as_str().unwrap_or(&name)));
+            names.originates_tls |= !cluster["transportSocket"].is_null()
+                || !list(&cluster["transportSocketMatches"]).is_empty();
+            names.add_prefix(&format!(
+                "cluster.{}.",
+                cluster["altStatName"].as_str().unwrap_or(&name)
+            ));
         }
         names
     }

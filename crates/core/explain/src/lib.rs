@@ -1,7 +1,8 @@
 //! Explains what a change would do to proxies, and what happens to a call.
 //!
-//! Both generate the proxies' Envoy configuration and read the answer from it, so they account for every policy and patch without repeating its
-//! rules. Policy matching only names the policy that is responsible.
+//! Both generate the proxies' Envoy configuration and read the answer from it, so they account for
+//! every policy and patch without repeating its rules. Policy matching only names the policy that
+//! is responsible.
 
 mod affected;
 pub mod convert;
@@ -32,7 +33,8 @@ pub use why::{Inquiry, Question, WhyError};
 use ikada_world::World;
 use std::{sync::Arc, time::Duration};
 
-/// Adds what the controllers of the named zone would derive from a world, such as MeshServices and virtual IPs.
+/// Adds what the controllers of the named zone would derive from a world, such as MeshServices and
+/// virtual IPs.
 pub type Settle = Arc<dyn Fn(World, &str) -> World + Send + Sync>;
 
 /// Answers questions with the settings of one control plane.
@@ -42,11 +44,13 @@ pub struct Explainer {
     pub settings: Arc<Settings>,
     /// The controllers.
     pub settle: Settle,
-    /// A global has no proxies. It answers for each zone from the resources that the zone has synced, and with its own settings.
+    /// A global has no proxies. It answers for each zone from the resources that the zone has
+    /// synced, and with its own settings.
     pub is_global: bool,
     /// After this time an answer is returned as incomplete.
     pub time_limit: Duration,
-    /// What the node knows about proxies and zones. Without it, the stored insights are taken as current.
+    /// What the node knows about proxies and zones. Without it, the stored insights are taken as
+    /// current.
     pub vantage: Option<Vantage>,
 }
 

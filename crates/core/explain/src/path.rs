@@ -17,32 +17,58 @@ pub(crate) fn split_query(target: &str) -> (&str, &str) {
     target.split_at(target.find('?').unwrap_or(target.len()))
 }
 
-/// Applies the settings of a connection manager in Envoy's order: escaped slashes, `normalize_path`, `merge_slashes`.
+/// Applies the settings of a connection manager in Envoy's order: escaped slashes,
+/// `normalize_path`, `merge_slashes`.
 pub(crate) fn normalized(manager: &Value, target: &str) -> Normalized {
     let (given, query) = split_query(target);
-    let unescaped = given.replace("%2f", "/").replace("%2F", "/").replace("%5c", "\\").replace("%5C", "\\");
-    let on_slashes = manager["pathWithEscapedSlashesAction"].as_str().filter(|_| unescaped != given).unwrap_or_default();
+    let unescaped = given
+        .replace("%2f", "/")
+        .replace("%2F", "/")
+        .replace("%5c", "\\")
+        .replace("%5C", "\\");
+    let on_slashes = manager["pathWithEscapedSlashesAction"]
+        .as_str()
+        .filter(|_| unescaped != given)
+        .unwrap_or_default();
     let normalizes = manager["normalizePath"] == true;
-    if target.contains('#') || on_slashes == "REJECT_REQUEST" || normalizes && given.contains("%00") {
+    if target.contains('#') || on_slashes == "REJECT_REQUEST" || normalizes && given.contains("%00")
+    {
         return Normalized::Rejected;
     }
-    let mut path = if on_slashes.starts_with("UNESCAPE") { unescaped } else { given.to_owned() };
+    let mut path = if on_slashes.starts_with("UNESCAPE") {
+        unescaped
+    } else {
+        given.to_owned()
+    };
     if normalizes {
         path = resolve_dots(&recode(&without_dot_parameters(&path)));
     }
     if manager["mergeSlashes"] == true && path.contains("//") {
-        let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
-        path = format!("/{}{}", segments.join("/"), if path.ends_with('/') { "/" } else { "" });
+        let segments: Vec<&str> = path
+            .split('/')
+            .filter(|segment| !segment.is_empty())
+            .collect();
+        path = format!(
+            "/{}{}",
+            segments.join("/"),
+            if path.ends_with('/') { "/" } else { "" }
+        );
     }
-    if on_slashes == "UNESCAPE_AND_REDIRECT" { Normalized::Redirect(path + query) } else { Normalized::Path(path + query) }
+    if on_slashes == "UNESCAPE_AND_REDIRECT" {
+        Normalized::Redirect(path + query)
+    } else {
+        Normalized::Path(path + query)
+    }
 }
 
 /// Envoy does this before it decodes, so `%2e%2e;x` becomes a dot segment only in the next proxy.
 fn without_dot_parameters(path: &str) -> String {
-    let segments = path.split('/').map(|segment| match segment.split_once(';') {
-        Some((dots @ ("." | ".."), _)) => dots,
-        _ => segment,
-    });
+    let segments = path
+        .split('/')
+        .map(|segment| match segment.split_once(';') {
+            Some((dots @ ("." | ".."), _)) => dots,
+            _ => segment,
+        });
     segments.collect::<Vec<_>>().join("/")
 }
 
@@ -58,7 +84,11 @@ fn first(text: &[u8]) -> Option<(u8, usize)> {
 /// Decodes unreserved bytes, encodes unsafe ones, and turns backslashes into slashes.
 fn recode(path: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
-    let digit = |text: &[u8]| first(text).filter(|(byte, _)| byte.is_ascii_hexdigit()).map(|(_, length)| length);
+    let digit = |text: &[u8]| {
+        first(text)
+            .filter(|(byte, _)| byte.is_ascii_hexdigit())
+            .map(|(_, length)| length)
+    };
     while let Some((byte, length)) = first(rest) {
         let (spelling, after) = rest.split_at(length);
         match byte {
@@ -66,8 +96,12 @@ fn recode(path: &str) -> String {
             _ if length == 3 => out.extend(spelling.iter().copied().map(char::from)),
             b'\\' => out.push('/'),
             // Decoding must not produce a new escape.
-            b'%' if digit(after).is_some_and(|length| digit(&after[length..]).is_some()) => out.push_str("%25"),
-            _ if byte.is_ascii_graphic() && !b"\"<>^`{|}".contains(&byte) => out.push(char::from(byte)),
+            b'%' if digit(after).is_some_and(|length| digit(&after[length..]).is_some()) => {
+                out.push_str("%25")
+            }
+            _ if byte.is_ascii_graphic() && !b"\"<>^`{|}".contains(&byte) => {
+                out.push(char::from(byte))
+            }
             _ => out.push_str(&format!("%{byte:02X}")),
         }
         rest = after;

@@ -11,34 +11,52 @@ use ikada_api_types::{
 };
 use ikada_envoy::Generated;
 use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
-use ikada_policy::{ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, legacy::best_for_inbound, match_kind};
+use ikada_policy::{
+    ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, legacy::best_for_inbound, match_kind,
+};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 const MAX_CANDIDATES: usize = 10;
-pub(crate) const NO_CERTIFICATE: &str = "The service requires mTLS, and the client has no certificate.";
+pub(crate) const NO_CERTIFICATE: &str =
+    "The service requires mTLS, and the client has no certificate.";
 
 /// The listeners that may belong to inbounds. Reading all the others would take long.
 pub(crate) fn inbound_listeners(resources: &[Generated]) -> impl Iterator<Item = &Generated> {
-    listeners(resources).filter(|listener| listener.name.starts_with("inbound:") || listener.name.starts_with("self_inbound"))
+    listeners(resources).filter(|listener| {
+        listener.name.starts_with("inbound:") || listener.name.starts_with("self_inbound")
+    })
 }
 
 /// The port that a listener binds.
 pub(crate) fn port_of(listener: &Value) -> u64 {
-    listener["address"]["socketAddress"]["portValue"].as_u64().unwrap_or_default()
+    listener["address"]["socketAddress"]["portValue"]
+        .as_u64()
+        .unwrap_or_default()
 }
 
 /// The listener of an inbound.
 pub(crate) fn listener_of(resources: &[Generated], inbound: &Inbound) -> Option<Value> {
-    let on_port: Vec<Value> = inbound_listeners(resources).filter_map(read).filter(|l| port_of(l) == u64::from(inbound.port)).collect();
-    let at = on_port.iter().position(|l| l["address"]["socketAddress"]["address"] == *inbound.address).unwrap_or(0);
+    let on_port: Vec<Value> = inbound_listeners(resources)
+        .filter_map(read)
+        .filter(|l| port_of(l) == u64::from(inbound.port))
+        .collect();
+    let at = on_port
+        .iter()
+        .position(|l| l["address"]["socketAddress"]["address"] == *inbound.address)
+        .unwrap_or(0);
     on_port.into_iter().nth(at)
 }
 
 /// The filter chain that a client gets. There is none if only one side uses mTLS.
 fn chain_for<'a>(listener: &'a Value, caller: Caller<'_>) -> Option<&'a Value> {
-    let with_tls = |wanted: bool| items(&listener["filterChains"]).find(|chain| chain.get("transportSocket").is_some() == wanted);
-    with_tls(true).filter(|_| !caller.identities.is_empty()).or_else(|| with_tls(false))
+    let with_tls = |wanted: bool| {
+        items(&listener["filterChains"])
+            .find(|chain| chain.get("transportSocket").is_some() == wanted)
+    };
+    with_tls(true)
+        .filter(|_| !caller.identities.is_empty())
+        .or_else(|| with_tls(false))
 }
 
 /// What an inbound's listener decides about a client.
@@ -46,19 +64,44 @@ pub(crate) fn verdict(listener: &Value, caller: Caller<'_>) -> Verdict {
     chain_for(listener, caller).map_or(Verdict::Denied, |chain| rbac::decide(chain, caller).verdict)
 }
 
-/// What the permissions of an inbound decide, with the reason. `resources` is the configuration of the server.
-pub(crate) fn of_inbound(zone: &Zone, server: &Resource, resources: &[Generated], inbound: &Inbound, caller: Caller<'_>) -> PermissionDecision {
+/// What the permissions of an inbound decide, with the reason. `resources` is the configuration of
+/// the server.
+pub(crate) fn of_inbound(
+    zone: &Zone,
+    server: &Resource,
+    resources: &[Generated],
+    inbound: &Inbound,
+    caller: Caller<'_>,
+) -> PermissionDecision {
     let Some(listener) = listener_of(resources, inbound) else {
-        return plain(server, Verdict::Unreachable, format!("The proxy has no listener on port {}.", inbound.port));
+        return plain(
+            server,
+            Verdict::Unreachable,
+            format!("The proxy has no listener on port {}.", inbound.port),
+        );
     };
     match chain_for(&listener, caller) {
-        Some(chain) => explained(zone, server, Some(inbound), chain, rbac::decide(chain, caller), caller),
+        Some(chain) => explained(
+            zone,
+            server,
+            Some(inbound),
+            chain,
+            rbac::decide(chain, caller),
+            caller,
+        ),
         None => plain(server, Verdict::Denied, NO_CERTIFICATE.to_owned()),
     }
 }
 
 pub(crate) fn plain(proxy: &Resource, verdict: Verdict, reason: String) -> PermissionDecision {
-    PermissionDecision { verdict, policy: None, reason, candidates: Vec::new(), proxies: vec![proxy.name().to_owned()], end: CallEnd::default() }
+    PermissionDecision {
+        verdict,
+        policy: None,
+        reason,
+        candidates: Vec::new(),
+        proxies: vec![proxy.name().to_owned()],
+        end: CallEnd::default(),
+    }
 }
 
 /// The decision of a filter chain with its reason.
@@ -71,32 +114,81 @@ pub(crate) fn explained(
     caller: Caller<'_>,
 ) -> PermissionDecision {
     if chain.get("transportSocket").is_none() && decision.verdict == Verdict::Allowed {
-        return plain(server, Verdict::Allowed, "The call does not use mTLS, so no permission applies.".to_owned());
+        return plain(
+            server,
+            Verdict::Allowed,
+            "The call does not use mTLS, so no permission applies.".to_owned(),
+        );
     }
     let policy = responsible(zone, server, inbound, &decision, caller);
     let reason = match (decision.verdict, &policy) {
-        (Verdict::Allowed, Some(policy)) => format!("{} {} allows the client.", policy.kind, policy.name),
-        (Verdict::Denied, Some(policy)) => format!("{} {} denies the client.", policy.kind, policy.name),
-        (_, Some(policy)) => format!("{} {} has a condition that cannot be evaluated without a real request.", policy.kind, policy.name),
+        (Verdict::Allowed, Some(policy)) => {
+            format!("{} {} allows the client.", policy.kind, policy.name)
+        }
+        (Verdict::Denied, Some(policy)) => {
+            format!("{} {} denies the client.", policy.kind, policy.name)
+        }
+        (_, Some(policy)) => format!(
+            "{} {} has a condition that cannot be evaluated without a real request.",
+            policy.kind, policy.name
+        ),
         (Verdict::Allowed, None) => "Nothing denies the client.".to_owned(),
-        (Verdict::Denied, None) => "No permission allows the client. Add it to a MeshTrafficPermission that selects the service.".to_owned(),
-        (_, None) => "An RBAC filter has a condition that cannot be evaluated without a real request.".to_owned(),
+        (Verdict::Denied, None) => "No permission allows the client. Add it to a \
+                                    MeshTrafficPermission that selects the service."
+            .to_owned(),
+        (_, None) => "An RBAC filter has a condition that cannot be evaluated without a real \
+                      request."
+            .to_owned(),
     };
     let lacks_permission = decision.verdict == Verdict::Denied && policy.is_none();
-    let candidates = inbound.filter(|_| lacks_permission).and_then(|inbound| candidates(zone, server, inbound)).unwrap_or_default();
-    let verdict = if decision.verdict == Verdict::Depends { Verdict::Unknown } else { decision.verdict };
-    PermissionDecision { policy: policy.as_ref().map(|key| zone.stored_id(key)), candidates, ..plain(server, verdict, reason) }
+    let candidates = inbound
+        .filter(|_| lacks_permission)
+        .and_then(|inbound| candidates(zone, server, inbound))
+        .unwrap_or_default();
+    let verdict = if decision.verdict == Verdict::Depends {
+        Verdict::Unknown
+    } else {
+        decision.verdict
+    };
+    PermissionDecision {
+        policy: policy.as_ref().map(|key| zone.stored_id(key)),
+        candidates,
+        ..plain(server, verdict, reason)
+    }
 }
 
-/// The MeshTrafficPermissions of a proxy, and the key under which they have the rules of one inbound.
-fn permissions_of(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<(TypedMatch, InboundKey)> {
-    let policies = zone.world.list_in(Kind::MeshTrafficPermission, server.mesh());
-    let matched = match_kind(&zone.world, &Proxy::new(&zone.world, server)?, policies, &MatchOptions::default());
-    let address = server.view::<Dataplane>()?.networking.inbound_address(inbound).to_owned();
-    Some((matched, InboundKey { address, port: inbound.port }))
+/// The MeshTrafficPermissions of a proxy, and the key under which they have the rules of one
+/// inbound.
+fn permissions_of(
+    zone: &Zone,
+    server: &Resource,
+    inbound: &Inbound,
+) -> Option<(TypedMatch, InboundKey)> {
+    let policies = zone
+        .world
+        .list_in(Kind::MeshTrafficPermission, server.mesh());
+    let matched = match_kind(
+        &zone.world,
+        &Proxy::new(&zone.world, server)?,
+        policies,
+        &MatchOptions::default(),
+    );
+    let address = server
+        .view::<Dataplane>()?
+        .networking
+        .inbound_address(inbound)
+        .to_owned();
+    Some((
+        matched,
+        InboundKey {
+            address,
+            port: inbound.port,
+        },
+    ))
 }
 
-/// The form of the permissions that can allow a client on an inbound. A permission of an earlier form displaces those of the later ones.
+/// The form of the permissions that can allow a client on an inbound. A permission of an earlier
+/// form displaces those of the later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Form {
     Rules,
@@ -105,48 +197,119 @@ pub(crate) enum Form {
 }
 
 /// The permissions that can allow a client on an inbound. It is `None` if any form would do.
-pub(crate) fn governing(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<(Form, BTreeSet<ResourceId>)> {
+pub(crate) fn governing(
+    zone: &Zone,
+    server: &Resource,
+    inbound: &Inbound,
+) -> Option<(Form, BTreeSet<ResourceId>)> {
     let (matched, key) = permissions_of(zone, server, inbound)?;
-    let rules = matched.inbound.get(&key).into_iter().flat_map(|rules| rules.iter());
-    let rules: BTreeSet<ResourceId> = rules.map(|rule| zone.stored_id(&rule.origin.policy.key)).collect();
+    let rules = matched
+        .inbound
+        .get(&key)
+        .into_iter()
+        .flat_map(|rules| rules.iter());
+    let rules: BTreeSet<ResourceId> = rules
+        .map(|rule| zone.stored_id(&rule.origin.policy.key))
+        .collect();
     if !rules.is_empty() || zone.has_mesh_identity(server) {
         return Some((Form::Rules, rules));
     }
-    if let Some(from) = matched.from.get(&key).filter(|from| from.items().next().is_some()) {
-        return Some((Form::From, from.policies.iter().map(|policy| zone.stored_id(&policy.key)).collect()));
+    if let Some(from) = matched
+        .from
+        .get(&key)
+        .filter(|from| from.items().next().is_some())
+    {
+        return Some((
+            Form::From,
+            from.policies
+                .iter()
+                .map(|policy| zone.stored_id(&policy.key))
+                .collect(),
+        ));
     }
-    let legacy = best_for_inbound(zone.world.list_in(Kind::TrafficPermission, server.mesh()).map(|policy| &**policy), &inbound.tags)?;
+    let legacy = best_for_inbound(
+        zone.world
+            .list_in(Kind::TrafficPermission, server.mesh())
+            .map(|policy| &**policy),
+        &inbound.tags,
+    )?;
     Some((Form::Legacy, [zone.stored_id(&legacy.key)].into()))
 }
 
-/// The permissions to which a client could be added. Where there are `rules`, a `from` item allows nobody.
+/// The permissions to which a client could be added. Where there are `rules`, a `from` item allows
+/// nobody.
 fn candidates(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<Vec<ResourceId>> {
     let (matched, key) = permissions_of(zone, server, inbound)?;
-    let mut keys: BTreeSet<&Key> = matched.inbound.get(&key).into_iter().flat_map(|rules| rules.iter()).map(|rule| &rule.origin.policy.key).collect();
+    let mut keys: BTreeSet<&Key> = matched
+        .inbound
+        .get(&key)
+        .into_iter()
+        .flat_map(|rules| rules.iter())
+        .map(|rule| &rule.origin.policy.key)
+        .collect();
     if keys.is_empty() {
-        keys.extend(matched.from.get(&key).into_iter().flat_map(|from| &from.policies).map(|policy| &policy.key));
+        keys.extend(
+            matched
+                .from
+                .get(&key)
+                .into_iter()
+                .flat_map(|from| &from.policies)
+                .map(|policy| &policy.key),
+        );
     }
-    let selecting = matched.policies.iter().rev().filter(|policy| keys.contains(&policy.key));
-    Some(selecting.take(MAX_CANDIDATES).map(|policy| zone.stored_id(&policy.key)).collect())
+    let selecting = matched
+        .policies
+        .iter()
+        .rev()
+        .filter(|policy| keys.contains(&policy.key));
+    Some(
+        selecting
+            .take(MAX_CANDIDATES)
+            .map(|policy| zone.stored_id(&policy.key))
+            .collect(),
+    )
 }
 
-/// Envoy's rules are named after a policy's KRI, after a TrafficPermission, or, for all `from` items together, after the kind.
-fn responsible(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, decision: &Decision<'_>, caller: Caller<'_>) -> Option<Key> {
+/// Envoy's rules are named after a policy's KRI, after a TrafficPermission, or, for all `from`
+/// items together, after the kind.
+fn responsible(
+    zone: &Zone,
+    server: &Resource,
+    inbound: Option<&Inbound>,
+    decision: &Decision<'_>,
+    caller: Caller<'_>,
+) -> Option<Key> {
     if let Some(rule) = decision.rule {
-        let by_kri = zone.world.list(Kind::MeshTrafficPermission).find(|policy| Kri::of(policy).to_string() == rule);
-        if let Some(policy) = by_kri.or_else(|| zone.world.find(Kind::TrafficPermission, server.mesh(), rule)) {
+        let by_kri = zone
+            .world
+            .list(Kind::MeshTrafficPermission)
+            .find(|policy| Kri::of(policy).to_string() == rule);
+        if let Some(policy) = by_kri.or_else(|| {
+            zone.world
+                .find(Kind::TrafficPermission, server.mesh(), rule)
+        }) {
             return Some(policy.key.clone());
         }
     }
     let (matched, key) = permissions_of(zone, server, inbound?)?;
     let from = matched.from.get(&key)?;
     let is_client = |(tag, value): (&String, &String)| {
-        caller.identities.contains(&if tag == TAG_SERVICE { format!("spiffe://{}/{value}", server.mesh()) } else { format!("kuma://{tag}/{value}") })
+        caller.identities.contains(&if tag == TAG_SERVICE {
+            format!("spiffe://{}/{value}", server.mesh())
+        } else {
+            format!("kuma://{tag}/{value}")
+        })
     };
     // The last item that matches a client decides.
     let (policy, denies) = from.policies.iter().rev().find_map(|policy| {
-        let alone = ClientRules { policies: vec![policy.clone()], subsets: Vec::new() };
-        let last = alone.items().filter(|(tags, _)| tags.iter().all(is_client)).last()?;
+        let alone = ClientRules {
+            policies: vec![policy.clone()],
+            subsets: Vec::new(),
+        };
+        let last = alone
+            .items()
+            .filter(|(tags, _)| tags.iter().all(is_client))
+            .last()?;
         Some((policy, ikada_policy::permission::denies(last.1)))
     })?;
     (denies == (decision.verdict == Verdict::Denied)).then(|| policy.key.clone())

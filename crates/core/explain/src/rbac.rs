@@ -24,20 +24,38 @@ pub(crate) struct Decision<'a> {
 
 /// The RBAC filters of a filter chain, in the order in which Envoy asks them.
 fn filters(chain: &Value) -> Vec<&Value> {
-    let all = items(&chain["filters"]).flat_map(|filter| std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"])));
-    all.map(|filter| &filter["typedConfig"]).filter(|config| config["@type"].as_str().is_some_and(|url| url.ends_with(".rbac.v3.RBAC"))).collect()
+    let all = items(&chain["filters"]).flat_map(|filter| {
+        std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"]))
+    });
+    all.map(|filter| &filter["typedConfig"])
+        .filter(|config| {
+            config["@type"]
+                .as_str()
+                .is_some_and(|url| url.ends_with(".rbac.v3.RBAC"))
+        })
+        .collect()
 }
 
 /// A call must pass every RBAC filter of the chain.
 pub(crate) fn decide<'a>(chain: &'a Value, caller: Caller<'_>) -> Decision<'a> {
     let request = caller.request.map(|request| request.normalized_by(chain));
-    let caller = Caller { request: request.as_ref(), ..caller };
-    filters(chain).into_iter().fold(Decision::OPEN, |decision, filter| decision.then(filter, caller))
+    let caller = Caller {
+        request: request.as_ref(),
+        ..caller
+    };
+    filters(chain)
+        .into_iter()
+        .fold(Decision::OPEN, |decision, filter| {
+            decision.then(filter, caller)
+        })
 }
 
 impl<'a> Decision<'a> {
     /// The decision before any filter.
-    pub(crate) const OPEN: Decision<'a> = Decision { verdict: Verdict::Allowed, rule: None };
+    pub(crate) const OPEN: Decision<'a> = Decision {
+        verdict: Verdict::Allowed,
+        rule: None,
+    };
 
     /// The decision after one more RBAC filter.
     pub(crate) fn then(self, filter: &'a Value, caller: Caller<'_>) -> Decision<'a> {
@@ -50,7 +68,10 @@ impl<'a> Decision<'a> {
         match next.verdict {
             Verdict::Denied => next,
             Verdict::Allowed if self.verdict != Verdict::Allowed => self,
-            verdict => Decision { verdict, rule: next.rule.or(self.rule) },
+            verdict => Decision {
+                verdict,
+                rule: next.rule.or(self.rule),
+            },
         }
     }
 }
@@ -61,29 +82,71 @@ fn by_rules<'a>(rules: &'a Value, caller: Caller<'_>) -> Decision<'a> {
         Some("LOG") => (Verdict::Allowed, Verdict::Allowed),
         _ => (Verdict::Allowed, Verdict::Denied),
     };
-    let candidates = rules["policies"].as_object().into_iter().flatten().map(|(name, policy)| {
-        let parts = ["principals", "permissions"].into_iter().map(|part| any(items(&policy[part]).map(|c| condition(c, caller))));
-        let expression = policy.get("condition").map(|_| None);
-        (all(parts.chain(expression)), Decision { verdict: on_match, rule: Some(name) })
-    });
-    first(candidates, Decision { verdict: otherwise, rule: None })
+    let candidates = rules["policies"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, policy)| {
+            let parts = ["principals", "permissions"]
+                .into_iter()
+                .map(|part| any(items(&policy[part]).map(|c| condition(c, caller))));
+            let expression = policy.get("condition").map(|_| None);
+            (
+                all(parts.chain(expression)),
+                Decision {
+                    verdict: on_match,
+                    rule: Some(name),
+                },
+            )
+        });
+    first(
+        candidates,
+        Decision {
+            verdict: otherwise,
+            rule: None,
+        },
+    )
 }
 
 fn by_matcher<'a>(matcher: &'a Value, caller: Caller<'_>) -> Decision<'a> {
     if matcher.get("matcherTree").is_some() {
-        return Decision { verdict: Verdict::Depends, rule: None };
+        return Decision {
+            verdict: Verdict::Depends,
+            rule: None,
+        };
     }
     let action = |on_match: &'a Value| {
         let action = &on_match["action"]["typedConfig"];
-        let verdict = if action.is_null() || action["action"] == "DENY" { Verdict::Denied } else { Verdict::Allowed };
-        on_match.get("matcher").map_or(Decision { verdict, rule: action["name"].as_str() }, |nested| by_matcher(nested, caller))
+        let verdict = if action.is_null() || action["action"] == "DENY" {
+            Verdict::Denied
+        } else {
+            Verdict::Allowed
+        };
+        on_match.get("matcher").map_or(
+            Decision {
+                verdict,
+                rule: action["name"].as_str(),
+            },
+            |nested| by_matcher(nested, caller),
+        )
     };
-    let candidates = items(&matcher["matcherList"]["matchers"]).map(|m| (predicate(&m["predicate"], caller), action(&m["onMatch"])));
-    first(candidates, Decision { rule: None, ..action(&matcher["onNoMatch"]) })
+    let candidates = items(&matcher["matcherList"]["matchers"])
+        .map(|m| (predicate(&m["predicate"], caller), action(&m["onMatch"])));
+    first(
+        candidates,
+        Decision {
+            rule: None,
+            ..action(&matcher["onNoMatch"])
+        },
+    )
 }
 
-/// The decision of the first candidate that holds. If an earlier one may hold and decides differently, the result depends on that one.
-fn first<'a>(candidates: impl Iterator<Item = (Holds, Decision<'a>)>, otherwise: Decision<'a>) -> Decision<'a> {
+/// The decision of the first candidate that holds. If an earlier one may hold and decides
+/// differently, the result depends on that one.
+fn first<'a>(
+    candidates: impl Iterator<Item = (Holds, Decision<'a>)>,
+    otherwise: Decision<'a>,
+) -> Decision<'a> {
     let (mut possible, mut certain) = (Vec::new(), otherwise);
     for (holds, decision) in candidates {
         match holds {
@@ -95,19 +158,32 @@ fn first<'a>(candidates: impl Iterator<Item = (Holds, Decision<'a>)>, otherwise:
             }
         }
     }
-    possible.into_iter().find(|d| d.verdict != certain.verdict).map_or(certain, |d| Decision { verdict: Verdict::Depends, rule: d.rule })
+    possible
+        .into_iter()
+        .find(|d| d.verdict != certain.verdict)
+        .map_or(certain, |d| Decision {
+            verdict: Verdict::Depends,
+            rule: d.rule,
+        })
 }
 
 /// A `Principal` or a `Permission`.
 fn condition(condition_: &Value, caller: Caller<'_>) -> Holds {
     let (kind, body) = condition_.as_object()?.iter().next()?;
-    let parts = || items(&body["ids"]).chain(items(&body["rules"])).map(|part| condition(part, caller));
+    let parts = || {
+        items(&body["ids"])
+            .chain(items(&body["rules"]))
+            .map(|part| condition(part, caller))
+    };
     match kind.as_str() {
         "any" => Some(true),
         "andIds" | "andRules" => all(parts()),
         "orIds" | "orRules" => any(parts()),
         "notId" | "notRule" => condition(body, caller).map(|holds| !holds),
-        "authenticated" => any(caller.identities.iter().map(|name| body.get("principalName").map_or(Some(true), |matcher| string(matcher, name)))),
+        "authenticated" => any(caller.identities.iter().map(|name| {
+            body.get("principalName")
+                .map_or(Some(true), |matcher| string(matcher, name))
+        })),
         "requestedServerName" => string(body, caller.server_name?),
         "header" => header(body, caller.request?),
         "urlPath" => string(&body["path"], caller.request?.path_without_query()),
@@ -127,9 +203,14 @@ pub(crate) fn predicate(predicate_: &Value, caller: Caller<'_>) -> Holds {
             let input = &body["input"]["typedConfig"];
             let text = match input["@type"].as_str()?.rsplit('.').next()? {
                 // Envoy compares all names at once.
-                "UriSanInput" => Some(caller.identities.join(",")).filter(|names| !names.is_empty()),
+                "UriSanInput" => {
+                    Some(caller.identities.join(",")).filter(|names| !names.is_empty())
+                }
                 "ServerNameInput" => Some(caller.server_name?.to_owned()),
-                "HttpRequestHeaderMatchInput" => caller.request?.header(input["headerName"].as_str()?).map(str::to_owned),
+                "HttpRequestHeaderMatchInput" => caller
+                    .request?
+                    .header(input["headerName"].as_str()?)
+                    .map(str::to_owned),
                 _ => return None,
             };
             text.map_or(Some(false), |text| string(&body["valueMatch"], &text))

@@ -1,13 +1,16 @@
 //! Turns the clusters that a workload has called into its lists of reachable services.
 //!
-//! A cluster does not tell which service the application dialled, because a route may have sent the call there. So the lists name every
-//! outbound whose listener leads to a called cluster.
+//! A cluster does not tell which service the application dialled, because a route may have sent the
+//! call there. So the lists name every outbound whose listener leads to a called cluster.
 
 use crate::{
     Explainer,
     zone::{Zone, listeners, read},
 };
-use ikada_api_types::reachable::{ConfigSize, ObservedWorkload, ProposedBackend, ProposedBackends, ReachableLists, ReachableProposal};
+use ikada_api_types::reachable::{
+    ConfigSize, ObservedWorkload, ProposedBackend, ProposedBackends, ReachableLists,
+    ReachableProposal,
+};
 use ikada_envoy::{Generated, type_urls};
 use ikada_model::{
     Dataplane, Json, Kind, Kri, Mesh, Resource,
@@ -26,11 +29,25 @@ use std::{
 
 impl Explainer {
     /// The proposals for the first workloads. No further one is begun after half of the time limit.
-    pub fn reachable(&self, world: &World, mesh: &str, workloads: &[ObservedWorkload]) -> Vec<ReachableProposal> {
+    pub fn reachable(
+        &self,
+        world: &World,
+        mesh: &str,
+        workloads: &[ObservedWorkload],
+    ) -> Vec<ReachableProposal> {
         let (started, mut zones, mut all) = (Instant::now(), HashMap::new(), Vec::new());
         for workload in workloads {
-            let proposal = self.propose(world, mesh, workload, &mut zones, Instant::now() + self.time_limit);
-            all.push(proposal.unwrap_or_else(|error| ReachableProposal { error: Some(error), ..ReachableProposal::default() }));
+            let proposal = self.propose(
+                world,
+                mesh,
+                workload,
+                &mut zones,
+                Instant::now() + self.time_limit,
+            );
+            all.push(proposal.unwrap_or_else(|error| ReachableProposal {
+                error: Some(error),
+                ..ReachableProposal::default()
+            }));
             if started.elapsed() > self.time_limit / 2 {
                 break;
             }
@@ -46,49 +63,104 @@ impl Explainer {
         zones: &mut HashMap<String, Zone>,
         deadline: Instant,
     ) -> Result<ReachableProposal, String> {
-        let mut called = Called { clusters: workload.clusters.iter().map(|name| stat_name(name)).collect(), ..Called::default() };
+        let mut called = Called {
+            clusters: workload
+                .clusters
+                .iter()
+                .map(|name| stat_name(name))
+                .collect(),
+            ..Called::default()
+        };
         let mut largest: Option<(String, Arc<Resource>, Vec<Generated>, ConfigSize)> = None;
         for name in &workload.dataplanes {
             if Instant::now() > deadline {
-                return Err(format!("The configurations of {} proxies could not be generated in time.", workload.dataplanes.len()));
+                return Err(format!(
+                    "The configurations of {} proxies could not be generated in time.",
+                    workload.dataplanes.len()
+                ));
             }
             let missing = || format!("Dataplane {name:?} does not exist.");
-            let stored = world.find(Kind::Dataplane, mesh, name).ok_or_else(missing)?;
+            let stored = world
+                .find(Kind::Dataplane, mesh, name)
+                .ok_or_else(missing)?;
             let zone_name = self.zone_of(stored);
-            let zone = &*zones.entry(zone_name.to_owned()).or_insert_with(|| self.zone(world, zone_name));
-            let proxy = zone.world.get(&self.key_in_zone(stored)).ok_or_else(missing)?;
+            let zone = &*zones
+                .entry(zone_name.to_owned())
+                .or_insert_with(|| self.zone(world, zone_name));
+            let proxy = zone
+                .world
+                .get(&self.key_in_zone(stored))
+                .ok_or_else(missing)?;
             let resources = generate(zone, proxy)?;
-            called.add(&resources, zone).ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
+            called
+                .add(&resources, zone)
+                .ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
             let before = size(&resources);
-            if largest.as_ref().is_none_or(|(.., most)| before.bytes > most.bytes) {
+            if largest
+                .as_ref()
+                .is_none_or(|(.., most)| before.bytes > most.bytes)
+            {
                 largest = Some((zone_name.to_owned(), proxy.clone(), resources, before));
             }
         }
         let (zone, proxy, resources, before) = largest.ok_or("The workload has no Dataplane.")?;
-        let mode = world.mesh(mesh).and_then(|mesh| mesh.view::<Mesh>()).ok_or("The mesh cannot be read.")?.mesh_services.mode;
+        let mode = world
+            .mesh(mesh)
+            .and_then(|mesh| mesh.view::<Mesh>())
+            .ok_or("The mesh cannot be read.")?
+            .mesh_services
+            .mode;
         let needed = called.among(&resources);
         let lists = called.lists(&proxy, mode);
         let after = generate(&zones[&zone], &with_lists(&proxy, &lists))?;
         let left: HashSet<&str> = clusters(&after).collect();
         if let Some(lost) = needed.iter().find(|name| !left.contains(**name)) {
-            return Err(format!("The cluster {lost:?} was called, but no outbound is known to lead to it. Write this workload's lists by hand."));
+            return Err(format!(
+                "The cluster {lost:?} was called, but no outbound is known to lead to it. Write \
+                 this workload's lists by hand."
+            ));
         }
-        Ok(ReachableProposal { after: size(&after), lists, before, error: None })
+        Ok(ReachableProposal {
+            after: size(&after),
+            lists,
+            before,
+            error: None,
+        })
     }
 }
 
 fn generate(zone: &Zone, proxy: &Resource) -> Result<Vec<Generated>, String> {
-    zone.generate(proxy).map_err(|error| format!("The configuration of {:?} cannot be generated: {error}.", proxy.name()))
+    zone.generate(proxy).map_err(|error| {
+        format!(
+            "The configuration of {:?} cannot be generated: {error}.",
+            proxy.name()
+        )
+    })
 }
 
 fn clusters(resources: &[Generated]) -> impl Iterator<Item = &str> {
-    resources.iter().filter(|resource| resource.type_url == type_urls::CLUSTER).map(|cluster| &*cluster.name)
+    resources
+        .iter()
+        .filter(|resource| resource.type_url == type_urls::CLUSTER)
+        .map(|cluster| &*cluster.name)
 }
 
 fn size(resources: &[Generated]) -> ConfigSize {
-    let count = |type_url: &str| resources.iter().filter(|resource| resource.type_url == type_url).count() as u64;
-    let bytes = resources.iter().map(|resource| resource.bytes.len() as u64).sum();
-    ConfigSize { listeners: count(type_urls::LISTENER), clusters: count(type_urls::CLUSTER), bytes }
+    let count = |type_url: &str| {
+        resources
+            .iter()
+            .filter(|resource| resource.type_url == type_url)
+            .count() as u64
+    };
+    let bytes = resources
+        .iter()
+        .map(|resource| resource.bytes.len() as u64)
+        .sum();
+    ConfigSize {
+        listeners: count(type_urls::LISTENER),
+        clusters: count(type_urls::CLUSTER),
+        bytes,
+    }
 }
 
 fn with_lists(proxy: &Resource, lists: &ReachableLists) -> Resource {
@@ -102,7 +174,8 @@ fn with_lists(proxy: &Resource, lists: &ReachableLists) -> Resource {
 struct Called {
     /// By their names in statistics.
     clusters: HashSet<String>,
-    /// The versions of the listeners that were searched. The proxies of a workload share most of theirs.
+    /// The versions of the listeners that were searched. The proxies of a workload share most of
+    /// theirs.
     searched: HashSet<u64>,
     services: BTreeSet<String>,
     backends: BTreeSet<ProposedBackend>,
@@ -111,23 +184,38 @@ struct Called {
 impl Called {
     /// The names of a proxy's clusters that were called.
     fn among<'a>(&self, resources: &'a [Generated]) -> Vec<&'a str> {
-        clusters(resources).filter(|name| self.clusters.contains(&stat_name(name))).collect()
+        clusters(resources)
+            .filter(|name| self.clusters.contains(&stat_name(name)))
+            .collect()
     }
 
     /// Adds the outbounds of one proxy. It is `None` if one of them cannot be read.
     fn add(&mut self, resources: &[Generated], zone: &Zone) -> Option<()> {
-        let finders: Vec<Finder<'static>> = self.among(resources).into_iter().map(|name| Finder::new(&encoded(name)).into_owned()).collect();
+        let finders: Vec<Finder<'static>> = self
+            .among(resources)
+            .into_iter()
+            .map(|name| Finder::new(&encoded(name)).into_owned())
+            .collect();
         let exists = |kri: &Kri| find_by_kri(&zone.world, kri).is_some();
         for listener in listeners(resources) {
-            if !self.searched.insert(listener.version) || finders.iter().all(|finder| finder.find(&listener.bytes).is_none()) {
+            if !self.searched.insert(listener.version)
+                || finders
+                    .iter()
+                    .all(|finder| finder.find(&listener.bytes).is_none())
+            {
                 continue;
             }
             let listener = read(listener)?;
             let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
-            match tags["kuma.io/unified-name"].as_str().and_then(|name| Kri::parse_existing(name, exists).ok()) {
+            match tags["kuma.io/unified-name"]
+                .as_str()
+                .and_then(|name| Kri::parse_existing(name, exists).ok())
+            {
                 _ if listener["trafficDirection"] != "OUTBOUND" => {}
                 Some(kri) => drop(self.backends.insert(backend(&kri, zone.name()))),
-                None => self.services.extend(tags[TAG_SERVICE].as_str().map(str::to_owned)),
+                None => self
+                    .services
+                    .extend(tags[TAG_SERVICE].as_str().map(str::to_owned)),
             }
         }
         Some(())
@@ -135,13 +223,20 @@ impl Called {
 
     fn lists(mut self, proxy: &Resource, mode: MeshServicesMode) -> ReachableLists {
         if self.services.is_empty() && mode != MeshServicesMode::Exclusive {
-            self.services.insert(proxy.view::<Dataplane>().map(Dataplane::identifying_service).unwrap_or_default());
+            self.services.insert(
+                proxy
+                    .view::<Dataplane>()
+                    .map(Dataplane::identifying_service)
+                    .unwrap_or_default(),
+            );
         }
         // Without `reachableBackends`, a list of legacy services leaves no other destination.
         let has_backends = mode != MeshServicesMode::Disabled || !self.backends.is_empty();
         ReachableLists {
             reachable_services: Vec::from_iter(self.services),
-            reachable_backends: has_backends.then(|| ProposedBackends { refs: Vec::from_iter(self.backends) }),
+            reachable_backends: has_backends.then(|| ProposedBackends {
+                refs: Vec::from_iter(self.backends),
+            }),
         }
     }
 }
@@ -161,8 +256,24 @@ fn encoded(text: &str) -> Vec<u8> {
 fn backend(kri: &Kri, own_zone: &str) -> ProposedBackend {
     let kind = kri.kind.to_string();
     if kri.namespace.is_empty() && (kri.zone.is_empty() || kri.zone == own_zone) {
-        return ProposedBackend { kind, name: kri.name.clone(), ..ProposedBackend::default() };
+        return ProposedBackend {
+            kind,
+            name: kri.name.clone(),
+            ..ProposedBackend::default()
+        };
     }
-    let labels = [(DISPLAY_NAME, &kri.name), (ZONE, &kri.zone), (NAMESPACE, &kri.namespace)].into_iter().filter(|(_, value)| !value.is_empty());
-    ProposedBackend { kind, name: String::new(), labels: labels.map(|(label, value)| (label.to_owned(), value.clone())).collect() }
+    let labels = [
+        (DISPLAY_NAME, &kri.name),
+        (ZONE, &kri.zone),
+        (NAMESPACE, &kri.namespace),
+    ]
+    .into_iter()
+    .filter(|(_, value)| !value.is_empty());
+    ProposedBackend {
+        kind,
+        name: String::new(),
+        labels: labels
+            .map(|(label, value)| (label.to_owned(), value.clone()))
+            .collect(),
+    }
 }

@@ -16,82 +16,147 @@ pub(crate) fn text(value: &Value) -> Option<String> {
 
 /// The seconds of a duration that is not 0.
 pub(crate) fn seconds(duration: &str) -> Option<f64> {
-    duration.strip_suffix('s')?.parse().ok().filter(|seconds| *seconds > 0.0)
+    duration
+        .strip_suffix('s')?
+        .parse()
+        .ok()
+        .filter(|seconds| *seconds > 0.0)
 }
 
 pub(crate) fn without_port(host: &str) -> &str {
-    host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit())).map_or(host, |(name, _)| name)
+    host.rsplit_once(':')
+        .filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()))
+        .map_or(host, |(name, _)| name)
 }
 
-/// The virtual host of a request. An exact domain comes first, then the longest suffix, the longest prefix, and `*`.
+/// The virtual host of a request. An exact domain comes first, then the longest suffix, the longest
+/// prefix, and `*`.
 pub(crate) fn virtual_host<'r>(routes: &'r Value, request: &Request) -> Option<&'r Value> {
-    let given = request.header("host").unwrap_or_default().to_ascii_lowercase();
-    let name = if routes["ignorePortInHostMatching"] == true { without_port(&given) } else { given.as_str() };
-    let rank = |domain: &Value| {
-        let domain = domain.as_str()?.to_ascii_lowercase();
-        match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
-            (Some(""), _) => Some((0, 0)),
-            (Some(suffix), _) => (name.len() > suffix.len() && name.ends_with(suffix)).then_some((2, suffix.len())),
-            (_, Some(prefix)) => (name.len() > prefix.len() && name.starts_with(prefix)).then_some((1, prefix.len())),
-            _ => (domain == name).then_some((3, 0)),
-        }
+    let given = request
+        .header("host")
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let name = if routes["ignorePortInHostMatching"] == true {
+        without_port(&given)
+    } else {
+        given.as_str()
     };
-    let ranked = items(&routes["virtualHosts"]).filter_map(|host| Some((items(&host["domains"]).filter_map(rank).max()?, host)));
+    let rank =
+        |domain: &Value| {
+            let domain = domain.as_str()?.to_ascii_lowercase();
+            match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
+                (Some(""), _) => Some((0, 0)),
+                (Some(suffix), _) => (name.len() > suffix.len() && name.ends_with(suffix))
+                    .then_some((2, suffix.len())),
+                (_, Some(prefix)) => (name.len() > prefix.len() && name.starts_with(prefix))
+                    .then_some((1, prefix.len())),
+                _ => (domain == name).then_some((3, 0)),
+            }
+        };
+    let ranked = items(&routes["virtualHosts"])
+        .filter_map(|host| Some((items(&host["domains"]).filter_map(rank).max()?, host)));
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
 }
 
 /// A `RouteMatch`. `state` evaluates a `FilterStateMatcher`.
-pub(crate) fn matches(matcher: &Value, request: &Request, state: &dyn Fn(&Value) -> Holds) -> Holds {
+pub(crate) fn matches(
+    matcher: &Value,
+    request: &Request,
+    state: &dyn Fn(&Value) -> Holds,
+) -> Holds {
     let path = request.path_without_query();
     let parameter = |wanted: &Value| match request.parameter(wanted["name"].as_str()?) {
-        Some(value) => wanted.get("stringMatch").map_or(Some(true), |matcher| string(matcher, value)),
+        Some(value) => wanted
+            .get("stringMatch")
+            .map_or(Some(true), |matcher| string(matcher, value)),
         None => Some(false),
     };
-    all(matcher.as_object()?.iter().map(|(field, wanted)| match field.as_str() {
-        "prefix" => Some(path.starts_with(wanted.as_str()?)),
-        "path" => Some(wanted == path),
-        "safeRegex" => regex(wanted, path),
-        "headers" => all(items(wanted).map(|wanted| header(wanted, request))),
-        "queryParameters" => all(items(wanted).map(parameter)),
-        "filterState" => all(items(wanted).map(state)),
-        _ => None,
-    }))
+    all(matcher
+        .as_object()?
+        .iter()
+        .map(|(field, wanted)| match field.as_str() {
+            "prefix" => Some(path.starts_with(wanted.as_str()?)),
+            "path" => Some(wanted == path),
+            "safeRegex" => regex(wanted, path),
+            "headers" => all(items(wanted).map(|wanted| header(wanted, request))),
+            "queryParameters" => all(items(wanted).map(parameter)),
+            "filterState" => all(items(wanted).map(state)),
+            _ => None,
+        }))
 }
 
-/// The request `base` with a path and a query that a `RouteMatch` accepts. Expressions are not solved.
+/// The request `base` with a path and a query that a `RouteMatch` accepts. Expressions are not
+/// solved.
 pub(crate) fn example(matcher: &Value, base: &Request) -> Option<Request> {
-    let mut request = Request { path: text(&matcher["path"]).or_else(|| text(&matcher["prefix"]))?, ..base.clone() };
-    let parameters = items(&matcher["queryParameters"]).filter_map(|p| Some((p["name"].as_str()?, p["stringMatch"]["exact"].as_str()?)));
+    let mut request = Request {
+        path: text(&matcher["path"]).or_else(|| text(&matcher["prefix"]))?,
+        ..base.clone()
+    };
+    let parameters = items(&matcher["queryParameters"])
+        .filter_map(|p| Some((p["name"].as_str()?, p["stringMatch"]["exact"].as_str()?)));
     for (at, (name, value)) in parameters.enumerate() {
         request.path += &format!("{}{name}={value}", if at == 0 { '?' } else { '&' });
     }
     Some(request)
 }
 
-/// The clusters of a route's action or of a TCP proxy, each with its weight and its entry in the list of weighted clusters.
+/// The clusters of a route's action or of a TCP proxy, each with its weight and its entry in the
+/// list of weighted clusters.
 pub(crate) fn clusters(action: &Value) -> impl Iterator<Item = (&str, u64, &Value)> {
     let weighted = items(&action["weightedClusters"]["clusters"]);
-    let weighted = weighted.filter_map(|entry| Some((entry["name"].as_str()?, entry["weight"].as_u64().filter(|weight| *weight > 0)?, entry)));
-    action["cluster"].as_str().map(|name| (name, 1, &Value::Null)).into_iter().chain(weighted)
+    let weighted = weighted.filter_map(|entry| {
+        Some((
+            entry["name"].as_str()?,
+            entry["weight"].as_u64().filter(|weight| *weight > 0)?,
+            entry,
+        ))
+    });
+    action["cluster"]
+        .as_str()
+        .map(|name| (name, 1, &Value::Null))
+        .into_iter()
+        .chain(weighted)
 }
 
 /// The timeouts and retries that a request gets on a route.
-pub(crate) fn describe(manager: &Value, host: &Value, route: &Value, request: &Request) -> CallRoute {
+pub(crate) fn describe(
+    manager: &Value,
+    host: &Value,
+    route: &Value,
+    request: &Request,
+) -> CallRoute {
     let action = &route["route"];
-    let response = route.get("redirect").or(route.get("directResponse")).cloned();
-    let described = CallRoute { matches: Some(route["match"].clone()), response, ..CallRoute::default() };
+    let response = route
+        .get("redirect")
+        .or(route.get("directResponse"))
+        .cloned();
+    let described = CallRoute {
+        matches: Some(route["match"].clone()),
+        response,
+        ..CallRoute::default()
+    };
     if action.is_null() {
         return described;
     }
     let retry = action.get("retryPolicy").unwrap_or(&host["retryPolicy"]);
     let only = &retry["retriableRequestHeaders"];
-    let is_retried = retry.is_object() && (only.is_null() || items(only).any(|wanted| header(wanted, request) != Some(false)));
-    let statuses: Vec<String> = items(&retry["retriableStatusCodes"]).map(Value::to_string).collect();
+    let is_retried = retry.is_object()
+        && (only.is_null() || items(only).any(|wanted| header(wanted, request) != Some(false)));
+    let statuses: Vec<String> = items(&retry["retriableStatusCodes"])
+        .map(Value::to_string)
+        .collect();
     CallRoute {
         timeout: text(&action["timeout"]).or_else(|| Some(ENVOY_TIMEOUT.to_owned())),
         idle_timeout: text(&action["idleTimeout"]).or_else(|| text(&manager["streamIdleTimeout"])),
-        retries: if is_retried { retry["numRetries"].as_u64().unwrap_or(1) } else { 0 },
-        retry_on: retry["retryOn"].as_str().filter(|_| is_retried).map(|on| on.replace("retriable-status-codes", &statuses.join(","))),
+        retries: if is_retried {
+            retry["numRetries"].as_u64().unwrap_or(1)
+        } else {
+            0
+        },
+        retry_on: retry["retryOn"]
+            .as_str()
+            .filter(|_| is_retried)
+            .map(|on| on.replace("retriable-status-codes", &statuses.join(","))),
         per_try_timeout: text(&retry["perTryTimeout"]),
         ..described
     }
@@ -99,36 +164,64 @@ pub(crate) fn describe(manager: &Value, host: &Value, route: &Value, request: &R
 
 /// A `RegexMatchAndSubstitute`.
 fn substituted(rewrite: &Value, subject: &str) -> Option<String> {
-    let (mut replacement, mut given) = (String::new(), rewrite["substitution"].as_str().unwrap_or_default().chars());
+    let (mut replacement, mut given) = (
+        String::new(),
+        rewrite["substitution"].as_str().unwrap_or_default().chars(),
+    );
     while let Some(character) = given.next() {
         match character {
             '$' => replacement.push_str("$$"),
-            '\\' => replacement.push_str(&given.next().map(|next| if next.is_ascii_digit() { format!("${{{next}}}") } else { next.to_string() })?),
+            '\\' => replacement.push_str(&given.next().map(|next| {
+                if next.is_ascii_digit() {
+                    format!("${{{next}}}")
+                } else {
+                    next.to_string()
+                }
+            })?),
             other => replacement.push(other),
         }
     }
-    Some(compiled(rewrite["pattern"]["regex"].as_str()?)?.replace_all(subject, replacement.as_str()).into_owned())
+    Some(
+        compiled(rewrite["pattern"]["regex"].as_str()?)?
+            .replace_all(subject, replacement.as_str())
+            .into_owned(),
+    )
 }
 
-/// The path and query after the rewrite of a route's action or redirect. It is `None` if an expression cannot be evaluated.
+/// The path and query after the rewrite of a route's action or redirect. It is `None` if an
+/// expression cannot be evaluated.
 fn rewritten(route: &Value, action: &Value, target: &str) -> Option<String> {
     let (path, query) = split_query(target);
     let new = match (action["prefixRewrite"].as_str(), action.get("regexRewrite")) {
-        (Some(by), _) => format!("{by}{}", route["match"]["prefix"].as_str().and_then(|prefix| path.strip_prefix(prefix)).unwrap_or_default()),
+        (Some(by), _) => format!(
+            "{by}{}",
+            route["match"]["prefix"]
+                .as_str()
+                .and_then(|prefix| path.strip_prefix(prefix))
+                .unwrap_or_default()
+        ),
         (None, Some(rewrite)) => substituted(rewrite, path)?,
         (None, None) => path.to_owned(),
     };
     Some(new + query)
 }
 
-/// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual host and its configuration, which change the
-/// headers in that order.
+/// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual
+/// host and its configuration, which change the headers in that order.
 pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -> Option<Request> {
     let (action, mut sent) = (&route["route"], request.clone());
     for level in levels {
-        items(&level["requestHeadersToRemove"]).filter_map(Value::as_str).for_each(|name| sent.remove(name));
+        items(&level["requestHeadersToRemove"])
+            .filter_map(Value::as_str)
+            .for_each(|name| sent.remove(name));
         for option in items(&level["requestHeadersToAdd"]) {
-            let (name, value) = (option["header"]["key"].as_str()?, option["header"]["value"].as_str().unwrap_or_default().replace("%%", "%"));
+            let (name, value) = (
+                option["header"]["key"].as_str()?,
+                option["header"]["value"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .replace("%%", "%"),
+            );
             if option["appendAction"].is_null() && option["append"] != false {
                 sent.headers.push((name.to_owned(), value))
             } else {
@@ -136,17 +229,26 @@ pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -
             }
         }
     }
-    match (action["hostRewriteLiteral"].as_str(), action.get("hostRewritePathRegex")) {
+    match (
+        action["hostRewriteLiteral"].as_str(),
+        action.get("hostRewritePathRegex"),
+    ) {
         (Some(host), _) => sent.set("host", host),
-        (None, Some(rewrite)) => sent.set("host", &substituted(rewrite, request.path_without_query())?),
+        (None, Some(rewrite)) => {
+            sent.set("host", &substituted(rewrite, request.path_without_query())?)
+        }
         // The host then depends on the endpoint.
         (None, None) if action["autoHostRewrite"] == true => sent.remove("host"),
         (None, None) => {}
     }
-    Some(Request { path: rewritten(route, action, &request.path)?, ..sent })
+    Some(Request {
+        path: rewritten(route, action, &request.path)?,
+        ..sent
+    })
 }
 
-/// The status and the location of a route that redirects. A request without a host gets the placeholder `HOST`.
+/// The status and the location of a route that redirects. A request without a host gets the
+/// placeholder `HOST`.
 pub(crate) fn redirect(route: &Value, request: &Request) -> Option<(u16, String)> {
     let action = &route["redirect"];
     let status = match action["responseCode"].as_str() {
@@ -157,23 +259,53 @@ pub(crate) fn redirect(route: &Value, request: &Request) -> Option<(u16, String)
         _ => 301,
     };
     let old_scheme = request.header("x-forwarded-proto").unwrap_or("http");
-    let scheme = action["schemeRedirect"].as_str().unwrap_or(if action["httpsRedirect"] == true { "https" } else { old_scheme });
-    let port = action["portRedirect"].as_u64().map(|port| format!(":{port}")).unwrap_or_default();
+    let scheme = action["schemeRedirect"]
+        .as_str()
+        .unwrap_or(if action["httpsRedirect"] == true {
+            "https"
+        } else {
+            old_scheme
+        });
+    let port = action["portRedirect"]
+        .as_u64()
+        .map(|port| format!(":{port}"))
+        .unwrap_or_default();
     let given = request.header("host").unwrap_or("HOST");
     let had_default_port = given.ends_with(if old_scheme == "https" { ":443" } else { ":80" });
-    let kept = if !port.is_empty() || scheme != old_scheme && had_default_port { without_port(given) } else { given };
+    let kept = if !port.is_empty() || scheme != old_scheme && had_default_port {
+        without_port(given)
+    } else {
+        given
+    };
     let target = rewritten(route, action, &request.path)?;
-    let path = if action["stripQuery"] == true { split_query(&target).0 } else { target.as_str() };
+    let path = if action["stripQuery"] == true {
+        split_query(&target).0
+    } else {
+        target.as_str()
+    };
     let host = action["hostRedirect"].as_str().unwrap_or(kept);
-    Some((status, format!("{scheme}://{host}{port}{}{path}", if path.starts_with('/') { "" } else { "/" })))
+    Some((
+        status,
+        format!(
+            "{scheme}://{host}{port}{}{path}",
+            if path.starts_with('/') { "" } else { "/" }
+        ),
+    ))
 }
 
 /// An Envoy `Address` as `host:port`.
 pub(crate) fn address(address: &Value) -> String {
     let socket = &address["socketAddress"];
-    host_and_port(socket["address"].as_str().unwrap_or_default(), socket["portValue"].as_u64().unwrap_or_default())
+    host_and_port(
+        socket["address"].as_str().unwrap_or_default(),
+        socket["portValue"].as_u64().unwrap_or_default(),
+    )
 }
 
 pub(crate) fn host_and_port(host: &str, port: u64) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }

@@ -1,4 +1,5 @@
-//! The verdicts of many calls in one world, without their reasons. Each zone and each server's configuration is computed once.
+//! The verdicts of many calls in one world, without their reasons. Each zone and each server's
+//! configuration is computed once.
 
 use crate::{
     Explainer, Question,
@@ -22,7 +23,8 @@ pub struct Permissions<'a> {
     world: &'a World,
     zones: HashMap<String, Rc<Zone>>,
     identities: HashMap<Key, Rc<[String]>>,
-    /// The listeners of inbounds, by their proxy and position. It is `None` if the proxy's configuration cannot be generated.
+    /// The listeners of inbounds, by their proxy and position. It is `None` if the proxy's
+    /// configuration cannot be generated.
     listeners: HashMap<(Key, usize), Option<Value>>,
     setup_time: Duration,
 }
@@ -31,19 +33,30 @@ impl Explainer {
     /// Prepares to evaluate many calls.
     pub fn permissions<'a>(&'a self, world: &'a World) -> Permissions<'a> {
         let (zones, identities, listeners, setup_time) = Default::default();
-        Permissions { explainer: self, world, zones, identities, listeners, setup_time }
+        Permissions {
+            explainer: self,
+            world,
+            zones,
+            identities,
+            listeners,
+            setup_time,
+        }
     }
 }
 
 impl Permissions<'_> {
-    /// The time that went into computing zones so far. It is spent once, however many calls are evaluated.
+    /// The time that went into computing zones so far. It is spent once, however many calls are
+    /// evaluated.
     pub fn setup_time(&self) -> Duration {
         self.setup_time
     }
 
     fn zone_of(&mut self, proxy: &Resource) -> Rc<Zone> {
         let (name, started) = (self.explainer.zone_of(proxy), Instant::now());
-        let zone = self.zones.entry(name.to_owned()).or_insert_with(|| Rc::new(self.explainer.zone(self.world, name)));
+        let zone = self
+            .zones
+            .entry(name.to_owned())
+            .or_insert_with(|| Rc::new(self.explainer.zone(self.world, name)));
         self.setup_time += started.elapsed();
         Rc::clone(zone)
     }
@@ -51,15 +64,37 @@ impl Permissions<'_> {
     /// The names in a proxy's certificate. There are none without mTLS.
     pub(crate) fn identities(&mut self, proxy: &Resource) -> Rc<[String]> {
         let (explainer, zone) = (self.explainer, self.zone_of(proxy));
-        let names = || zone.world.get(&explainer.key_in_zone(proxy)).map(|proxy| zone.identities(proxy)).unwrap_or_default().into();
-        Rc::clone(self.identities.entry(proxy.key.clone()).or_insert_with(names))
+        let names = || {
+            zone.world
+                .get(&explainer.key_in_zone(proxy))
+                .map(|proxy| zone.identities(proxy))
+                .unwrap_or_default()
+                .into()
+        };
+        Rc::clone(
+            self.identities
+                .entry(proxy.key.clone())
+                .or_insert_with(names),
+        )
     }
 
     /// The permissions that can allow a client on the inbound at this position of a server.
-    pub(crate) fn governing(&mut self, server: &Resource, inbound: usize) -> Option<(Form, BTreeSet<ResourceId>)> {
+    pub(crate) fn governing(
+        &mut self,
+        server: &Resource,
+        inbound: usize,
+    ) -> Option<(Form, BTreeSet<ResourceId>)> {
         let zone = self.zone_of(server);
         let server = zone.world.get(&self.explainer.key_in_zone(server))?;
-        permission::governing(&zone, server, server.view::<Dataplane>()?.networking.inbound.get(inbound)?)
+        permission::governing(
+            &zone,
+            server,
+            server
+                .view::<Dataplane>()?
+                .networking
+                .inbound
+                .get(inbound)?,
+        )
     }
 
     /// What the inbound at this position of a server decides about a client.
@@ -69,22 +104,50 @@ impl Permissions<'_> {
     }
 
     /// The same for a client with these names in its certificate.
-    pub(crate) fn of_names(&mut self, identities: &[String], server: &Resource, inbound: usize) -> Verdict {
+    pub(crate) fn of_names(
+        &mut self,
+        identities: &[String],
+        server: &Resource,
+        inbound: usize,
+    ) -> Verdict {
         let (explainer, server_zone) = (self.explainer, self.zone_of(server));
-        let listener = self.listeners.entry((server.key.clone(), inbound)).or_insert_with(|| {
-            let server = server_zone.world.get(&explainer.key_in_zone(server))?;
-            listener_of(&server_zone.generate(server).ok()?, server.view::<Dataplane>()?.networking.inbound.get(inbound)?)
-        });
-        let caller = Caller { identities, server_name: None, request: None };
-        listener.as_ref().map_or(Verdict::Unknown, |listener| permission::verdict(listener, caller))
+        let listener = self
+            .listeners
+            .entry((server.key.clone(), inbound))
+            .or_insert_with(|| {
+                let server = server_zone.world.get(&explainer.key_in_zone(server))?;
+                listener_of(
+                    &server_zone.generate(server).ok()?,
+                    server
+                        .view::<Dataplane>()?
+                        .networking
+                        .inbound
+                        .get(inbound)?,
+                )
+            });
+        let caller = Caller {
+            identities,
+            server_name: None,
+            request: None,
+        };
+        listener.as_ref().map_or(Verdict::Unknown, |listener| {
+            permission::verdict(listener, caller)
+        })
     }
 
-    /// The verdict that [`Explainer::why`] gives. This is for external services, about which an egress may decide.
+    /// The verdict that [`Explainer::why`] gives. This is for external services, about which an
+    /// egress may decide.
     pub fn of_call(&mut self, client: &Resource, service: &str) -> Verdict {
         let zone = self.zone_of(client);
-        let question =
-            Question { mesh: client.mesh().to_owned(), client: client.name().to_owned(), service: service.to_owned(), ..Default::default() };
+        let question = Question {
+            mesh: client.mesh().to_owned(),
+            client: client.name().to_owned(),
+            service: service.to_owned(),
+            ..Default::default()
+        };
         let why = self.explainer.why_in(self.world, &zone, client, &question);
-        why.ok().and_then(|why| why.calls.first().map(|call| call.verdict)).unwrap_or(Verdict::Unknown)
+        why.ok()
+            .and_then(|why| why.calls.first().map(|call| call.verdict))
+            .unwrap_or(Verdict::Unknown)
     }
 }

@@ -1,7 +1,9 @@
-//! Translates Gateway API's objects into Kuma's custom resources, and a MeshGatewayInstance into a Deployment and a Service.
+//! Translates Gateway API's objects into Kuma's custom resources, and a MeshGatewayInstance into a
+//! Deployment and a Service.
 //!
-//! [`plan`] is a function of the cluster's objects and the stored resources. A Gateway becomes a MeshGateway, a MeshGatewayInstance and copies
-//! of its certificates. A route becomes one MeshHTTPRoute for each listener or Service that it attaches to. The control plane then takes
+//! [`plan`] is a function of the cluster's objects and the stored resources. A Gateway becomes a
+//! MeshGateway, a MeshGatewayInstance and copies of its certificates. A route becomes one
+//! MeshHTTPRoute for each listener or Service that it attaches to. The control plane then takes
 //! these in like a user's, so every command that explains traffic works on them.
 
 mod backends;
@@ -59,8 +61,12 @@ pub struct Plan {
 
 impl Plan {
     fn set_status(&mut self, id: &Id, object: &Value, status: Value) {
-        let differs = |(field, value): (&String, &Value)| !status::is_same(value, &object["status"][field]);
-        if status.as_object().is_some_and(|fields| fields.iter().any(differs)) {
+        let differs =
+            |(field, value): (&String, &Value)| !status::is_same(value, &object["status"][field]);
+        if status
+            .as_object()
+            .is_some_and(|fields| fields.iter().any(differs))
+        {
             self.statuses.insert(id.clone(), status);
         }
     }
@@ -72,12 +78,23 @@ pub fn plan(input: Input<'_>) -> Plan {
     let classes = gateways::classes(input, &mut plan);
     let mut gateways = gateways::read(input, &classes);
     routes::translate(input, &mut gateways, &mut plan);
-    gateways.values().for_each(|gateway| gateway.translate(input, &mut plan));
+    gateways
+        .values()
+        .for_each(|gateway| gateway.translate(input, &mut plan));
     instances::deploy(input, &mut plan);
     // Without these lists, everything that was generated would seem to be left over.
-    if [Type::GatewayClass, Type::Gateway, Type::HttpRoute].iter().all(|listed| input.objects.is_listed(*listed)) {
+    if [Type::GatewayClass, Type::Gateway, Type::HttpRoute]
+        .iter()
+        .all(|listed| input.objects.is_listed(*listed))
+    {
         let is_left = |id: &Id| !plan.wanted.contains_key(id) && !plan.kept.contains(id);
-        plan.deleted = input.objects.generated().filter(|id| is_left(id)).rev().cloned().collect();
+        plan.deleted = input
+            .objects
+            .generated()
+            .filter(|id| is_left(id))
+            .rev()
+            .cloned()
+            .collect();
     }
     plan
 }

@@ -15,7 +15,10 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Problem {
-        Problem { reason, message: message.into() }
+        Problem {
+            reason,
+            message: message.into(),
+        }
     }
 }
 
@@ -30,17 +33,34 @@ pub(crate) struct Conditions<'a> {
 impl<'a> Conditions<'a> {
     /// `status` is the part of `object` that has the earlier conditions.
     pub(crate) fn of(object: &'a Value, status: &'a Value, now: Timestamp) -> Self {
-        Conditions { generation: &object["metadata"]["generation"], before: list(status, "conditions"), now, all: Vec::new() }
+        Conditions {
+            generation: &object["metadata"]["generation"],
+            before: list(status, "conditions"),
+            now,
+            all: Vec::new(),
+        }
     }
 
     pub(crate) fn add(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
         let status = if is_true { "True" } else { "False" };
-        let unchanged = self.before.iter().find(|condition| condition["type"] == kind && condition["status"] == status);
-        let now = || Timestamp(self.now.0 - self.now.0 % 1_000_000_000).to_string().into();
+        let unchanged = self
+            .before
+            .iter()
+            .find(|condition| condition["type"] == kind && condition["status"] == status);
+        let now = || {
+            Timestamp(self.now.0 - self.now.0 % 1_000_000_000)
+                .to_string()
+                .into()
+        };
         let time = unchanged.map_or_else(now, |condition| condition["lastTransitionTime"].clone());
         let message = &message[..message.floor_char_boundary(MAX_MESSAGE)];
         self.all.push(json!({
-            "type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": self.generation, "lastTransitionTime": time,
+            "type": kind,
+            "status": status,
+            "reason": reason,
+            "message": message,
+            "observedGeneration": self.generation,
+            "lastTransitionTime": time,
         }));
     }
 
@@ -61,8 +81,12 @@ impl<'a> Conditions<'a> {
 pub(crate) fn is_same(wanted: &Value, stored: &Value) -> bool {
     match (wanted, stored) {
         (Value::Array(wanted), Value::Null) => wanted.is_empty(),
-        (Value::Object(wanted), _) => wanted.iter().all(|(field, value)| is_same(value, &stored[field])),
-        (Value::Array(wanted), Value::Array(stored)) => wanted.len() == stored.len() && wanted.iter().zip(stored).all(|(a, b)| is_same(a, b)),
+        (Value::Object(wanted), _) => wanted
+            .iter()
+            .all(|(field, value)| is_same(value, &stored[field])),
+        (Value::Array(wanted), Value::Array(stored)) => {
+            wanted.len() == stored.len() && wanted.iter().zip(stored).all(|(a, b)| is_same(a, b))
+        }
         _ => wanted == stored,
     }
 }

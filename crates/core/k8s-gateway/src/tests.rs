@@ -15,36 +15,69 @@ fn object(of: Type, place: &str, spec: &str) -> (Type, Value) {
 }
 
 fn route(place: &str, created: &str, rules: &str) -> (Type, Value) {
-    let (of, mut route) = object(Type::HttpRoute, place, &format!("{{parentRefs: [{{name: edge, namespace: infra}}], rules: {rules}}}"));
+    let (of, mut route) = object(
+        Type::HttpRoute,
+        place,
+        &format!("{{parentRefs: [{{name: edge, namespace: infra}}], rules: {rules}}}"),
+    );
     route["metadata"]["creationTimestamp"] = created.into();
     (of, route)
 }
 
 fn cluster() -> Vec<(Type, Value)> {
-    let listener = "{name: web, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}";
+    let listener =
+        "{name: web, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}";
     vec![
-        object(Type::GatewayClass, "kuma", "{controllerName: gateways.kuma.io/controller}"),
-        object(Type::Gateway, "infra/edge", &format!("{{gatewayClassName: kuma, listeners: [{listener}]}}")),
-        object(Type::Service, "shop/web", "{clusterIP: 10.96.0.9, selector: {app: web}, ports: [{port: 80, appProtocol: http}]}"),
-        route("shop/old", "2026-01-01", "[{backendRefs: [{name: web, port: 80}]}]"),
+        object(
+            Type::GatewayClass,
+            "kuma",
+            "{controllerName: gateways.kuma.io/controller}",
+        ),
+        object(
+            Type::Gateway,
+            "infra/edge",
+            &format!("{{gatewayClassName: kuma, listeners: [{listener}]}}"),
+        ),
+        object(
+            Type::Service,
+            "shop/web",
+            "{clusterIP: 10.96.0.9, selector: {app: web}, ports: [{port: 80, appProtocol: http}]}",
+        ),
+        route(
+            "shop/old",
+            "2026-01-01",
+            "[{backendRefs: [{name: web, port: 80}]}]",
+        ),
     ]
 }
 
 fn planned(objects: &Objects, stored: &[Value]) -> Plan {
     let (zone, now) = (Zone::default(), Timestamp::from_millis(1500));
     let world = with_objects(&zone, &World::empty(), stored);
-    plan(Input { zone: &zone, objects, world: &world, container: &|_, _| Ok(json!({"image": "ikada-dp"})), now })
+    plan(Input {
+        zone: &zone,
+        objects,
+        world: &world,
+        container: &|_, _| Ok(json!({"image": "ikada-dp"})),
+        now,
+    })
 }
 
 fn listed(all: &[(Type, Value)]) -> Objects {
     let mut objects = Objects::default();
     for of in Type::ALL {
-        objects.replace(of, all.iter().filter(|(own, _)| *own == of).map(|(_, object)| object.clone()));
+        objects.replace(
+            of,
+            all.iter()
+                .filter(|(own, _)| *own == of)
+                .map(|(_, object)| object.clone()),
+        );
     }
     objects
 }
 
-/// Carries out plans as an API server would, until no status changes. Returns the objects and the last plan.
+/// Carries out plans as an API server would, until no status changes. Returns the objects and the
+/// last plan.
 fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
     let (mut objects, mut stored) = (listed(all), Vec::new());
     for round in 0..6 {
@@ -54,7 +87,10 @@ fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
         }
         stored = plan.wanted.values().cloned().collect();
         for (id, mut object) in plan.wanted {
-            object["status"] = objects.get(&id).map(|before| before["status"].clone()).unwrap_or_default();
+            object["status"] = objects
+                .get(&id)
+                .map(|before| before["status"].clone())
+                .unwrap_or_default();
             objects.apply(id.of, object);
         }
         for (id, status) in plan.statuses {
@@ -68,44 +104,102 @@ fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
 }
 
 fn reasons(conditions: &Value) -> Vec<&str> {
-    conditions["conditions"].as_array().unwrap().iter().map(|condition| condition["reason"].as_str().unwrap()).collect()
+    conditions["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|condition| condition["reason"].as_str().unwrap())
+        .collect()
 }
 
 fn rules_of<'a>(plan: &'a Plan, route: &str) -> Option<&'a Value> {
-    plan.wanted.iter().find(|(id, _)| id.of == Type::MeshRoute && id.name.starts_with(route)).map(|(_, object)| &object["spec"]["to"][0]["rules"])
+    plan.wanted
+        .iter()
+        .find(|(id, _)| id.of == Type::MeshRoute && id.name.starts_with(route))
+        .map(|(_, object)| &object["spec"]["to"][0]["rules"])
 }
 
 fn parent_status<'a>(objects: &'a Objects, namespace: &str, name: &str) -> &'a Value {
-    &objects.get(&Id::new(Type::HttpRoute, namespace, name)).unwrap()["status"]["parents"][0]
+    &objects
+        .get(&Id::new(Type::HttpRoute, namespace, name))
+        .unwrap()["status"]["parents"][0]
 }
 
 #[test]
 fn a_gateway_gets_resources_that_are_valid_and_a_deployment() {
     let (objects, plan) = settled(&cluster());
     let kinds: Vec<Type> = plan.wanted.keys().map(|id| id.of).collect();
-    assert_eq!(kinds, [Type::MeshGateway, Type::MeshRoute, Type::Instance, Type::Service, Type::Deployment]);
-    assert!(plan.wanted.values().take(2).all(|object| read(&Zone::default(), object).is_ok()));
-    assert_eq!(rules_of(&plan, "old").unwrap()[0]["default"]["backendRefs"][0]["name"], "web_shop_svc_80");
-    assert_eq!(reasons(&objects.get(&Id::new(Type::Gateway, "infra", "edge")).unwrap()["status"]), ["Accepted", "Pending"]);
+    assert_eq!(
+        kinds,
+        [
+            Type::MeshGateway,
+            Type::MeshRoute,
+            Type::Instance,
+            Type::Service,
+            Type::Deployment
+        ]
+    );
+    assert!(
+        plan.wanted
+            .values()
+            .take(2)
+            .all(|object| read(&Zone::default(), object).is_ok())
+    );
+    assert_eq!(
+        rules_of(&plan, "old").unwrap()[0]["default"]["backendRefs"][0]["name"],
+        "web_shop_svc_80"
+    );
+    assert_eq!(
+        reasons(
+            &objects
+                .get(&Id::new(Type::Gateway, "infra", "edge"))
+                .unwrap()["status"]
+        ),
+        ["Accepted", "Pending"]
+    );
 }
 
 #[test]
 fn a_newer_route_cannot_take_or_change_the_match_of_an_older_one() {
-    let marked = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: A, value: '%ENVIRONMENT(HOME)%'}]}}]";
-    let newer = route("other/a-new", "2026-02-01", &format!("[{{matches: [{{path: {{value: /}}}}, {{path: {{value: /own/}}}}], {marked}}}]"));
+    let marked = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: A, \
+                  value: '%ENVIRONMENT(HOME)%'}]}}]";
+    let newer = route(
+        "other/a-new",
+        "2026-02-01",
+        &format!("[{{matches: [{{path: {{value: /}}}}, {{path: {{value: /own/}}}}], {marked}}}]"),
+    );
     let (_, plan) = settled(&[cluster(), vec![newer]].concat());
     let rule = &rules_of(&plan, "a-new").unwrap()[0];
-    assert_eq!(rule["matches"], json!([{"path": {"type": "PathPrefix", "value": "/own"}}]));
-    assert_eq!(rule["default"]["filters"][0]["requestHeaderModifier"]["set"][0]["value"], "%%ENVIRONMENT(HOME)%%");
+    assert_eq!(
+        rule["matches"],
+        json!([{"path": {"type": "PathPrefix", "value": "/own"}}])
+    );
+    assert_eq!(
+        rule["default"]["filters"][0]["requestHeaderModifier"]["set"][0]["value"],
+        "%%ENVIRONMENT(HOME)%%"
+    );
 }
 
 #[test]
 fn the_host_is_rewritten_also_for_the_prefix_itself() {
-    let rewrite = "{type: URLRewrite, urlRewrite: {hostname: inner, path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}";
-    let (_, plan) =
-        settled(&[cluster(), vec![route("shop/api", "2026", &format!("[{{matches: [{{path: {{value: /api}}}}], filters: [{rewrite}]}}]"))]].concat());
+    let rewrite = "{type: URLRewrite, urlRewrite: {hostname: inner, path: {type: \
+                   ReplacePrefixMatch, replacePrefixMatch: /}}}";
+    let (_, plan) = settled(
+        &[
+            cluster(),
+            vec![route(
+                "shop/api",
+                "2026",
+                &format!("[{{matches: [{{path: {{value: /api}}}}], filters: [{rewrite}]}}]"),
+            )],
+        ]
+        .concat(),
+    );
     let exact = &rules_of(&plan, "api").unwrap()[1];
-    assert_eq!(exact["matches"], json!([{"path": {"type": "Exact", "value": "/api"}}]));
+    assert_eq!(
+        exact["matches"],
+        json!([{"path": {"type": "Exact", "value": "/api"}}])
+    );
     assert_eq!(
         exact["default"]["filters"][0]["urlRewrite"],
         json!({"hostname": "inner", "path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}})
@@ -114,23 +208,66 @@ fn the_host_is_rewritten_also_for_the_prefix_itself() {
 
 #[test]
 fn what_cannot_be_carried_out_is_reported_and_reaches_no_backend() {
-    let guarded = "{matches: [{path: {value: /admin}}], filters: [{type: ExtensionRef}], backendRefs: [{name: web, port: 80}]}";
-    let partial = route("shop/partial", "2026-02-01", &format!("[{guarded}, {{matches: [{{method: PUT}}], timeouts: {{request: 1s}}}}]"));
-    let invalid = route("shop/invalid", "2026-02-01", "[{matches: [{path: {type: RegularExpression, value: '('}}]}]");
+    let guarded = "{matches: [{path: {value: /admin}}], filters: [{type: ExtensionRef}], \
+                   backendRefs: [{name: web, port: 80}]}";
+    let partial = route(
+        "shop/partial",
+        "2026-02-01",
+        &format!("[{guarded}, {{matches: [{{method: PUT}}], timeouts: {{request: 1s}}}}]"),
+    );
+    let invalid = route(
+        "shop/invalid",
+        "2026-02-01",
+        "[{matches: [{path: {type: RegularExpression, value: '('}}]}]",
+    );
     let (objects, plan) = settled(&[cluster(), vec![partial, invalid]].concat());
-    assert_eq!(rules_of(&plan, "partial").unwrap()[0]["default"]["backendRefs"][0]["name"], "kuma.io/unresolved-backend");
-    assert_eq!(reasons(parent_status(&objects, "shop", "partial")), ["Accepted", "UnsupportedValue", "ResolvedRefs"]);
-    assert_eq!(parent_status(&objects, "shop", "partial")["conditions"][0]["message"], "the field timeouts has no effect");
-    assert_eq!((rules_of(&plan, "invalid"), reasons(parent_status(&objects, "shop", "invalid"))[0]), (None, "UnsupportedValue"));
+    assert_eq!(
+        rules_of(&plan, "partial").unwrap()[0]["default"]["backendRefs"][0]["name"],
+        "kuma.io/unresolved-backend"
+    );
+    assert_eq!(
+        reasons(parent_status(&objects, "shop", "partial")),
+        ["Accepted", "UnsupportedValue", "ResolvedRefs"]
+    );
+    assert_eq!(
+        parent_status(&objects, "shop", "partial")["conditions"][0]["message"],
+        "the field timeouts has no effect"
+    );
+    assert_eq!(
+        (
+            rules_of(&plan, "invalid"),
+            reasons(parent_status(&objects, "shop", "invalid"))[0]
+        ),
+        (None, "UnsupportedValue")
+    );
 }
 
 #[test]
 fn objects_of_others_are_neither_replaced_nor_deleted() {
-    let (objects, plan) = settled(&[cluster(), vec![object(Type::Service, "infra/edge", "{}")]].concat());
+    let (objects, plan) =
+        settled(&[cluster(), vec![object(Type::Service, "infra/edge", "{}")]].concat());
     assert!(plan.wanted.keys().all(|id| id.of < Type::Service));
-    assert_eq!(reasons(&objects.get(&Id::new(Type::Instance, "infra", "edge")).unwrap()["status"]), ["NameInUse"]);
-    let (objects, plan) = settled(&[cluster(), vec![object(Type::MeshGateway, "edge.infra", "{}")]].concat());
-    assert!(plan.wanted.is_empty() && objects.get(&Id::new(Type::MeshGateway, "", "edge.infra")).is_some());
+    assert_eq!(
+        reasons(
+            &objects
+                .get(&Id::new(Type::Instance, "infra", "edge"))
+                .unwrap()["status"]
+        ),
+        ["NameInUse"]
+    );
+    let (objects, plan) = settled(
+        &[
+            cluster(),
+            vec![object(Type::MeshGateway, "edge.infra", "{}")],
+        ]
+        .concat(),
+    );
+    assert!(
+        plan.wanted.is_empty()
+            && objects
+                .get(&Id::new(Type::MeshGateway, "", "edge.infra"))
+                .is_some()
+    );
 }
 
 #[test]
@@ -139,15 +276,32 @@ fn a_mistake_closes_the_listeners_and_keeps_the_address() {
     let (of, mut gateway) = cluster().remove(1);
     gateway["spec"]["listeners"][0]["protocol"] = "HTTPS".into();
     objects.apply(of, gateway);
-    assert_eq!(planned(&objects, &[]).deleted.iter().map(|id| id.of).collect::<Vec<_>>(), [Type::MeshRoute, Type::MeshGateway]);
+    assert_eq!(
+        planned(&objects, &[])
+            .deleted
+            .iter()
+            .map(|id| id.of)
+            .collect::<Vec<_>>(),
+        [Type::MeshRoute, Type::MeshGateway]
+    );
 
     // Without Gateway API's lists, nothing is known about what was generated.
     let mut unlisted = Objects::default();
     unlisted.replace(
         Type::MeshGateway,
-        objects.of(Type::MeshGateway).map(|(id, gateway)| json!({"metadata": {"name": id.name, "labels": gateway["metadata"]["labels"]}})),
+        objects.of(Type::MeshGateway).map(|(id, gateway)| {
+            json!({
+                "metadata": {"name": id.name, "labels": gateway["metadata"]["labels"]},
+            })
+        }),
     );
-    assert_eq!((unlisted.generated().count(), planned(&unlisted, &[]).deleted.len()), (1, 0));
+    assert_eq!(
+        (
+            unlisted.generated().count(),
+            planned(&unlisted, &[]).deleted.len()
+        ),
+        (1, 0)
+    );
 }
 
 fn damage(value: &mut Value, random: &mut StdRng) {
@@ -159,7 +313,19 @@ fn damage(value: &mut Value, random: &mut StdRng) {
     };
     match part {
         Some(part) => damage(part, random),
-        None => *value = [json!(null), json!(7), json!("€".repeat(90)), json!(""), json!([{}]), json!({"a": 1})].into_iter().choose(random).unwrap(),
+        None => {
+            *value = [
+                json!(null),
+                json!(7),
+                json!("€".repeat(90)),
+                json!(""),
+                json!([{}]),
+                json!({"a": 1}),
+            ]
+            .into_iter()
+            .choose(random)
+            .unwrap()
+        }
     }
 }
 
@@ -168,7 +334,9 @@ fn plans_for_damaged_objects_settle() {
     let mut random = StdRng::seed_from_u64(ikada_testkit::seed());
     for _ in 0..200 {
         let mut all = cluster();
-        all.iter_mut().skip(1).for_each(|(_, object)| damage(&mut object["spec"], &mut random));
+        all.iter_mut()
+            .skip(1)
+            .for_each(|(_, object)| damage(&mut object["spec"], &mut random));
         settled(&all);
     }
 }

@@ -31,11 +31,21 @@ impl<'a> Annotations<'a> {
         }
     }
 
-    pub fn number<T: std::str::FromStr<Err = std::num::ParseIntError>>(self, key: &str) -> Result<Option<T>, String> {
+    pub fn number<T: std::str::FromStr<Err = std::num::ParseIntError>>(
+        self,
+        key: &str,
+    ) -> Result<Option<T>, String> {
         let parse = |text: &str| {
             text.parse().map_err(|e: std::num::ParseIntError| {
-                let why = if *e.kind() == IntErrorKind::PosOverflow { "value out of range" } else { "invalid syntax" };
-                format!("failed to parse annotation {key:?}: strconv.ParseUint: parsing {text:?}: {why}")
+                let why = if *e.kind() == IntErrorKind::PosOverflow {
+                    "value out of range"
+                } else {
+                    "invalid syntax"
+                };
+                format!(
+                    "failed to parse annotation {key:?}: strconv.ParseUint: parsing {text:?}: \
+                     {why}"
+                )
             })
         };
         self.text(key).map(parse).transpose()
@@ -52,13 +62,24 @@ impl<'a> Annotations<'a> {
 
     /// The items between the separators, without empty ones.
     pub fn list(self, key: &str, separator: char) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.text(key).unwrap_or_default().split(separator).filter(|item| !item.is_empty())
+        self.text(key)
+            .unwrap_or_default()
+            .split(separator)
+            .filter(|item| !item.is_empty())
     }
 
     /// `a=1;b=2`
     pub fn map(self, key: &str) -> Result<Vec<(&'a str, &'a str)>, String> {
-        let pair = |item: &'a str| item.split_once('=').filter(|(name, value)| !name.is_empty() && !value.contains('='));
+        let pair = |item: &'a str| {
+            item.split_once('=')
+                .filter(|(name, value)| !name.is_empty() && !value.contains('='))
+        };
         let pairs: Option<_> = self.list(key, ';').map(pair).collect();
-        pairs.ok_or_else(|| format!("invalid format. Map in {key:?} has to be provided in the following format: key1=value1;key2=value2"))
+        pairs.ok_or_else(|| {
+            format!(
+                "invalid format. Map in {key:?} has to be provided in the following format: \
+                 key1=value1;key2=value2"
+            )
+        })
     }
 }

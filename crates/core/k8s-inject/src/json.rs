@@ -1,4 +1,5 @@
-//! Reads and edits JSON of any shape. A value of the wrong type counts as empty, where indexing it would panic.
+//! Reads and edits JSON of any shape. A value of the wrong type counts as empty, where indexing it
+//! would panic.
 
 use crate::annotations::Strings;
 use serde_json::{Map, Value};
@@ -8,7 +9,12 @@ pub fn list(value: &Value) -> &[Value] {
 }
 
 pub fn strings(value: &Value) -> Strings {
-    value.as_object().into_iter().flatten().filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+    value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+        .collect()
 }
 
 pub fn fields(value: &mut Value) -> &mut Map<String, Value> {

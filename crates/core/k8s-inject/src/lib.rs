@@ -1,7 +1,8 @@
 //! Injects the sidecar into a Pod, as a native sidecar with Kuma's names and annotations.
 //!
-//! Pods are edited as JSON, so fields that this version does not know survive. A [`Plan`] follows from a Pod's metadata alone. Injection applies
-//! it and records its digest in the sidecar, and [`Injector::audit`] compares that digest with the plan of today.
+//! Pods are edited as JSON, so fields that this version does not know survive. A [`Plan`] follows
+//! from a Pod's metadata alone. Injection applies it and records its digest in the sidecar, and
+//! [`Injector::audit`] compares that digest with the plan of today.
 
 mod annotations;
 mod audit;
@@ -63,7 +64,8 @@ struct Plan<'a> {
     /// `kuma-init` or `kuma-validation`.
     init: Option<Value>,
     sidecar: Value,
-    /// The sidecar's variables that Kuma lacks. They come after the patches, which may name a variable by its position.
+    /// The sidecar's variables that Kuma lacks. They come after the patches, which may name a
+    /// variable by its position.
     own_variables: Vec<(&'static str, String)>,
     patches: Vec<(String, &'a Value)>,
     probing: Probing,
@@ -79,26 +81,51 @@ fn mesh_in(object: &Value) -> Option<&str> {
 
 /// The mesh of a Pod or a Service.
 pub fn mesh_of(object: &Value, namespace: &Value) -> String {
-    mesh_in(object).or(mesh_in(namespace)).unwrap_or("default").to_owned()
+    mesh_in(object)
+        .or(mesh_in(namespace))
+        .unwrap_or("default")
+        .to_owned()
 }
 
-/// Whether a Pod is a zone proxy that names its mesh, and so may start before that exists. Its label says so, or that of one of these Services.
+/// Whether a Pod is a zone proxy that names its mesh, and so may start before that exists. Its
+/// label says so, or that of one of these Services.
 pub fn may_precede_mesh(pod: &Value, namespace: &Value, services: &[Value]) -> bool {
-    let is_labelled = |object: &Value| object["metadata"]["labels"][ZONE_PROXY_TYPE].as_str().is_some_and(|kind| !kind.is_empty());
-    let selects = |service: &Value| {
-        let selector = service["spec"]["selector"].as_object().filter(|selector| !selector.is_empty());
-        selector.is_some_and(|selector| selector.iter().all(|(key, value)| pod["metadata"]["labels"][key] == *value))
+    let is_labelled = |object: &Value| {
+        object["metadata"]["labels"][ZONE_PROXY_TYPE]
+            .as_str()
+            .is_some_and(|kind| !kind.is_empty())
     };
-    mesh_in(pod).or(mesh_in(namespace)).is_some() && (is_labelled(pod) || services.iter().any(|service| is_labelled(service) && selects(service)))
+    let selects = |service: &Value| {
+        let selector = service["spec"]["selector"]
+            .as_object()
+            .filter(|selector| !selector.is_empty());
+        selector.is_some_and(|selector| {
+            selector
+                .iter()
+                .all(|(key, value)| pod["metadata"]["labels"][key] == *value)
+        })
+    };
+    mesh_in(pod).or(mesh_in(namespace)).is_some()
+        && (is_labelled(pod)
+            || services
+                .iter()
+                .any(|service| is_labelled(service) && selects(service)))
 }
 
 fn find_sidecar(pod: &Value) -> Option<&Value> {
-    list(&pod["spec"]["initContainers"]).iter().chain(list(&pod["spec"]["containers"])).find(|container| container["name"] == SIDECAR)
+    list(&pod["spec"]["initContainers"])
+        .iter()
+        .chain(list(&pod["spec"]["containers"]))
+        .find(|container| container["name"] == SIDECAR)
 }
 
-/// The Pod Security level `restricted` wants two fields on the Pod or on each container. If the Pod has them on its containers, so must ours.
+/// The Pod Security level `restricted` wants two fields on the Pod or on each container. If the Pod
+/// has them on its containers, so must ours.
 fn restrict_like(spec: &Value, container: &mut Value) {
-    for (key, value) in [("runAsNonRoot", json!(true)), ("seccompProfile", json!({"type": "RuntimeDefault"}))] {
+    for (key, value) in [
+        ("runAsNonRoot", json!(true)),
+        ("seccompProfile", json!({"type": "RuntimeDefault"})),
+    ] {
         let has = |owner: &Value| !owner["securityContext"][key].is_null();
         if !has(spec) && !has(container) && list(&spec["containers"]).iter().any(has) {
             *json::field(json::field(container, "securityContext"), key) = value;
@@ -107,9 +134,14 @@ fn restrict_like(spec: &Value, container: &mut Value) {
 }
 
 impl Injector {
-    /// The ContainerPatches of a Pod, in their order. A Pod that names too many is rejected without them.
+    /// The ContainerPatches of a Pod, in their order. A Pod that names too many is rejected without
+    /// them.
     pub fn patch_names(&self, pod: &Value) -> Vec<String> {
-        patches::names(&self.settings, Annotations(&strings(&pod["metadata"]["annotations"]))).unwrap_or_default()
+        patches::names(
+            &self.settings,
+            Annotations(&strings(&pod["metadata"]["annotations"])),
+        )
+        .unwrap_or_default()
     }
 
     /// The ConfigMap of the system namespace that configures the redirection.
@@ -119,31 +151,64 @@ impl Injector {
 
     /// Whether a Pod with these labels is to have a sidecar.
     fn is_wanted(&self, labels: &Strings, namespace: &Value) -> Result<bool, String> {
-        if self.settings.exceptions.labels.iter().any(|(key, wanted)| labels.get(key).is_some_and(|value| wanted == "*" || wanted == value)) {
+        if self.settings.exceptions.labels.iter().any(|(key, wanted)| {
+            labels
+                .get(key)
+                .is_some_and(|value| wanted == "*" || wanted == value)
+        }) {
             return Ok(false);
         }
         match Annotations(labels).switch(INJECTION)? {
             Some(is_on) => Ok(is_on),
-            None => Ok(Annotations(&strings(&namespace["metadata"]["labels"])).switch(INJECTION)?.unwrap_or(false)),
+            None => Ok(Annotations(&strings(&namespace["metadata"]["labels"]))
+                .switch(INJECTION)?
+                .unwrap_or(false)),
         }
     }
 
     /// Rejects a Pod whose traffic the rules would not lead through its sidecar alone.
     fn check_isolation(&self, spec: &Value) -> Result<(), String> {
         if spec["hostNetwork"] == true {
-            return Err(format!("a sidecar in a Pod with hostNetwork would redirect the node's traffic: label the Pod {INJECTION}: disabled"));
+            return Err(format!(
+                "a sidecar in a Pod with hostNetwork would redirect the node's traffic: label the \
+                 Pod {INJECTION}: disabled"
+            ));
         }
         let user = |of: &Value| of["securityContext"]["runAsUser"].as_u64();
-        let is_exempt = |container: &&Value| user(container).or(user(spec)) == Some(self.settings.sidecar_container.uid.into());
-        let names: Vec<String> = list(&spec["containers"]).iter().filter(is_exempt).map(|container| container["name"].to_string()).collect();
-        if names.is_empty() { Ok(()) } else { Err(format!("containers using same UID as sidecar is unsupported: [{}]", names.join(" "))) }
+        let is_exempt = |container: &&Value| {
+            user(container).or(user(spec)) == Some(self.settings.sidecar_container.uid.into())
+        };
+        let names: Vec<String> = list(&spec["containers"])
+            .iter()
+            .filter(is_exempt)
+            .map(|container| container["name"].to_string())
+            .collect();
+        if names.is_empty() {
+            Ok(())
+        } else {
+            Err(format!(
+                "containers using same UID as sidecar is unsupported: [{}]",
+                names.join(" ")
+            ))
+        }
     }
 
-    fn plan<'a>(&self, labels: &Strings, given: &Strings, context: &'a Context) -> Result<Plan<'a>, String> {
+    fn plan<'a>(
+        &self,
+        labels: &Strings,
+        given: &Strings,
+        context: &'a Context,
+    ) -> Result<Plan<'a>, String> {
         let own = [labels, given].map(|source| source.get(MESH).map(String::as_str));
-        let mesh = named_mesh(own).or(mesh_in(&context.namespace)).unwrap_or("default").to_owned();
+        let mesh = named_mesh(own)
+            .or(mesh_in(&context.namespace))
+            .unwrap_or("default")
+            .to_owned();
         let given = Annotations(given);
-        let (patches, probing) = (patches::find(&self.settings, given, &context.patches)?, Probing::read(&self.settings, given)?);
+        let (patches, probing) = (
+            patches::find(&self.settings, given, &context.patches)?,
+            Probing::read(&self.settings, given)?,
+        );
         let temporary = |name: &str| json!({"name": name, "emptyDir": {"sizeLimit": "10M"}});
         let mut plan = Plan {
             annotations: probing.annotations(),
@@ -155,8 +220,12 @@ impl Injector {
             patches,
             probing,
         };
-        plan.annotations.insert("kuma.io/sidecar-injected".to_owned(), "true".to_owned());
-        plan.annotations.insert(sidecar::ADMIN_PORT.to_owned(), self.admin_port(given)?.to_string());
+        plan.annotations
+            .insert("kuma.io/sidecar-injected".to_owned(), "true".to_owned());
+        plan.annotations.insert(
+            sidecar::ADMIN_PORT.to_owned(),
+            self.admin_port(given)?.to_string(),
+        );
         self.plan_extras(&mut plan, given)?;
         self.plan_redirection(&mut plan, given, context)?;
         Ok(plan)
@@ -172,31 +241,48 @@ impl Injector {
             return Ok(None);
         }
         if !context.mesh_exists && !may_precede_mesh(pod, &context.namespace, &[]) {
-            return Err(format!("Mesh.kuma.io {:?} not found", mesh_of(pod, &context.namespace)));
+            return Err(format!(
+                "Mesh.kuma.io {:?} not found",
+                mesh_of(pod, &context.namespace)
+            ));
         }
         self.check_isolation(&pod["spec"])?;
         let mut plan = self.plan(&labels, &given, context)?;
-        plan.own_variables.push((audit::RECORD, audit::record(&plan, &labels, &given)));
+        plan.own_variables
+            .push((audit::RECORD, audit::record(&plan, &labels, &given)));
 
         let mut pod = pod.clone();
         let spec = json::field(&mut pod, "spec");
         plan.own_variables.extend(plan.probing.rewrite(spec)?);
         if let [only] = list(&spec["containers"]) {
-            let name = given.get(DEFAULT_CONTAINER).map(String::as_str).or(only["name"].as_str());
-            plan.annotations.extend(name.map(|name| (DEFAULT_CONTAINER.to_owned(), name.to_owned())));
+            let name = given
+                .get(DEFAULT_CONTAINER)
+                .map(String::as_str)
+                .or(only["name"].as_str());
+            plan.annotations
+                .extend(name.map(|name| (DEFAULT_CONTAINER.to_owned(), name.to_owned())));
         }
         let sidecar = sidecar::finish(&plan, spec, Annotations(&given))?;
-        let init = plan.init.map(|init| patches::apply(init, &plan.patches, "initPatch")).transpose()?;
+        let init = plan
+            .init
+            .map(|init| patches::apply(init, &plan.patches, "initPatch"))
+            .transpose()?;
         let mut added = Vec::from_iter(init.into_iter().chain([sidecar]));
         if self.settings.cni_enabled {
-            added.iter_mut().for_each(|container| restrict_like(spec, container));
+            added
+                .iter_mut()
+                .for_each(|container| restrict_like(spec, container));
         }
         items(spec, "initContainers").splice(..0, added);
         items(spec, "volumes").extend(plan.volumes);
 
         let metadata = json::field(&mut pod, "metadata");
         fields(json::field(metadata, "labels")).insert(MESH.to_owned(), plan.mesh.into());
-        fields(json::field(metadata, "annotations")).extend(plan.annotations.into_iter().map(|(key, value)| (key, value.into())));
+        fields(json::field(metadata, "annotations")).extend(
+            plan.annotations
+                .into_iter()
+                .map(|(key, value)| (key, value.into())),
+        );
         Ok(Some(pod))
     }
 
@@ -205,6 +291,8 @@ impl Injector {
     /// # Errors
     /// The Pod must be rejected.
     pub fn patch(&self, pod: &Value, context: &Context) -> Result<Option<Value>, String> {
-        Ok(self.inject(pod, context)?.map(|injected| json!(json_patch::diff(pod, &injected))))
+        Ok(self
+            .inject(pod, context)?
+            .map(|injected| json!(json_patch::diff(pod, &injected))))
     }
 }

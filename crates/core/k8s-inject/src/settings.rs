@@ -97,23 +97,40 @@ impl Settings {
     /// # Errors
     /// A value would make Pods that cannot start.
     pub fn read(effective: &Value) -> Result<Settings, String> {
-        let mut settings = Settings::deserialize(&effective["runtime"]["kubernetes"]["injector"]).map_err(|e| format!("{SECTION}: {e}"))?;
-        settings.bootstrap = Bootstrap::deserialize(&effective["bootstrapServer"]["params"]).map_err(|e| format!("bootstrapServer.params: {e}"))?;
+        let mut settings = Settings::deserialize(&effective["runtime"]["kubernetes"]["injector"])
+            .map_err(|e| format!("{SECTION}: {e}"))?;
+        settings.bootstrap = Bootstrap::deserialize(&effective["bootstrapServer"]["params"])
+            .map_err(|e| format!("bootstrapServer.params: {e}"))?;
         settings.delta_xds = effective["experimental"]["deltaXds"] == true;
         if settings.init_container.image.is_empty() {
-            settings.init_container.image.clone_from(&settings.sidecar_container.image);
+            settings
+                .init_container
+                .image
+                .clone_from(&settings.sidecar_container.image);
         }
         settings.check().map_err(|e| format!("{SECTION}.{e}"))?;
         Ok(settings)
     }
 
     fn check(&self) -> Result<(), String> {
-        self.sidecar_container.resources.check().map_err(|e| format!("sidecarContainer.resources: {e}"))?;
-        self.init_container.resources.check().map_err(|e| format!("initContainer.resources: {e}"))?;
-        self.validation_container.resources.check().map_err(|e| format!("validationContainer.resources: {e}"))?;
-        redirect::family_mode(&self.sidecar_container.ip_family_mode).map_err(|e| format!("sidecarContainer.ipFamilyMode: {e}"))?;
+        self.sidecar_container
+            .resources
+            .check()
+            .map_err(|e| format!("sidecarContainer.resources: {e}"))?;
+        self.init_container
+            .resources
+            .check()
+            .map_err(|e| format!("initContainer.resources: {e}"))?;
+        self.validation_container
+            .resources
+            .check()
+            .map_err(|e| format!("validationContainer.resources: {e}"))?;
+        redirect::family_mode(&self.sidecar_container.ip_family_mode)
+            .map_err(|e| format!("sidecarContainer.ipFamilyMode: {e}"))?;
         for exclusion in &redirect::EXCLUSIONS {
-            exclusion.check(&exclusion.in_settings(self)).map_err(|e| format!("sidecarTraffic.{}: {e}", exclusion.setting))?;
+            exclusion
+                .check(&exclusion.in_settings(self))
+                .map_err(|e| format!("sidecarTraffic.{}: {e}", exclusion.setting))?;
         }
         Ok(())
     }

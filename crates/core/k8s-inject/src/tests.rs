@@ -3,79 +3,182 @@ use ikada_config::{Config, Flags};
 use proptest::prelude::*;
 
 fn settings(variables: &[(&str, &str)]) -> Result<Settings, String> {
-    let all = [("RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE", "dp:1")].iter().chain(variables);
+    let all = [(
+        "RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE",
+        "dp:1",
+    )]
+    .iter()
+    .chain(variables);
     let all = all.map(|(name, value)| (format!("KUMA_{name}"), (*value).to_owned()));
-    Settings::read(&Config::load(None, all, &Flags::default()).unwrap().0.effective())
+    Settings::read(
+        &Config::load(None, all, &Flags::default())
+            .unwrap()
+            .0
+            .effective(),
+    )
 }
 
 fn injector(variables: &[(&str, &str)]) -> Injector {
-    let (system_namespace, control_plane_url) = ("kuma-system".to_owned(), "https://cp.test:5678".to_owned());
-    Injector { settings: settings(variables).unwrap(), system_namespace, control_plane_url, ca_pem: "CA".to_owned() }
+    let (system_namespace, control_plane_url) =
+        ("kuma-system".to_owned(), "https://cp.test:5678".to_owned());
+    Injector {
+        settings: settings(variables).unwrap(),
+        system_namespace,
+        control_plane_url,
+        ca_pem: "CA".to_owned(),
+    }
 }
 
 fn context(annotations: Value) -> Context {
-    let namespace = json!({"metadata": {"name": "shop", "labels": {INJECTION: "enabled"}, "annotations": annotations}});
-    Context { namespace, mesh_exists: true, ..Context::default() }
+    let namespace = json!({
+        "metadata": {"name": "shop", "labels": {INJECTION: "enabled"}, "annotations": annotations},
+    });
+    Context {
+        namespace,
+        mesh_exists: true,
+        ..Context::default()
+    }
 }
 
 fn patched(operations: Value) -> Context {
-    Context { patches: [("p".to_owned(), json!({"sidecarPatch": operations}))].into(), ..context(json!({})) }
+    Context {
+        patches: [("p".to_owned(), json!({"sidecarPatch": operations}))].into(),
+        ..context(json!({}))
+    }
 }
 
 fn pod(annotations: Value) -> Value {
     let owner = json!({"kind": "ReplicaSet", "name": "web-5d8", "controller": true});
-    let metadata = json!({"name": "web-5d8-x", "namespace": "shop", "labels": {"pod-template-hash": "5d8"}, "annotations": annotations, "ownerReferences": [owner]});
+    let metadata = json!({
+        "name": "web-5d8-x",
+        "namespace": "shop",
+        "labels": {"pod-template-hash": "5d8"},
+        "annotations": annotations,
+        "ownerReferences": [owner],
+    });
     let probe = json!({"httpGet": {"path": "/up,$(X)?deep=1", "port": "http"}});
-    let app =
-        json!({"name": "app", "ports": [{"name": "http", "containerPort": 80}], "readinessProbe": probe, "livenessProbe": {"grpc": {"port": 81}}});
+    let app = json!({
+        "name": "app",
+        "ports": [{"name": "http", "containerPort": 80}],
+        "readinessProbe": probe,
+        "livenessProbe": {"grpc": {"port": 81}},
+    });
     json!({"metadata": metadata, "spec": {"containers": [app], "fieldOfTheFuture": 1}})
 }
 
 fn sidecar_of(annotations: Value, context: &Context) -> Result<Value, String> {
-    Ok(find_sidecar(&injector(&[]).inject(&pod(annotations), context)?.unwrap()).unwrap().clone())
+    Ok(
+        find_sidecar(&injector(&[]).inject(&pod(annotations), context)?.unwrap())
+            .unwrap()
+            .clone(),
+    )
 }
 
 #[test]
 fn the_patch_gives_the_injected_pod_and_keeps_unknown_fields() {
     let (injector, context, mut pod) = (injector(&[]), context(json!({})), pod(json!({})));
-    let (injected, patch) = (injector.inject(&pod, &context).unwrap().unwrap(), injector.patch(&pod, &context).unwrap().unwrap());
-    json_patch::patch(&mut pod, &serde_json::from_value::<json_patch::Patch>(patch).unwrap()).unwrap();
-    assert_eq!((&pod, &pod["spec"]["fieldOfTheFuture"]), (&injected, &json!(1)));
-    assert_eq!(pod["spec"]["initContainers"][0]["args"], json!(["--exclude-inbound-ports=9902,9001", "--redirect-all-dns-traffic", "--verbose"]));
+    let (injected, patch) = (
+        injector.inject(&pod, &context).unwrap().unwrap(),
+        injector.patch(&pod, &context).unwrap().unwrap(),
+    );
+    json_patch::patch(
+        &mut pod,
+        &serde_json::from_value::<json_patch::Patch>(patch).unwrap(),
+    )
+    .unwrap();
+    assert_eq!(
+        (&pod, &pod["spec"]["fieldOfTheFuture"]),
+        (&injected, &json!(1))
+    );
+    assert_eq!(
+        pod["spec"]["initContainers"][0]["args"],
+        json!([
+            "--exclude-inbound-ports=9902,9001",
+            "--redirect-all-dns-traffic",
+            "--verbose"
+        ])
+    );
     let variables = list(&find_sidecar(&pod).unwrap()["env"]);
-    assert!(variables.contains(&json!({"name": "IKADA_DP_PROBES", "value": "/80/up%2C%24(X),/grpc/81"})), "{variables:?}");
-    assert!(variables.contains(&json!({"name": "IKADA_DP_LOAD_SERVICES", "value": "on-first-use"})));
+    assert!(
+        variables
+            .contains(&json!({"name": "IKADA_DP_PROBES", "value": "/80/up%2C%24(X),/grpc/81"})),
+        "{variables:?}"
+    );
+    assert!(
+        variables.contains(&json!({"name": "IKADA_DP_LOAD_SERVICES", "value": "on-first-use"}))
+    );
     assert_eq!(injector.patch(&pod, &context), Ok(None));
 }
 
 #[test]
 fn a_pod_overrides_the_resources_of_its_namespace() {
-    let namespace = context(json!({"ikada.io/sidecar-cpu-limit": "3500m", "ikada.io/sidecar-memory-limit": "32Mi"}));
+    let namespace = context(
+        json!({"ikada.io/sidecar-cpu-limit": "3500m", "ikada.io/sidecar-memory-limit": "32Mi"}),
+    );
     let sidecar = sidecar_of(json!({}), &namespace).unwrap();
-    assert_eq!((&sidecar["args"][2], &sidecar["resources"]["requests"]["memory"]), (&json!("--concurrency=3"), &json!("32Mi")));
-    let sidecar = sidecar_of(json!({"ikada.io/sidecar-cpu-limit": "0", "ikada.io/sidecar-memory-request": "1Gi"}), &namespace).unwrap();
-    assert_eq!((list(&sidecar["args"]).len(), &sidecar["resources"]["limits"]), (2, &json!({"memory": "1Gi", "ephemeral-storage": "1G"})));
+    assert_eq!(
+        (
+            &sidecar["args"][2],
+            &sidecar["resources"]["requests"]["memory"]
+        ),
+        (&json!("--concurrency=3"), &json!("32Mi"))
+    );
+    let sidecar = sidecar_of(
+        json!({"ikada.io/sidecar-cpu-limit": "0", "ikada.io/sidecar-memory-request": "1Gi"}),
+        &namespace,
+    )
+    .unwrap();
+    assert_eq!(
+        (
+            list(&sidecar["args"]).len(),
+            &sidecar["resources"]["limits"]
+        ),
+        (2, &json!({"memory": "1Gi", "ephemeral-storage": "1G"}))
+    );
 }
 
 #[test]
 fn concurrency_follows_a_patched_limit_unless_it_is_set() {
     let limit = json!({"op": "add", "path": "/resources/limits/cpu", "value": "7"});
     let flag = json!({"op": "add", "path": "/args/-", "value": "\"--concurrency=4\""});
-    for (operations, given, expected) in [(json!([limit]), None, 7), (json!([limit]), Some("5"), 5), (json!([limit, flag]), None, 4)] {
-        let sidecar = sidecar_of(json!({"kuma.io/container-patches": "p", "kuma.io/sidecar-proxy-concurrency": given}), &patched(operations));
-        assert_eq!(sidecar.unwrap()["args"], json!(["run", "--log-level=info", format!("--concurrency={expected}")]));
+    for (operations, given, expected) in [
+        (json!([limit]), None, 7),
+        (json!([limit]), Some("5"), 5),
+        (json!([limit, flag]), None, 4),
+    ] {
+        let sidecar = sidecar_of(
+            json!({"kuma.io/container-patches": "p", "kuma.io/sidecar-proxy-concurrency": given}),
+            &patched(operations),
+        );
+        assert_eq!(
+            sidecar.unwrap()["args"],
+            json!([
+                "run",
+                "--log-level=info",
+                format!("--concurrency={expected}")
+            ])
+        );
     }
 }
 
 #[test]
 fn a_patch_adds_its_parents_and_cannot_grow_without_end() {
-    let apply = |operations| sidecar_of(json!({"kuma.io/container-patches": "p"}), &patched(operations));
-    let sidecar = apply(json!([{"op": "add", "path": "/envFrom/0/secretRef/name", "value": "\"a\""}])).unwrap();
+    let apply = |operations| {
+        sidecar_of(
+            json!({"kuma.io/container-patches": "p"}),
+            &patched(operations),
+        )
+    };
+    let sidecar =
+        apply(json!([{"op": "add", "path": "/envFrom/0/secretRef/name", "value": "\"a\""}]))
+            .unwrap();
     assert_eq!(sidecar["envFrom"], json!([{"secretRef": {"name": "a"}}]));
     let doubling = vec![json!({"op": "copy", "from": "/env", "path": "/env/-"}); 100];
     assert!(apply(doubling.into()).unwrap_err().contains("usable size"));
     assert!(
-        apply(json!([{"op": "add", "path": "/image", "value": "dp:2"}])).unwrap_err().contains("[\"p\"]: sidecarPatch[0]: its value is not JSON")
+        apply(json!([{"op": "add", "path": "/image", "value": "dp:2"}]))
+            .unwrap_err()
+            .contains("[\"p\"]: sidecarPatch[0]: its value is not JSON")
     );
 }
 
@@ -94,93 +197,243 @@ fn what_could_not_start_or_would_bypass_the_mesh_is_rejected() {
     ] {
         assert!(error(&pod(json!({key: value}))).contains(key), "{key}");
     }
-    assert!(error(&pod(json!({"kuma.io/application-probe-proxy-port": "80"}))).contains("reserved"));
-    for (key, value, expected) in [("hostNetwork", json!(true), "node's traffic"), ("securityContext", json!({"runAsUser": 5678}), "same UID")] {
+    assert!(
+        error(&pod(json!({"kuma.io/application-probe-proxy-port": "80"}))).contains("reserved")
+    );
+    for (key, value, expected) in [
+        ("hostNetwork", json!(true), "node's traffic"),
+        ("securityContext", json!({"runAsUser": 5678}), "same UID"),
+    ] {
         let mut pod = pod(json!({}));
         pod["spec"][key] = value;
         assert!(error(&pod).contains(expected), "{key}");
     }
-    assert!(settings(&[("INJECTOR_INIT_CONTAINER_RESOURCES_LIMITS_CPU", "one")]).err().unwrap().contains("initContainer.resources"));
+    assert!(
+        settings(&[("INJECTOR_INIT_CONTAINER_RESOURCES_LIMITS_CPU", "one")])
+            .err()
+            .unwrap()
+            .contains("initContainer.resources")
+    );
 }
 
 #[test]
 fn only_a_zone_proxy_that_names_its_mesh_starts_before_it() {
-    let (context, mut pod) = (Context { mesh_exists: false, ..context(json!({})) }, pod(json!({MESH: "edge"})));
-    assert_eq!(injector(&[]).inject(&pod, &context).unwrap_err(), "Mesh.kuma.io \"edge\" not found");
-    let service = |hash: &str| json!({"metadata": {"labels": {ZONE_PROXY_TYPE: "egress"}}, "spec": {"selector": {"pod-template-hash": hash}}});
-    assert_eq!(["5d8", "other"].map(|hash| may_precede_mesh(&pod, &context.namespace, &[service(hash)])), [true, false]);
+    let (context, mut pod) = (
+        Context {
+            mesh_exists: false,
+            ..context(json!({}))
+        },
+        pod(json!({MESH: "edge"})),
+    );
+    assert_eq!(
+        injector(&[]).inject(&pod, &context).unwrap_err(),
+        "Mesh.kuma.io \"edge\" not found"
+    );
+    let service = |hash: &str| {
+        json!({
+            "metadata": {"labels": {ZONE_PROXY_TYPE: "egress"}},
+            "spec": {"selector": {"pod-template-hash": hash}},
+        })
+    };
+    assert_eq!(
+        ["5d8", "other"].map(|hash| may_precede_mesh(&pod, &context.namespace, &[service(hash)])),
+        [true, false]
+    );
     pod["metadata"]["labels"][ZONE_PROXY_TYPE] = json!("ingress");
     assert!(injector(&[]).inject(&pod, &context).unwrap().is_some());
 }
 
-const CONFIG_MAP: (&str, &str) = ("RUNTIME_KUBERNETES_INJECTOR_TRANSPARENT_PROXY_CONFIGMAP_NAME", "rules");
+const CONFIG_MAP: (&str, &str) = (
+    "RUNTIME_KUBERNETES_INJECTOR_TRANSPARENT_PROXY_CONFIGMAP_NAME",
+    "rules",
+);
 
 #[test]
 fn a_config_map_lies_between_the_settings_and_the_annotations() {
-    let lists = ["OUTBOUND", "INBOUND"].map(|direction| format!("RUNTIME_KUBERNETES_SIDECAR_TRAFFIC_EXCLUDE_{direction}_PORTS"));
+    let lists = ["OUTBOUND", "INBOUND"]
+        .map(|direction| format!("RUNTIME_KUBERNETES_SIDECAR_TRAFFIC_EXCLUDE_{direction}_PORTS"));
     let injector = injector(&[CONFIG_MAP, (&lists[0], "1"), (&lists[1], "2")]);
-    let pod = pod(json!({"traffic.kuma.io/exclude-inbound-ports": "5", "traffic.kuma.io/transparent-proxy-configmap-name": "own"}));
-    assert!(injector.inject(&pod, &context(json!({}))).unwrap_err().contains("ConfigMap rules"));
-    let text = "kumaDPUser: root\nredirect: {outbound: {port: 9, excludePorts: [3]}, inbound: {excludePorts: [4]}}";
-    let pod = injector.inject(&pod, &Context { redirect_config: Some(text.to_owned()), ..context(json!({})) }).unwrap().unwrap();
-    let config = ikada_model::yaml::parse(pod["metadata"]["annotations"]["traffic.kuma.io/transparent-proxy-config"].as_str().unwrap()).unwrap();
+    let pod = pod(json!({
+        "traffic.kuma.io/exclude-inbound-ports": "5",
+        "traffic.kuma.io/transparent-proxy-configmap-name": "own",
+    }));
+    assert!(
+        injector
+            .inject(&pod, &context(json!({})))
+            .unwrap_err()
+            .contains("ConfigMap rules")
+    );
+    let text = "kumaDPUser: root\nredirect: {outbound: {port: 9, excludePorts: [3]}, inbound: \
+                {excludePorts: [4]}}";
+    let pod = injector
+        .inject(
+            &pod,
+            &Context {
+                redirect_config: Some(text.to_owned()),
+                ..context(json!({}))
+            },
+        )
+        .unwrap()
+        .unwrap();
+    let config = ikada_model::yaml::parse(
+        pod["metadata"]["annotations"]["traffic.kuma.io/transparent-proxy-config"]
+            .as_str()
+            .unwrap(),
+    )
+    .unwrap();
     let dns = json!({"enabled": true, "captureAll": true});
-    assert_eq!(config, json!({"redirect": {"outbound": {"excludePorts": [3]}, "inbound": {"excludePorts": [5, 9902, 9001]}, "dns": dns}}));
-    let flags = ["base", "custom"].map(|layer| format!("--config=/tmp/transparent-proxy/{layer}/config.yaml"));
+    assert_eq!(
+        config,
+        json!({
+            "redirect": {
+                "outbound": {"excludePorts": [3]},
+                "inbound": {"excludePorts": [5, 9902, 9001]},
+                "dns": dns,
+            },
+        })
+    );
+    let flags = ["base", "custom"]
+        .map(|layer| format!("--config=/tmp/transparent-proxy/{layer}/config.yaml"));
     assert_eq!(pod["spec"]["initContainers"][0]["args"], json!(flags));
 }
 
 #[test]
 fn with_the_cni_plugin_a_pod_stays_restricted_and_checks_its_rules() {
     let injector = injector(&[("RUNTIME_KUBERNETES_INJECTOR_CNI_ENABLED", "true")]);
-    let inject = |pod: &Value| injector.inject(pod, &context(json!({}))).map(|pod| list(&pod.unwrap()["spec"]["initContainers"]).to_vec());
+    let inject = |pod: &Value| {
+        injector
+            .inject(pod, &context(json!({})))
+            .map(|pod| list(&pod.unwrap()["spec"]["initContainers"]).to_vec())
+    };
     let mut restricted = pod(json!({}));
-    restricted["spec"]["containers"][0]["securityContext"] = json!({"runAsNonRoot": true, "seccompProfile": {"type": "Localhost"}});
+    restricted["spec"]["containers"][0]["securityContext"] =
+        json!({"runAsNonRoot": true, "seccompProfile": {"type": "Localhost"}});
     let added = inject(&restricted).unwrap();
-    assert_eq!(Vec::from_iter(added.iter().map(|container| container["name"].as_str().unwrap())), ["kuma-validation", SIDECAR]);
+    assert_eq!(
+        Vec::from_iter(
+            added
+                .iter()
+                .map(|container| container["name"].as_str().unwrap())
+        ),
+        ["kuma-validation", SIDECAR]
+    );
     for security in added.iter().map(|container| &container["securityContext"]) {
-        assert_eq!((&security["runAsNonRoot"], &security["seccompProfile"]["type"]), (&json!(true), &json!("RuntimeDefault")));
+        assert_eq!(
+            (
+                &security["runAsNonRoot"],
+                &security["seccompProfile"]["type"]
+            ),
+            (&json!(true), &json!("RuntimeDefault"))
+        );
     }
     let gateway = inject(&pod(json!({"kuma.io/gateway": "enabled"}))).unwrap();
-    assert!(list(&gateway[0]["env"]).contains(&json!({"name": "IKADA_DP_REQUIRE_RULES", "value": "true"})));
-    assert!(inject(&pod(json!({"traffic.kuma.io/transparent-proxy-config": "{}"}))).unwrap_err().contains("not supported"));
+    assert!(
+        list(&gateway[0]["env"])
+            .contains(&json!({"name": "IKADA_DP_REQUIRE_RULES", "value": "true"}))
+    );
+    assert!(
+        inject(&pod(
+            json!({"traffic.kuma.io/transparent-proxy-config": "{}"})
+        ))
+        .unwrap_err()
+        .contains("not supported")
+    );
 }
 
 #[test]
 fn a_sidecar_is_outdated_only_by_what_would_change_it() {
     let (before, plain) = (injector(&[]), context(json!({})));
-    let running = |annotations| RunningPod::of(&before.inject(&pod(annotations), &plain).unwrap().unwrap()).unwrap();
-    let (usual, with_own_port) = (running(json!({})), running(json!({"kuma.io/application-probe-proxy-port": "9100"})));
-    let is_outdated = |injector: &Injector, pod: &RunningPod, context: &Context| matches!(injector.audit(pod, context), Some(Drift::Outdated(_)));
-    assert_eq!((before.audit(&usual, &plain), usual.workload.as_str()), (None, "deployment/web"));
+    let running = |annotations| {
+        RunningPod::of(&before.inject(&pod(annotations), &plain).unwrap().unwrap()).unwrap()
+    };
+    let (usual, with_own_port) = (
+        running(json!({})),
+        running(json!({"kuma.io/application-probe-proxy-port": "9100"})),
+    );
+    let is_outdated = |injector: &Injector, pod: &RunningPod, context: &Context| {
+        matches!(injector.audit(pod, context), Some(Drift::Outdated(_)))
+    };
+    assert_eq!(
+        (before.audit(&usual, &plain), usual.workload.as_str()),
+        (None, "deployment/web")
+    );
     let other_port = injector(&[("RUNTIME_KUBERNETES_APPLICATION_PROBE_PROXY_PORT", "9002")]);
-    assert_eq!([&usual, &with_own_port].map(|pod| is_outdated(&other_port, pod, &plain)), [true, false]);
-    assert!(is_outdated(&before, &usual, &context(json!({MESH: "other"}))));
-    let upgraded = injector(&[("RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE", "dp:2")]).audit(&usual, &plain);
-    assert_eq!(upgraded, Some(Drift::Outdated("its image is dp:1, and that of the settings is dp:2".to_owned())));
+    assert_eq!(
+        [&usual, &with_own_port].map(|pod| is_outdated(&other_port, pod, &plain)),
+        [true, false]
+    );
+    assert!(is_outdated(
+        &before,
+        &usual,
+        &context(json!({MESH: "other"}))
+    ));
+    let upgraded = injector(&[(
+        "RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE",
+        "dp:2",
+    )])
+    .audit(&usual, &plain);
+    assert_eq!(
+        upgraded,
+        Some(Drift::Outdated(
+            "its image is dp:1, and that of the settings is dp:2".to_owned()
+        ))
+    );
 
     let mut bare = pod(json!({}));
-    assert_eq!(before.audit(&RunningPod::of(&bare).unwrap(), &plain), Some(Drift::Missing));
+    assert_eq!(
+        before.audit(&RunningPod::of(&bare).unwrap(), &plain),
+        Some(Drift::Missing)
+    );
     bare["spec"]["initContainers"] = json!([{"name": SIDECAR, "image": "kuma-dp"}]);
-    assert!(is_outdated(&before, &RunningPod::of(&bare).unwrap(), &plain));
+    assert!(is_outdated(
+        &before,
+        &RunningPod::of(&bare).unwrap(),
+        &plain
+    ));
     let mut exempt = pod(json!({}));
     exempt["metadata"]["labels"]["openshift.io/build.name"] = json!("b");
-    assert_eq!(before.audit(&RunningPod::of(&exempt).unwrap(), &plain), None);
+    assert_eq!(
+        before.audit(&RunningPod::of(&exempt).unwrap(), &plain),
+        None
+    );
 }
 
 #[test]
 fn any_pod_is_rejected_or_gets_a_sidecar_that_is_current() {
-    let keys = "kuma.io/gateway kuma.io/mesh kuma.io/virtual-probes kuma.io/application-probe-proxy-port kuma.io/builtin-dns kuma.io/builtin-dns-port \
-                kuma.io/envoy-admin-port kuma.io/sidecar-env-vars kuma.io/transparent-proxying-ip-family-mode traffic.kuma.io/exclude-inbound-ports \
+    let keys = "kuma.io/gateway kuma.io/mesh kuma.io/virtual-probes \
+                kuma.io/application-probe-proxy-port kuma.io/builtin-dns kuma.io/builtin-dns-port \
+                kuma.io/envoy-admin-port kuma.io/sidecar-env-vars \
+                kuma.io/transparent-proxying-ip-family-mode traffic.kuma.io/exclude-inbound-ports \
                 traffic.kuma.io/exclude-outbound-ips ikada.io/sidecar-memory-limit";
-    let annotations =
-        prop::collection::btree_map(prop::sample::select(Vec::from_iter(keys.split(' '))), "true|no|0|ipv4|[0-9a=;, é.Mie-]{0,4}", 0..3);
-    let places =
-        vec!["", "/spec", "/metadata/labels", "/spec/containers", "/spec/containers/0", "/spec/containers/0/readinessProbe/httpGet", "/none"];
-    let damage = (prop::sample::select(places), prop::sample::select(vec![json!(null), json!(1), json!([[]]), json!({})]));
+    let annotations = prop::collection::btree_map(
+        prop::sample::select(Vec::from_iter(keys.split(' '))),
+        "true|no|0|ipv4|[0-9a=;, é.Mie-]{0,4}",
+        0..3,
+    );
+    let places = vec![
+        "",
+        "/spec",
+        "/metadata/labels",
+        "/spec/containers",
+        "/spec/containers/0",
+        "/spec/containers/0/readinessProbe/httpGet",
+        "/none",
+    ];
+    let damage = (
+        prop::sample::select(places),
+        prop::sample::select(vec![json!(null), json!(1), json!([[]]), json!({})]),
+    );
     let injectors = [injector(&[]), injector(&[CONFIG_MAP])];
-    let context = Context { redirect_config: Some("redirect: {dns: 1}".to_owned()), ..context(json!({})) };
-    let config = ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), cases: 500, failure_persistence: None, ..Default::default() };
+    let context = Context {
+        redirect_config: Some("redirect: {dns: 1}".to_owned()),
+        ..context(json!({}))
+    };
+    let config = ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        cases: 500,
+        failure_persistence: None,
+        ..Default::default()
+    };
     proptest!(config, |(annotations in annotations, (place, value) in damage, which in 0..2usize)| {
         let mut pod = pod(json!(annotations));
         pod.pointer_mut(place).into_iter().for_each(|part| *part = value.clone());

@@ -17,9 +17,16 @@ pub enum Scope {
 
 /// Where the objects of a kind are.
 pub fn scope(kind: Kind) -> Scope {
-    use Kind::{DataplaneInsight, HostnameGenerator, MeshExternalService, MeshIdentity, MeshOpenTelemetryBackend, MeshTrust};
+    use Kind::{
+        DataplaneInsight, HostnameGenerator, MeshExternalService, MeshIdentity,
+        MeshOpenTelemetryBackend, MeshTrust,
+    };
     match kind {
-        MeshExternalService | MeshIdentity | MeshTrust | MeshOpenTelemetryBackend | HostnameGenerator => Scope::SystemNamespace,
+        MeshExternalService
+        | MeshIdentity
+        | MeshTrust
+        | MeshOpenTelemetryBackend
+        | HostnameGenerator => Scope::SystemNamespace,
         Kind::Secret | Kind::GlobalSecret | Kind::Config => Scope::SystemNamespace,
         DataplaneInsight | Kind::ZoneIngressInsight | Kind::ZoneEgressInsight => Scope::Namespace,
         _ if kind.descriptor().is_plugin() || kind.descriptor().is_proxy() => Scope::Namespace,
@@ -36,7 +43,8 @@ pub(crate) fn secret_type(kind: Kind) -> Option<&'static str> {
     }
 }
 
-/// Whether the label `kuma.io/mesh` names the mesh of an object. The other kinds have the field `mesh`.
+/// Whether the label `kuma.io/mesh` names the mesh of an object. The other kinds have the field
+/// `mesh`.
 pub(crate) fn has_mesh_label(kind: Kind) -> bool {
     kind.descriptor().is_plugin() || kind == Kind::Secret
 }
@@ -54,7 +62,11 @@ pub fn is_source(kind: Kind) -> bool {
 
 /// The name of a kind's collection in the API server's paths.
 pub fn plural(kind: Kind) -> String {
-    plural_of(if secret_type(kind).is_some() { "Secret" } else { kind.name() })
+    plural_of(if secret_type(kind).is_some() {
+        "Secret"
+    } else {
+        kind.name()
+    })
 }
 
 pub(crate) fn plural_of(kind: &str) -> String {
@@ -69,7 +81,9 @@ pub(crate) fn plural_of(kind: &str) -> String {
 /// The kind of resource that an object stands for, if it stands for one.
 pub fn kind_of(object: &Value) -> Option<Kind> {
     match (object["apiVersion"].as_str()?, object["kind"].as_str()?) {
-        ("v1", "Secret") => [Kind::Secret, Kind::GlobalSecret].into_iter().find(|kind| secret_type(*kind) == object["type"].as_str()),
+        ("v1", "Secret") => [Kind::Secret, Kind::GlobalSecret]
+            .into_iter()
+            .find(|kind| secret_type(*kind) == object["type"].as_str()),
         (API_VERSION, name) => custom_kinds().find(|kind| kind.name() == name),
         _ => None,
     }

@@ -5,14 +5,28 @@ use ikada_model::{
     Kind, Labels, Mode,
     checks::{list, text},
     kind::kds,
-    labels::{self, DISPLAY_NAME, ENV, KUBERNETES_UID, MESH, NAMESPACE, ORIGIN, POLICY_ROLE, SERVICE_ACCOUNT, WORKLOAD, ZONE},
+    labels::{
+        self, DISPLAY_NAME, ENV, KUBERNETES_UID, MESH, NAMESPACE, ORIGIN, POLICY_ROLE,
+        SERVICE_ACCOUNT, WORKLOAD, ZONE,
+    },
 };
 use serde_json::Value;
 
-/// An object has these labels as annotations, because their values may be longer than Kubernetes allows for a label.
+/// An object has these labels as annotations, because their values may be longer than Kubernetes
+/// allows for a label.
 pub(crate) const LONG: [&str; 3] = [DISPLAY_NAME, SERVICE_ACCOUNT, WORKLOAD];
 /// No value that an object has for these is believed.
-const COMPUTED: [&str; 9] = [MESH, ORIGIN, ZONE, ENV, NAMESPACE, DISPLAY_NAME, POLICY_ROLE, labels::PROXY_TYPE, KUBERNETES_UID];
+const COMPUTED: [&str; 9] = [
+    MESH,
+    ORIGIN,
+    ZONE,
+    ENV,
+    NAMESPACE,
+    DISPLAY_NAME,
+    POLICY_ROLE,
+    labels::PROXY_TYPE,
+    KUBERNETES_UID,
+];
 
 /// Where an object is, and what it is called there.
 #[derive(Clone, Copy)]
@@ -28,7 +42,10 @@ pub(crate) struct Place<'a> {
 pub(crate) fn given(object: &Value) -> Labels {
     let pairs = |field: &str| object["metadata"][field].as_object().into_iter().flatten();
     let long = pairs("annotations").filter(|(name, _)| LONG.contains(&name.as_str()));
-    pairs("labels").chain(long).filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
+    pairs("labels")
+        .chain(long)
+        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
+        .collect()
 }
 
 /// The role of a targetRef policy in a namespace. It decides which proxies the policy can reach.
@@ -36,9 +53,13 @@ pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'stati
     if namespace.is_empty() || namespace == zone.system_namespace {
         return Ok("system");
     }
-    let (to, has) = (list(spec, "to"), |field: &str| !list(spec, field).is_empty());
+    let (to, has) = (list(spec, "to"), |field: &str| {
+        !list(spec, field).is_empty()
+    });
     if has("to") && has("from") {
-        return Err(Refusal::Forbidden("it's not allowed to mix 'to' and 'from' arrays in the same policy".to_owned()));
+        return Err(Refusal::Forbidden(
+            "it's not allowed to mix 'to' and 'from' arrays in the same policy".to_owned(),
+        ));
     }
     // As a producer's, its `rules` would apply to the inbounds of every namespace.
     if to.is_empty() || has("rules") {
@@ -47,42 +68,86 @@ pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'stati
     let is_own = |item: &&Value| {
         let field = |name: &str| text(&item["targetRef"], name);
         // A name such as `web_shop_svc_80` has a namespace of its own.
-        let is_here = ["", namespace].contains(&field("namespace")) && field("name").split('_').nth(1).is_none_or(|named| named == namespace);
-        matches!(field("kind"), "MeshService" | "MeshHTTPRoute") && !field("name").is_empty() && is_here && item["targetRef"]["labels"].is_null()
+        let is_here = ["", namespace].contains(&field("namespace"))
+            && field("name")
+                .split('_')
+                .nth(1)
+                .is_none_or(|named| named == namespace);
+        matches!(field("kind"), "MeshService" | "MeshHTTPRoute")
+            && !field("name").is_empty()
+            && is_here
+            && item["targetRef"]["labels"].is_null()
     };
     match to.iter().filter(is_own).count() {
         0 => Ok("consumer"),
         own if own == to.len() => Ok("producer"),
-        _ => Err(Refusal::Forbidden("it's not allowed to mix producer and consumer items in the same policy".to_owned())),
+        _ => Err(Refusal::Forbidden(
+            "it's not allowed to mix producer and consumer items in the same policy".to_owned(),
+        )),
     }
 }
 
-/// Adds the computed labels that are absent, and overwrites the role. A copy from another control plane gets no namespace and no role.
-pub(crate) fn complete(zone: &Zone, place: Place<'_>, spec: &Value, all: &mut Labels) -> Result<(), Refusal> {
-    let (Place { kind, mesh, name, namespace }, mode) = (place, zone.admission.mode);
+/// Adds the computed labels that are absent, and overwrites the role. A copy from another control
+/// plane gets no namespace and no role.
+pub(crate) fn complete(
+    zone: &Zone,
+    place: Place<'_>,
+    spec: &Value,
+    all: &mut Labels,
+) -> Result<(), Refusal> {
+    let (
+        Place {
+            kind,
+            mesh,
+            name,
+            namespace,
+        },
+        mode,
+    ) = (place, zone.admission.mode);
     let is_local = all.get(ORIGIN).is_none_or(|origin| origin == mode.as_str());
     let has_environment = mode != Mode::Global && kind.descriptor().has(kds::PROVIDED_BY_ZONE);
-    let wanted = [(DISPLAY_NAME, name, true), (ENV, "kubernetes", is_local && has_environment), (NAMESPACE, namespace, is_local)];
-    for (label, value, _) in wanted.into_iter().filter(|(_, value, applies)| *applies && !value.is_empty()) {
-        all.entry(label.to_owned()).or_insert_with(|| value.to_owned());
+    let wanted = [
+        (DISPLAY_NAME, name, true),
+        (ENV, "kubernetes", is_local && has_environment),
+        (NAMESPACE, namespace, is_local),
+    ];
+    for (label, value, _) in wanted
+        .into_iter()
+        .filter(|(_, value, applies)| *applies && !value.is_empty())
+    {
+        all.entry(label.to_owned())
+            .or_insert_with(|| value.to_owned());
     }
     if is_local && kind.is_target_ref_policy() && !namespace.is_empty() {
-        all.insert(POLICY_ROLE.to_owned(), role(zone, namespace, spec)?.to_owned());
+        all.insert(
+            POLICY_ROLE.to_owned(),
+            role(zone, namespace, spec)?.to_owned(),
+        );
     }
     labels::compute(mode, &zone.admission.zone, kind, mesh, spec, all);
     Ok(())
 }
 
-/// The labels of a resource: the given ones, and the computed ones in place of whatever was given for them.
-pub(crate) fn computed(zone: &Zone, place: Place<'_>, spec: &Value, mut given: Labels) -> Result<Labels, Refusal> {
+/// The labels of a resource: the given ones, and the computed ones in place of whatever was given
+/// for them.
+pub(crate) fn computed(
+    zone: &Zone,
+    place: Place<'_>,
+    spec: &Value,
+    mut given: Labels,
+) -> Result<Labels, Refusal> {
     given.retain(|name, _| !COMPUTED.contains(&name.as_str()));
     complete(zone, place, spec, &mut given)?;
     Ok(given)
 }
 
-/// The labels of an object that a user wrote, without those by which a controller recognizes its own resources.
+/// The labels of an object that a user wrote, without those by which a controller recognizes its
+/// own resources.
 pub(crate) fn of_user(object: &Value) -> Labels {
     let mut all = given(object);
-    all.retain(|name, value| name != labels::GRACE_PERIOD && !(name == labels::MANAGED_BY && value.ends_with("-generator")));
+    all.retain(|name, value| {
+        name != labels::GRACE_PERIOD
+            && !(name == labels::MANAGED_BY && value.ends_with("-generator"))
+    });
     all
 }

@@ -1,7 +1,9 @@
-//! Translates between the objects of Kubernetes and Ikada's resources, describes the CRDs, and answers the validating and defaulting webhooks.
+//! Translates between the objects of Kubernetes and Ikada's resources, describes the CRDs, and
+//! answers the validating and defaulting webhooks.
 //!
-//! Objects are JSON values, and nothing here calls an API server. An object becomes a [`Wanted`], whose labels are computed afresh: whoever may
-//! write in one namespace must not be able to claim another, or a wider role.
+//! Objects are JSON values, and nothing here calls an API server. An object becomes a [`Wanted`],
+//! whose labels are computed afresh: whoever may write in one namespace must not be able to claim
+//! another, or a wider role.
 
 pub mod crds;
 mod files;
@@ -46,7 +48,8 @@ pub struct Zone {
     pub admission: ikada_admission::Settings,
     /// `store.kubernetes.systemNamespace`.
     pub system_namespace: String,
-    /// The users who may write any kind in any place. The control plane's own account is among them.
+    /// The users who may write any kind in any place. The control plane's own account is among
+    /// them.
     pub allowed_users: Vec<String>,
     /// `runtime.kubernetes.disallowMultipleMeshesPerNamespace`.
     pub disallow_multiple_meshes_per_namespace: bool,
@@ -67,33 +70,64 @@ impl Default for Zone {
 impl Zone {
     /// The settings in a control plane's configuration, as `GET /config` has it.
     pub fn of_config(config: &serde_json::Value) -> Zone {
-        let (zone, runtime) = (&config["multizone"]["zone"], &config["runtime"]["kubernetes"]);
-        let text = |value: &serde_json::Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+        let (zone, runtime) = (
+            &config["multizone"]["zone"],
+            &config["runtime"]["kubernetes"],
+        );
+        let text = |value: &serde_json::Value| {
+            value
+                .as_str()
+                .filter(|text| !text.is_empty())
+                .map(str::to_owned)
+        };
         let is_global = config["mode"] == "global";
         Zone {
             admission: ikada_admission::Settings {
-                mode: if is_global { Mode::Global } else { Mode::Zone { federated: text(&zone["globalAddress"]).is_some() } },
-                zone: if is_global { String::new() } else { text(&zone["name"]).unwrap_or_else(|| "default".to_owned()) },
+                mode: if is_global {
+                    Mode::Global
+                } else {
+                    Mode::Zone {
+                        federated: text(&zone["globalAddress"]).is_some(),
+                    }
+                },
+                zone: if is_global {
+                    String::new()
+                } else {
+                    text(&zone["name"]).unwrap_or_else(|| "default".to_owned())
+                },
                 unsafe_delete: config["store"]["unsafeDelete"] == true,
                 disable_origin_validation: zone["disableOriginLabelValidation"] == true,
                 ..ikada_admission::Settings::default()
             },
-            system_namespace: text(&config["store"]["kubernetes"]["systemNamespace"]).unwrap_or_else(|| SYSTEM_NAMESPACE.to_owned()),
-            allowed_users: runtime["allowedUsers"].as_array().into_iter().flatten().filter_map(text).collect(),
-            disallow_multiple_meshes_per_namespace: runtime["disallowMultipleMeshesPerNamespace"] == true,
+            system_namespace: text(&config["store"]["kubernetes"]["systemNamespace"])
+                .unwrap_or_else(|| SYSTEM_NAMESPACE.to_owned()),
+            allowed_users: runtime["allowedUsers"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(text)
+                .collect(),
+            disallow_multiple_meshes_per_namespace: runtime["disallowMultipleMeshesPerNamespace"]
+                == true,
         }
     }
 
-    /// Whether this kind may be written in this namespace, which is empty for an object that has none.
+    /// Whether this kind may be written in this namespace, which is empty for an object that has
+    /// none.
     fn check_namespace(&self, kind: Kind, namespace: &str) -> Result<(), Refusal> {
         let system = &self.system_namespace;
         if namespace.is_empty() || namespace == system {
             Ok(())
         } else if self.admission.mode == Mode::Global {
-            Err(Refusal::Forbidden(format!("on Global CP the policy can be created only in the system namespace:{system}")))
+            Err(Refusal::Forbidden(format!(
+                "on Global CP the policy can be created only in the system namespace:{system}"
+            )))
         } else if scope(kind) == Scope::SystemNamespace || kind == Kind::MeshZoneAddress {
-            // A MeshZoneAddress that a user writes would divert the calls of other zones. Those of Services may be in any namespace.
-            Err(Refusal::Forbidden(format!("resource type {kind} can be created only in the system namespace:{system}")))
+            // A MeshZoneAddress that a user writes would divert the calls of other zones. Those of
+            // Services may be in any namespace.
+            Err(Refusal::Forbidden(format!(
+                "resource type {kind} can be created only in the system namespace:{system}"
+            )))
         } else {
             Ok(())
         }
@@ -104,10 +138,14 @@ impl Zone {
         if !access::is_read_only(self.admission.mode, kind, false) {
             return Ok(());
         }
-        let (there, here) = if self.admission.mode == Mode::Global { ("ZONE", "GLOBAL") } else { ("GLOBAL", "ZONE") };
+        let (there, here) = if self.admission.mode == Mode::Global {
+            ("ZONE", "GLOBAL")
+        } else {
+            ("GLOBAL", "ZONE")
+        };
         Err(Refusal::Forbidden(format!(
-            "Operation not allowed. Kuma resources like {kind} can be updated or deleted only from the {there} control plane and not from a \
-             {here} control plane."
+            "Operation not allowed. Kuma resources like {kind} can be updated or deleted only \
+             from the {there} control plane and not from a {here} control plane."
         )))
     }
 }

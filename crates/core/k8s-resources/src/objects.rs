@@ -19,27 +19,43 @@ use serde_json::{Map, Value, json};
 
 /// The name of the resource for an object in a namespace.
 pub fn join(name: &str, namespace: &str) -> String {
-    if namespace.is_empty() { name.to_owned() } else { format!("{name}.{namespace}") }
+    if namespace.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name}.{namespace}")
+    }
 }
 
 /// The name and the namespace in the name of such a resource. A namespace has no dots.
 pub fn split(name: &str) -> Option<(&str, &str)> {
-    name.rsplit_once('.').filter(|(name, namespace)| !name.is_empty() && !namespace.is_empty())
+    name.rsplit_once('.')
+        .filter(|(name, namespace)| !name.is_empty() && !namespace.is_empty())
 }
 
 pub(crate) fn label<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     object["metadata"]["labels"][name].as_str()
 }
 
-/// The mesh of a Pod, a Service or a gateway: by its label or annotation, or else by its Namespace's.
+/// The mesh of a Pod, a Service or a gateway: by its label or annotation, or else by its
+/// Namespace's.
 pub fn mesh_of(object: &Value, namespace: Option<&Value>) -> String {
-    let places = std::iter::once(object).chain(namespace).flat_map(|object| ["labels", "annotations"].map(|field| &object["metadata"][field]));
-    places.map(|place| text(place, MESH)).find(|mesh| !mesh.is_empty()).unwrap_or(DEFAULT_MESH).to_owned()
+    let places = std::iter::once(object)
+        .chain(namespace)
+        .flat_map(|object| ["labels", "annotations"].map(|field| &object["metadata"][field]));
+    places
+        .map(|place| text(place, MESH))
+        .find(|mesh| !mesh.is_empty())
+        .unwrap_or(DEFAULT_MESH)
+        .to_owned()
 }
 
 /// The mesh that an object of this kind names. It is empty if it names none.
 pub(crate) fn named_mesh(kind: Kind, object: &Value) -> &str {
-    if has_mesh_label(kind) { label(object, MESH).unwrap_or_default() } else { text(object, "mesh") }
+    if has_mesh_label(kind) {
+        label(object, MESH).unwrap_or_default()
+    } else {
+        text(object, "mesh")
+    }
 }
 
 impl<'a> Place<'a> {
@@ -50,7 +66,16 @@ impl<'a> Place<'a> {
             mesh => mesh,
         };
         let metadata = &object["metadata"];
-        Place { kind, mesh, name: text(metadata, "name"), namespace: if has_namespace { text(metadata, "namespace") } else { "" } }
+        Place {
+            kind,
+            mesh,
+            name: text(metadata, "name"),
+            namespace: if has_namespace {
+                text(metadata, "namespace")
+            } else {
+                ""
+            },
+        }
     }
 
     pub(crate) fn key(self) -> Key {
@@ -63,27 +88,43 @@ pub fn key_of(object: &Value) -> Option<Key> {
     Some(Place::of(kind_of(object)?, object).key())
 }
 
-/// Whether an object is not to be taken in, because its resource has another writer. Ikada's mirror or a Kuma before it has written it.
+/// Whether an object is not to be taken in, because its resource has another writer. Ikada's mirror
+/// or a Kuma before it has written it.
 pub fn is_copy(zone: &Zone, object: &Value) -> bool {
-    let Some(kind) = kind_of(object).filter(|kind| is_source(*kind)) else { return true };
+    let Some(kind) = kind_of(object).filter(|kind| is_source(*kind)) else {
+        return true;
+    };
     let metadata = &object["metadata"];
-    let is_in_system = scope(kind) == Scope::Cluster || text(metadata, "namespace") == zone.system_namespace;
-    let is_owned_by = |kinds: &[&str]| list(metadata, "ownerReferences").iter().any(|owner| kinds.contains(&text(owner, "kind")));
+    let is_in_system =
+        scope(kind) == Scope::Cluster || text(metadata, "namespace") == zone.system_namespace;
+    let is_owned_by = |kinds: &[&str]| {
+        list(metadata, "ownerReferences")
+            .iter()
+            .any(|owner| kinds.contains(&text(owner, "kind")))
+    };
     let has_other_writer = match kind {
         Kind::MeshService | Kind::Workload | Kind::MeshZoneAddress => {
-            label(object, labels::MANAGED_BY) == Some("k8s-controller") || is_owned_by(&["Pod", "Service"])
+            label(object, labels::MANAGED_BY) == Some("k8s-controller")
+                || is_owned_by(&["Pod", "Service"])
         }
         Kind::MeshTrust => is_owned_by(&["MeshIdentity"]),
         Kind::Secret | Kind::GlobalSecret => !is_in_system,
         _ => false,
     };
-    let is_of_global = zone.admission.mode.is_federated() && is_in_system && label(object, ORIGIN) == Some("global");
+    let is_of_global = zone.admission.mode.is_federated()
+        && is_in_system
+        && label(object, ORIGIN) == Some("global");
     has_other_writer || is_of_global || label(object, MIRROR).is_some()
 }
 
-/// What a resource has as its spec. A Secret in a file may have `stringData`, which the API server would encode.
+/// What a resource has as its spec. A Secret in a file may have `stringData`, which the API server
+/// would encode.
 pub(crate) fn spec_of(kind: Kind, object: &Value) -> Value {
-    match &object[if kind == Kind::DataplaneInsight { "status" } else { "spec" }] {
+    match &object[if kind == Kind::DataplaneInsight {
+        "status"
+    } else {
+        "spec"
+    }] {
         _ if secret_type(kind).is_some() => match object["stringData"]["value"].as_str() {
             Some(value) => json!({"data": STANDARD.encode(value)}),
             None => json!({"data": object["data"]["value"]}),
@@ -96,20 +137,31 @@ pub(crate) fn spec_of(kind: Kind, object: &Value) -> Value {
 /// The REST form of a resource, without labels. It is `None` if the spec is not a JSON object.
 pub(crate) fn body(key: &Key, spec: Value) -> Option<Value> {
     let mut fields = match spec {
-        Value::Object(_) if key.kind.descriptor().is_plugin() => Map::from_iter([("spec".to_owned(), spec)]),
+        Value::Object(_) if key.kind.descriptor().is_plugin() => {
+            Map::from_iter([("spec".to_owned(), spec)])
+        }
         Value::Object(fields) => fields,
         _ => return None,
     };
     fields.retain(|name, _| !META_KEYS.contains(&name.as_str()));
-    fields.extend([("type", key.kind.name()), ("name", &*key.name)].map(|(field, value)| (field.to_owned(), value.into())));
+    fields.extend(
+        [("type", key.kind.name()), ("name", &*key.name)]
+            .map(|(field, value)| (field.to_owned(), value.into())),
+    );
     fields.extend((!key.mesh.is_empty()).then(|| ("mesh".to_owned(), Value::from(&*key.mesh))));
     Some(Value::Object(fields))
 }
 
 /// Puts labels into the metadata of an object, and the long ones among its annotations.
 pub(crate) fn set_labels(metadata: &mut Map<String, Value>, all: Labels) {
-    let (long, short): (Labels, Labels) = all.into_iter().partition(|(name, _)| LONG.contains(&name.as_str()));
-    let mut annotations = metadata.get("annotations").and_then(Value::as_object).cloned().unwrap_or_default();
+    let (long, short): (Labels, Labels) = all
+        .into_iter()
+        .partition(|(name, _)| LONG.contains(&name.as_str()));
+    let mut annotations = metadata
+        .get("annotations")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
     annotations.extend(long.into_iter().map(|(name, value)| (name, value.into())));
     if !annotations.is_empty() {
         metadata.insert("annotations".to_owned(), annotations.into());
@@ -119,28 +171,59 @@ pub(crate) fn set_labels(metadata: &mut Map<String, Value>, all: Labels) {
     }
 }
 
-/// The object for a resource in REST form. A resource whose name does not end in its namespace keeps its name, and goes to `namespace`.
+/// The object for a resource in REST form. A resource whose name does not end in its namespace
+/// keeps its name, and goes to `namespace`.
 pub fn from_rest(kind: Kind, resource: Value, namespace: &str) -> Value {
-    let mut fields = if let Value::Object(fields) = resource { fields } else { Map::new() };
+    let mut fields = if let Value::Object(fields) = resource {
+        fields
+    } else {
+        Map::new()
+    };
     let mut take = |field: &str| fields.remove(field).unwrap_or_default();
-    let (name, mesh, mut all) = (take("name"), take("mesh"), serde_json::from_value::<Labels>(take("labels")).unwrap_or_default());
+    let (name, mesh, mut all) = (
+        take("name"),
+        take("mesh"),
+        serde_json::from_value::<Labels>(take("labels")).unwrap_or_default(),
+    );
     fields.retain(|field, _| !META_KEYS.contains(&field.as_str()));
 
-    let (name, mesh) = (name.as_str().unwrap_or_default(), mesh.as_str().filter(|_| kind.is_mesh_scoped()));
-    let is_own = |own: &str| all.get(labels::NAMESPACE).is_some_and(|label| label == own) && all.get(ORIGIN).is_none_or(|origin| origin != "global");
+    let (name, mesh) = (
+        name.as_str().unwrap_or_default(),
+        mesh.as_str().filter(|_| kind.is_mesh_scoped()),
+    );
+    let is_own = |own: &str| {
+        all.get(labels::NAMESPACE).is_some_and(|label| label == own)
+            && all.get(ORIGIN).is_none_or(|origin| origin != "global")
+    };
     let is_named_by_namespace = scope(kind) != Scope::Cluster && secret_type(kind).is_none();
-    let (name, namespace) = split(name).filter(|(_, own)| is_named_by_namespace && is_own(own)).unwrap_or((name, namespace));
+    let (name, namespace) = split(name)
+        .filter(|(_, own)| is_named_by_namespace && is_own(own))
+        .unwrap_or((name, namespace));
     let mut metadata = Map::from_iter([("name".to_owned(), name.into())]);
-    metadata.extend((scope(kind) != Scope::Cluster).then(|| ("namespace".to_owned(), namespace.into())));
+    metadata.extend(
+        (scope(kind) != Scope::Cluster).then(|| ("namespace".to_owned(), namespace.into())),
+    );
     // A proxy can bring labels that the API server would reject.
-    let is_valid = |name: &str, value: &str| labels::qualified_name_errors(name).is_empty() && labels::value_errors(value).is_empty();
-    all.retain(|name, value| name != labels::KUBERNETES_UID && (LONG.contains(&name.as_str()) || is_valid(name, value)));
-    all.extend(mesh.filter(|_| has_mesh_label(kind)).map(|mesh| (MESH.to_owned(), mesh.to_owned())));
+    let is_valid = |name: &str, value: &str| {
+        labels::qualified_name_errors(name).is_empty() && labels::value_errors(value).is_empty()
+    };
+    all.retain(|name, value| {
+        name != labels::KUBERNETES_UID && (LONG.contains(&name.as_str()) || is_valid(name, value))
+    });
+    all.extend(
+        mesh.filter(|_| has_mesh_label(kind))
+            .map(|mesh| (MESH.to_owned(), mesh.to_owned())),
+    );
     set_labels(&mut metadata, all);
 
     let mut object = match secret_type(kind) {
         Some(secret) => {
-            json!({"apiVersion": "v1", "kind": "Secret", "type": secret, "data": {"value": fields.remove("data").unwrap_or_else(|| "".into())}})
+            json!({
+                "apiVersion": "v1",
+                "kind": "Secret",
+                "type": secret,
+                "data": {"value": fields.remove("data").unwrap_or_else(|| "".into())},
+            })
         }
         None => {
             let mut object = match kind {
@@ -159,17 +242,33 @@ pub fn from_rest(kind: Kind, resource: Value, namespace: &str) -> Value {
     object
 }
 
-/// The object for a stored resource. What a machine or the global has written keeps its whole name, in the system namespace.
+/// The object for a stored resource. What a machine or the global has written keeps its whole name,
+/// in the system namespace.
 pub fn write(system_namespace: &str, resource: &Resource, status: &Value) -> Value {
-    from_rest(resource.kind(), rest::to_value(resource, status), system_namespace)
+    from_rest(
+        resource.kind(),
+        rest::to_value(resource, status),
+        system_namespace,
+    )
 }
 
 /// The objects for the default policies of a Mesh, which is an object too.
 pub fn default_policies(zone: &Zone, mesh: &Value) -> Vec<Value> {
     let name = text(&mesh["metadata"], "name");
     let skipped = list(&mesh["spec"], "skipCreatingInitialPolicies");
-    let all = ikada_admission::default_policies(name, zone.admission.create_mesh_routing_resources).into_iter();
-    all.filter(|(kind, ..)| !skipped.iter().any(|skipped| skipped == "*" || skipped == kind.name()))
-        .filter_map(|(kind, policy, spec)| Some(from_rest(kind, body(&Key::new(kind, name, &policy), spec)?, &zone.system_namespace)))
-        .collect()
+    let all = ikada_admission::default_policies(name, zone.admission.create_mesh_routing_resources)
+        .into_iter();
+    all.filter(|(kind, ..)| {
+        !skipped
+            .iter()
+            .any(|skipped| skipped == "*" || skipped == kind.name())
+    })
+    .filter_map(|(kind, policy, spec)| {
+        Some(from_rest(
+            kind,
+            body(&Key::new(kind, name, &policy), spec)?,
+            &zone.system_namespace,
+        ))
+    })
+    .collect()
 }

@@ -12,8 +12,12 @@ pub enum Refusal {
     /// It may not be written in this place.
     #[error("{0}")]
     Forbidden(String),
-    /// It is in the system namespace of a zone that has a global, and does not say that it is meant for the zone.
-    #[error("Operation not allowed. Applying policies on Zone CP on a system namespace requires 'kuma.io/origin' label to be set to 'zone'.")]
+    /// It is in the system namespace of a zone that has a global, and does not say that it is meant
+    /// for the zone.
+    #[error(
+        "Operation not allowed. Applying policies on Zone CP on a system namespace requires \
+         'kuma.io/origin' label to be set to 'zone'."
+    )]
     MissingOrigin,
     /// Its mesh does not exist.
     #[error("Mesh.kuma.io {0:?} not found")]
@@ -28,7 +32,8 @@ pub enum Refusal {
 
 /// The path in an object of a field in a resource.
 fn field_of_object(kind: Kind, field: String) -> String {
-    let is_metadata = ["name", "mesh", "labels"].contains(&field.split(['.', '[']).next().unwrap_or_default());
+    let is_metadata =
+        ["name", "mesh", "labels"].contains(&field.split(['.', '[']).next().unwrap_or_default());
     match (kind, field.as_str()) {
         (Kind::Secret | Kind::GlobalSecret, "data") => "data.value".to_owned(),
         (Kind::Secret | Kind::GlobalSecret, _) => field,
@@ -44,7 +49,12 @@ impl Refusal {
     }
 
     fn of_violations(kind: Kind, violations: Vec<Violation>) -> Refusal {
-        Refusal::Invalid(violations.into_iter().map(|found| Violation::new(field_of_object(kind, found.field), found.message)).collect())
+        Refusal::Invalid(
+            violations
+                .into_iter()
+                .map(|found| Violation::new(field_of_object(kind, found.field), found.message))
+                .collect(),
+        )
     }
 
     pub(crate) fn of_decoding(kind: Kind, error: DecodeError) -> Refusal {
@@ -56,7 +66,9 @@ impl Refusal {
 
     pub(crate) fn of_admission(kind: Kind, error: AdmissionError) -> Refusal {
         match error {
-            AdmissionError::Failed(_) | AdmissionError::Busy => Refusal::Unavailable(error.to_string()),
+            AdmissionError::Failed(_) | AdmissionError::Busy => {
+                Refusal::Unavailable(error.to_string())
+            }
             _ => Refusal::of_violations(kind, error.into_violations()),
         }
     }

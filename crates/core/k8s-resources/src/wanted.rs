@@ -7,7 +7,10 @@ use crate::{
     scope,
 };
 use ikada_admission::{Admitted, Context, Origin, Warning, WarningKind, WriteRequest};
-use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Labels, Resource, checks::text, decode, kinds::mesh_opa::Conf, labels::KUBERNETES_UID};
+use ikada_model::{
+    DecodeError, Decoded, Json, Key, Kind, Labels, Resource, checks::text, decode,
+    kinds::mesh_opa::Conf, labels::KUBERNETES_UID,
+};
 use ikada_world::World;
 use serde_json::Value;
 
@@ -51,21 +54,38 @@ pub(crate) fn decoded(key: &Key, spec: Value, decode: Decode) -> Result<Decoded,
 
 pub(crate) fn required_kind(object: &Value) -> Result<Kind, Refusal> {
     let (version, kind) = (text(object, "apiVersion"), text(object, "kind"));
-    kind_of(object).ok_or_else(|| Refusal::Malformed(format!("there is no kind {kind:.64?} in {version:.64?}")))
+    kind_of(object).ok_or_else(|| {
+        Refusal::Malformed(format!("there is no kind {kind:.64?} in {version:.64?}"))
+    })
 }
 
 /// The labels of a resource that Kubernetes owns. An object that is not stored yet may have no uid.
 pub(crate) fn owned(mut all: Labels, uid: &str) -> Labels {
-    all.insert(KUBERNETES_UID.to_owned(), if uid.is_empty() { "none" } else { uid }.to_owned());
+    all.insert(
+        KUBERNETES_UID.to_owned(),
+        if uid.is_empty() { "none" } else { uid }.to_owned(),
+    );
     all
 }
 
-fn wanted(zone: &Zone, place: Place<'_>, uid: &str, given: Labels, spec: Value, decode: Decode) -> Result<Wanted, Refusal> {
+fn wanted(
+    zone: &Zone,
+    place: Place<'_>,
+    uid: &str,
+    given: Labels,
+    spec: Value,
+    decode: Decode,
+) -> Result<Wanted, Refusal> {
     let key = place.key();
     let Decoded { spec, unheeded, .. } = decoded(&key, spec, decode)?;
     let labels = owned(labels::computed(zone, place, spec.value(), given)?, uid);
     // The clone has only the text, which takes a fraction of the memory.
-    Ok(Wanted { key, labels, spec: Json::clone(&spec), ignored_fields: unheeded })
+    Ok(Wanted {
+        key,
+        labels,
+        spec: Json::clone(&spec),
+        ignored_fields: unheeded,
+    })
 }
 
 /// Reads an object that a user has written. A webhook may never have seen it.
@@ -77,14 +97,29 @@ pub fn read(zone: &Zone, object: &Value) -> Result<Wanted, Refusal> {
     if scope(kind) != Scope::Cluster {
         // Without a namespace, a policy would have the role `system`.
         let namespace = Some(text(metadata, "namespace")).filter(|namespace| !namespace.is_empty());
-        zone.check_namespace(kind, namespace.ok_or_else(|| Refusal::invalid("metadata.namespace", "must be defined"))?)?;
+        zone.check_namespace(
+            kind,
+            namespace.ok_or_else(|| Refusal::invalid("metadata.namespace", "must be defined"))?,
+        )?;
     }
     zone.check_kind(kind)?;
     let place = Place::of(kind, object);
-    let wanted = wanted(zone, place, text(metadata, "uid"), labels::of_user(object), spec_of(kind, object), decode::decode)?;
-    let reads_secrets = kind == Kind::MeshOPA && Conf::of(kind, &wanted.spec.parsed()).is_some_and(|conf| conf.secrets().next().is_some());
+    let wanted = wanted(
+        zone,
+        place,
+        text(metadata, "uid"),
+        labels::of_user(object),
+        spec_of(kind, object),
+        decode::decode,
+    )?;
+    let reads_secrets = kind == Kind::MeshOPA
+        && Conf::of(kind, &wanted.spec.parsed())
+            .is_some_and(|conf| conf.secrets().next().is_some());
     if reads_secrets && place.namespace != zone.system_namespace {
-        return Err(Refusal::Forbidden(format!("a MeshOPA can read Secrets only in the system namespace:{}", zone.system_namespace)));
+        return Err(Refusal::Forbidden(format!(
+            "a MeshOPA can read Secrets only in the system namespace:{}",
+            zone.system_namespace
+        )));
     }
     Ok(wanted)
 }
@@ -95,8 +130,16 @@ impl Derived<'_> {
     /// # Errors
     /// It is a policy that can have no role.
     pub fn computed_labels(&self, zone: &Zone) -> Result<Labels, Refusal> {
-        let place = Place { kind: self.kind, mesh: self.mesh, name: self.name, namespace: self.namespace };
-        Ok(owned(labels::computed(zone, place, &self.spec, self.labels.clone())?, self.uid))
+        let place = Place {
+            kind: self.kind,
+            mesh: self.mesh,
+            name: self.name,
+            namespace: self.namespace,
+        };
+        Ok(owned(
+            labels::computed(zone, place, &self.spec, self.labels.clone())?,
+            self.uid,
+        ))
     }
 }
 
@@ -105,8 +148,28 @@ impl Derived<'_> {
 /// # Errors
 /// It is not valid by itself.
 pub fn derive(zone: &Zone, derived: Derived<'_>) -> Result<Wanted, Refusal> {
-    let Derived { kind, mesh, name, namespace, uid, labels, spec } = derived;
-    wanted(zone, Place { kind, mesh, name, namespace }, uid, labels, spec, decode::stored)
+    let Derived {
+        kind,
+        mesh,
+        name,
+        namespace,
+        uid,
+        labels,
+        spec,
+    } = derived;
+    wanted(
+        zone,
+        Place {
+            kind,
+            mesh,
+            name,
+            namespace,
+        },
+        uid,
+        labels,
+        spec,
+        decode::stored,
+    )
 }
 
 /// [`derive()`] for a resource in the form of an object.
@@ -115,7 +178,14 @@ pub fn derive(zone: &Zone, derived: Derived<'_>) -> Result<Wanted, Refusal> {
 /// It is not valid by itself.
 pub fn read_derived(zone: &Zone, object: &Value, uid: &str) -> Result<Wanted, Refusal> {
     let kind = required_kind(object)?;
-    wanted(zone, Place::of(kind, object), uid, labels::given(object), spec_of(kind, object), decode::stored)
+    wanted(
+        zone,
+        Place::of(kind, object),
+        uid,
+        labels::given(object),
+        spec_of(kind, object),
+        decode::stored,
+    )
 }
 
 impl Wanted {
@@ -126,8 +196,13 @@ impl Wanted {
     /// A Secret does not wait for its mesh, whose CA it may be.
     pub(crate) fn check_mesh(&self, world: &World) -> Result<(), Refusal> {
         let Key { kind, mesh, .. } = &self.key;
-        let is_missing = kind.is_mesh_scoped() && *kind != Kind::Secret && world.mesh(mesh).is_none();
-        if is_missing { Err(Refusal::NoMesh(mesh.to_string())) } else { Ok(()) }
+        let is_missing =
+            kind.is_mesh_scoped() && *kind != Kind::Secret && world.mesh(mesh).is_none();
+        if is_missing {
+            Err(Refusal::NoMesh(mesh.to_string()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Decides whether it may be written, and what is written with it.
@@ -141,20 +216,34 @@ impl Wanted {
         // Admission parses the spec, and a `Json` keeps its tree.
         let spec = self.spec.clone();
         let request = WriteRequest::new(Origin::Kubernetes, &self.key, &self.labels, &spec);
-        let mut admitted = ikada_admission::admit(cx, request).await.map_err(|e| Refusal::of_admission(self.key.kind, e))?;
-        let ignored = |message: &String| Warning { kind: WarningKind::IgnoredField, message: message.clone(), sources: Vec::new() };
-        admitted.warnings.extend(self.ignored_fields.iter().map(ignored));
+        let mut admitted = ikada_admission::admit(cx, request)
+            .await
+            .map_err(|e| Refusal::of_admission(self.key.kind, e))?;
+        let ignored = |message: &String| Warning {
+            kind: WarningKind::IgnoredField,
+            message: message.clone(),
+            sources: Vec::new(),
+        };
+        admitted
+            .warnings
+            .extend(self.ignored_fields.iter().map(ignored));
         Ok(admitted)
     }
 
     /// The resource with its defaults. It has not been admitted.
     pub fn resource(&self) -> Resource {
-        let spec = Json::from_value(&ikada_admission::with_defaults(self.key.kind, &self.spec.parsed()));
+        let spec = Json::from_value(&ikada_admission::with_defaults(
+            self.key.kind,
+            &self.spec.parsed(),
+        ));
         Resource::new(self.key.clone(), spec).with_labels(self.labels.clone())
     }
 
     /// Whether the world has the resource with these labels and this spec.
     pub fn is_stored(&self, world: &World) -> bool {
-        world.get(&self.key).is_some_and(|stored| stored.labels == self.labels && (stored.spec == self.spec || stored.spec == self.resource().spec))
+        world.get(&self.key).is_some_and(|stored| {
+            stored.labels == self.labels
+                && (stored.spec == self.spec || stored.spec == self.resource().spec)
+        })
     }
 }

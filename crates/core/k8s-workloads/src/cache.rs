@@ -1,4 +1,5 @@
-//! Holds the objects of a cluster and what is derived from them. A change marks the Pods and Services that it affects.
+//! Holds the objects of a cluster and what is derived from them. A change marks the Pods and
+//! Services that it affects.
 
 use crate::{
     Draft, Event, Present, Settings,
@@ -17,7 +18,15 @@ use std::{
 };
 
 /// The kinds of the objects that the cache reads.
-pub const KINDS: [&str; 7] = ["Namespace", "Node", "Pod", "Service", "EndpointSlice", "ReplicaSet", "Job"];
+pub const KINDS: [&str; 7] = [
+    "Namespace",
+    "Node",
+    "Pod",
+    "Service",
+    "EndpointSlice",
+    "ReplicaSet",
+    "Job",
+];
 
 /// What should be stored under a key.
 #[derive(Debug)]
@@ -40,7 +49,8 @@ pub struct Changes {
 /// A namespace and a name in it.
 type Name = (String, String);
 
-/// What resources are derived from. Workloads come last, because they follow from the Dataplanes of Pods.
+/// What resources are derived from. Workloads come last, because they follow from the Dataplanes of
+/// Pods.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     Pod(Name),
@@ -68,36 +78,64 @@ struct Namespace {
 
 impl Namespace {
     fn is_empty(&self) -> bool {
-        self.meta.is_none() && self.pods.is_empty() && self.services.is_empty() && self.slices.is_empty() && self.owners.is_empty()
+        self.meta.is_none()
+            && self.pods.is_empty()
+            && self.services.is_empty()
+            && self.slices.is_empty()
+            && self.owners.is_empty()
     }
 
     fn mesh_of<'a>(&'a self, object: &'a Meta) -> &'a str {
-        object.mesh().or_else(|| self.meta.as_ref()?.mesh()).unwrap_or("default")
+        object
+            .mesh()
+            .or_else(|| self.meta.as_ref()?.mesh())
+            .unwrap_or("default")
     }
 
     fn slices_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a EndpointSlice> {
-        self.slices.values().filter(move |slice| slice.service == service.meta.name)
+        self.slices
+            .values()
+            .filter(move |slice| slice.service == service.meta.name)
     }
 
     /// Whether the Pod gets inbounds for the Service.
     fn selects(&self, service: &Service, pod: &Pod, settings: &Settings) -> bool {
         let is_selected = if service.selector.is_empty() {
-            self.slices_of(service).flat_map(|slice| slice.pods()).any(|(name, uid)| *name == pod.meta.name && *uid == pod.meta.uid)
+            self.slices_of(service)
+                .flat_map(|slice| slice.pods())
+                .any(|(name, uid)| *name == pod.meta.name && *uid == pod.meta.uid)
         } else {
             service.matches(pod, &settings.ignored_service_selector_labels)
         };
-        is_selected && service.kind != "ExternalName" && !is_on(service.meta.annotation("kuma.io/ignore"))
+        is_selected
+            && service.kind != "ExternalName"
+            && !is_on(service.meta.annotation("kuma.io/ignore"))
     }
 
     fn owner_of(&self, pod: &Pod) -> Owner {
-        let Some(owner) = &pod.owner else { return ("Pod".to_owned(), pod.meta.name.clone()) };
-        let is_controller = |above: &&Owner| matches!((owner.0.as_str(), above.0.as_str()), ("ReplicaSet", "Deployment") | ("Job", "CronJob"));
-        self.owners.get(owner).filter(is_controller).unwrap_or(owner).clone()
+        let Some(owner) = &pod.owner else {
+            return ("Pod".to_owned(), pod.meta.name.clone());
+        };
+        let is_controller = |above: &&Owner| {
+            matches!(
+                (owner.0.as_str(), above.0.as_str()),
+                ("ReplicaSet", "Deployment") | ("Job", "CronJob")
+            )
+        };
+        self.owners
+            .get(owner)
+            .filter(is_controller)
+            .unwrap_or(owner)
+            .clone()
     }
 }
 
 /// Stores or removes a value. If that changes anything, it returns the earlier value.
-fn update<K: Ord + Clone, V: PartialEq>(map: &mut BTreeMap<K, V>, key: &K, value: Option<V>) -> Option<Option<V>> {
+fn update<K: Ord + Clone, V: PartialEq>(
+    map: &mut BTreeMap<K, V>,
+    key: &K,
+    value: Option<V>,
+) -> Option<Option<V>> {
     if map.get(key) == value.as_ref() {
         return None;
     }
@@ -139,14 +177,18 @@ pub struct Cache {
     shared: SharedMaps,
     dirty: BTreeSet<Source>,
     outcomes: BTreeMap<Source, Outcome>,
-    /// A failed conversion has no draft. A Service can have the name of a headless Service's MeshService, and then the first source wins.
+    /// A failed conversion has no draft. A Service can have the name of a headless Service's
+    /// MeshService, and then the first source wins.
     drafts: BTreeMap<(Key, Source), Option<Box<Draft>>>,
     /// The number of each workload's Dataplanes in each mesh.
     workloads: BTreeMap<Name, BTreeMap<Arc<str>, usize>>,
 }
 
 fn name_of(object: &Value) -> Name {
-    (objects::text(&object["metadata"]["namespace"]), objects::text(&object["metadata"]["name"]))
+    (
+        objects::text(&object["metadata"]["namespace"]),
+        objects::text(&object["metadata"]["name"]),
+    )
 }
 
 fn pod_source(pod: &Pod) -> Source {
@@ -158,12 +200,19 @@ fn service_source(service: &Service) -> Source {
 }
 
 fn sources(namespace: &Namespace) -> impl Iterator<Item = Source> {
-    namespace.pods.values().map(pod_source).chain(namespace.services.values().map(service_source))
+    namespace
+        .pods
+        .values()
+        .map(pod_source)
+        .chain(namespace.services.values().map(service_source))
 }
 
 impl Cache {
     pub fn new(settings: Settings) -> Cache {
-        Cache { settings, ..Cache::default() }
+        Cache {
+            settings,
+            ..Cache::default()
+        }
     }
 
     /// Adds or replaces an object of one of the [`KINDS`].
@@ -178,7 +227,12 @@ impl Cache {
 
     /// Replaces all objects of a kind.
     pub fn replace(&mut self, kind: &str, objects: &[Value]) {
-        let mut gone: BTreeSet<Name> = self.nodes.keys().filter(|_| kind == "Node").map(|node| (String::new(), node.clone())).collect();
+        let mut gone: BTreeSet<Name> = self
+            .nodes
+            .keys()
+            .filter(|_| kind == "Node")
+            .map(|node| (String::new(), node.clone()))
+            .collect();
         for (name, namespace) in &self.namespaces {
             let within = |object: &String| (name.clone(), object.clone());
             match kind {
@@ -186,7 +240,13 @@ impl Cache {
                 "Pod" => gone.extend(namespace.pods.keys().map(within)),
                 "Service" => gone.extend(namespace.services.keys().map(within)),
                 "EndpointSlice" => gone.extend(namespace.slices.keys().map(within)),
-                _ => gone.extend(namespace.owners.keys().filter(|owned| owned.0 == kind).map(|owned| within(&owned.1))),
+                _ => gone.extend(
+                    namespace
+                        .owners
+                        .keys()
+                        .filter(|owned| owned.0 == kind)
+                        .map(|owned| within(&owned.1)),
+                ),
             }
         }
         for object in objects {
@@ -201,7 +261,10 @@ impl Cache {
             return self.set_node(name, object);
         }
         let within = if kind == "Namespace" { name } else { within };
-        let (namespace, dirty) = (self.namespaces.entry(within.clone()).or_default(), &mut self.dirty);
+        let (namespace, dirty) = (
+            self.namespaces.entry(within.clone()).or_default(),
+            &mut self.dirty,
+        );
         let named = |name: &String| (within.clone(), name.clone());
         match kind {
             "Namespace" => {
@@ -219,31 +282,54 @@ impl Cache {
                 }
                 if let Some(before) = update(&mut namespace.pods, name, pod) {
                     dirty.insert(Source::Pod(named(name)));
-                    let [before, after] = [before.as_ref(), namespace.pods.get(name)].map(|pod| pod.map(Pod::as_endpoint));
+                    let [before, after] = [before.as_ref(), namespace.pods.get(name)]
+                        .map(|pod| pod.map(Pod::as_endpoint));
                     if before != after {
-                        let slices = namespace.slices.values().filter(|slice| slice.pods().any(|(pod, _)| pod == name));
+                        let slices = namespace
+                            .slices
+                            .values()
+                            .filter(|slice| slice.pods().any(|(pod, _)| pod == name));
                         dirty.extend(slices.map(|slice| Source::Service(named(&slice.service))));
                     }
                 }
             }
             "Service" => {
-                if let Some(before) = update(&mut namespace.services, name, object.map(Service::read)) {
+                if let Some(before) =
+                    update(&mut namespace.services, name, object.map(Service::read))
+                {
                     dirty.insert(Source::Service(named(name)));
                     for service in before.iter().chain(namespace.services.get(name)) {
                         if service.selector.is_empty() {
-                            dirty.extend(namespace.slices_of(service).flat_map(|slice| slice.pods()).map(|(pod, _)| Source::Pod(named(pod))));
+                            dirty.extend(
+                                namespace
+                                    .slices_of(service)
+                                    .flat_map(|slice| slice.pods())
+                                    .map(|(pod, _)| Source::Pod(named(pod))),
+                            );
                         } else {
                             let ignored = &self.settings.ignored_service_selector_labels;
-                            dirty.extend(namespace.pods.values().filter(|pod| service.matches(pod, ignored)).map(pod_source));
+                            dirty.extend(
+                                namespace
+                                    .pods
+                                    .values()
+                                    .filter(|pod| service.matches(pod, ignored))
+                                    .map(pod_source),
+                            );
                         }
                     }
                 }
             }
             "EndpointSlice" => {
-                if let Some(before) = update(&mut namespace.slices, name, object.map(EndpointSlice::read)) {
+                if let Some(before) =
+                    update(&mut namespace.slices, name, object.map(EndpointSlice::read))
+                {
                     for slice in before.iter().chain(namespace.slices.get(name)) {
                         dirty.insert(Source::Service(named(&slice.service)));
-                        if namespace.services.get(&slice.service).is_some_and(|service| service.selector.is_empty()) {
+                        if namespace
+                            .services
+                            .get(&slice.service)
+                            .is_some_and(|service| service.selector.is_empty())
+                        {
                             dirty.extend(slice.pods().map(|(pod, _)| Source::Pod(named(pod))));
                         }
                     }
@@ -251,8 +337,20 @@ impl Cache {
             }
             "ReplicaSet" | "Job" => {
                 let owned = (kind.to_owned(), name.clone());
-                if update(&mut namespace.owners, &owned, object.and_then(objects::owner)).is_some() {
-                    dirty.extend(namespace.pods.values().filter(|pod| pod.owner.as_ref() == Some(&owned)).map(pod_source));
+                if update(
+                    &mut namespace.owners,
+                    &owned,
+                    object.and_then(objects::owner),
+                )
+                .is_some()
+                {
+                    dirty.extend(
+                        namespace
+                            .pods
+                            .values()
+                            .filter(|pod| pod.owner.as_ref() == Some(&owned))
+                            .map(pod_source),
+                    );
                 }
             }
             _ => {}
@@ -264,14 +362,26 @@ impl Cache {
 
     fn set_node(&mut self, name: &String, object: Option<&Value>) {
         let address = self.node_address().map(str::to_owned);
-        if update(&mut self.nodes, name, object.map(|node| Node::read(node, &self.settings.node_labels_to_copy))).is_none() {
+        if update(
+            &mut self.nodes,
+            name,
+            object.map(|node| Node::read(node, &self.settings.node_labels_to_copy)),
+        )
+        .is_none()
+        {
             return;
         }
         let has_moved = address.as_deref() != self.node_address();
         for namespace in self.namespaces.values() {
-            let pods = namespace.pods.values().filter(|pod| pod.node == *name || has_moved && pod.proxy_kind() == Some(ProxyKind::Ingress));
-            let services = namespace.services.values().filter(|service| has_moved && service.meta.label(ZONE_PROXY_TYPE).is_some());
-            self.dirty.extend(pods.map(pod_source).chain(services.map(service_source)));
+            let pods = namespace.pods.values().filter(|pod| {
+                pod.node == *name || has_moved && pod.proxy_kind() == Some(ProxyKind::Ingress)
+            });
+            let services = namespace
+                .services
+                .values()
+                .filter(|service| has_moved && service.meta.label(ZONE_PROXY_TYPE).is_some());
+            self.dirty
+                .extend(pods.map(pod_source).chain(services.map(service_source)));
         }
     }
 
@@ -280,29 +390,57 @@ impl Cache {
         self.nodes.values().find_map(|node| node.address.as_deref())
     }
 
-    /// Repeats the conversions that the changes of objects, and those of the Meshes in `world`, affect.
+    /// Repeats the conversions that the changes of objects, and those of the Meshes in `world`,
+    /// affect.
     pub fn take_changes(&mut self, world: &World) -> Changes {
-        let meshes = world.list(Kind::Mesh).filter_map(|mesh| Some((mesh.key.name.clone(), mesh.view::<Mesh>()?.mesh_services.mode))).collect();
+        let meshes = world
+            .list(Kind::Mesh)
+            .filter_map(|mesh| {
+                Some((
+                    mesh.key.name.clone(),
+                    mesh.view::<Mesh>()?.mesh_services.mode,
+                ))
+            })
+            .collect();
         let (mut keys, mut events) = (BTreeSet::new(), Vec::new());
         if self.meshes != meshes {
             self.meshes = meshes;
-            self.dirty.extend(self.namespaces.values().flat_map(sources));
-            // A resource can be refused for want of its mesh, or be deleted with it, and still have the same draft.
+            self.dirty
+                .extend(self.namespaces.values().flat_map(sources));
+            // A resource can be refused for want of its mesh, or be deleted with it, and still have
+            // the same draft.
             keys.extend(self.keys().cloned());
         }
         while let Some(source) = self.dirty.pop_first() {
             let mut outcome = Outcome::default();
             let mut drafts = self.convert(&source, &mut outcome.events);
             let before = self.outcomes.remove(&source).unwrap_or_default();
-            events.extend(outcome.events.iter().filter(|event| !before.events.contains(event)).cloned());
+            events.extend(
+                outcome
+                    .events
+                    .iter()
+                    .filter(|event| !before.events.contains(event))
+                    .cloned(),
+            );
             outcome.keys = drafts.keys().cloned().collect();
-            for key in before.keys.into_iter().chain(outcome.keys.iter().cloned()).collect::<BTreeSet<_>>() {
+            for key in before
+                .keys
+                .into_iter()
+                .chain(outcome.keys.iter().cloned())
+                .collect::<BTreeSet<_>>()
+            {
                 let (draft, place) = (drafts.remove(&key), (key, source.clone()));
-                let workload = draft.as_ref().and_then(|draft| workload_of(draft.as_deref()?));
+                let workload = draft
+                    .as_ref()
+                    .and_then(|draft| workload_of(draft.as_deref()?));
                 // The target after a failure depends on the Pod.
                 keys.extend(matches!(draft, Some(None)).then(|| place.0.clone()));
                 if let Some(earlier) = update(&mut self.drafts, &place, draft) {
-                    self.move_dataplane(&place.0.mesh, earlier.flatten().and_then(|earlier| workload_of(&earlier)), workload);
+                    self.move_dataplane(
+                        &place.0.mesh,
+                        earlier.flatten().and_then(|earlier| workload_of(&earlier)),
+                        workload,
+                    );
                     keys.insert(place.0);
                 }
             }
@@ -310,7 +448,10 @@ impl Cache {
                 self.outcomes.insert(source, outcome);
             }
         }
-        Changes { keys: keys.into_iter().collect(), events }
+        Changes {
+            keys: keys.into_iter().collect(),
+            events,
+        }
     }
 
     /// Counts a Dataplane for another workload.
@@ -331,46 +472,96 @@ impl Cache {
         }
     }
 
-    fn convert(&self, source: &Source, events: &mut Vec<Event>) -> BTreeMap<Key, Option<Box<Draft>>> {
+    fn convert(
+        &self,
+        source: &Source,
+        events: &mut Vec<Event>,
+    ) -> BTreeMap<Key, Option<Box<Draft>>> {
         let (Source::Pod(full) | Source::Service(full) | Source::Workload(full)) = source;
-        let Some(namespace) = self.namespaces.get(&full.0) else { return BTreeMap::new() };
+        let Some(namespace) = self.namespaces.get(&full.0) else {
+            return BTreeMap::new();
+        };
         let drafts = match source {
             Source::Pod((_, name)) => {
-                let Some((pod, kind)) = namespace.pods.get(name).and_then(|pod| Some((pod, pod.proxy_kind()?))) else { return BTreeMap::new() };
-                let services = namespace.services.values().filter(|service| namespace.selects(service, pod, &self.settings));
-                let subject = self.pod_subject(namespace, pod, services.filter(|service| !self.is_misplaced(service)).collect());
+                let Some((pod, kind)) = namespace
+                    .pods
+                    .get(name)
+                    .and_then(|pod| Some((pod, pod.proxy_kind()?)))
+                else {
+                    return BTreeMap::new();
+                };
+                let services = namespace
+                    .services
+                    .values()
+                    .filter(|service| namespace.selects(service, pod, &self.settings));
+                let subject = self.pod_subject(
+                    namespace,
+                    pod,
+                    services
+                        .filter(|service| !self.is_misplaced(service))
+                        .collect(),
+                );
                 match subject.convert(kind, events) {
                     Ok(draft) => vec![draft],
                     Err(message) => {
-                        events.push(Event { object: pod.meta.reference("Pod"), reason: failure_reason(kind.resource()), message });
-                        return BTreeMap::from([(Key::new(kind.resource(), subject.mesh, &join(name, &full.0)), None)]);
+                        events.push(Event {
+                            object: pod.meta.reference("Pod"),
+                            reason: failure_reason(kind.resource()),
+                            message,
+                        });
+                        return BTreeMap::from([(
+                            Key::new(kind.resource(), subject.mesh, &join(name, &full.0)),
+                            None,
+                        )]);
                     }
                 }
             }
             Source::Service((_, name)) => match namespace.services.get(name) {
                 Some(service) if self.is_misplaced(service) => {
                     let system = &self.settings.zone.system_namespace;
-                    let message = format!("the mesh ignores this Service: only one in the namespace {system} can have the label {ZONE_PROXY_TYPE}");
-                    events.push(Event { object: service.meta.reference("Service"), reason: "ZoneProxyOutsideSystemNamespace", message });
+                    let message = format!(
+                        "the mesh ignores this Service: only one in the namespace {system} can \
+                         have the label {ZONE_PROXY_TYPE}"
+                    );
+                    events.push(Event {
+                        object: service.meta.reference("Service"),
+                        reason: "ZoneProxyOutsideSystemNamespace",
+                        message,
+                    });
                     Vec::new()
                 }
                 Some(service) => self.service_subject(namespace, service).convert(events),
                 None => Vec::new(),
             },
             Source::Workload(workload) => {
-                let meshes = self.workloads.get(workload).into_iter().flat_map(|meshes| meshes.keys()).map(|mesh| &**mesh);
+                let meshes = self
+                    .workloads
+                    .get(workload)
+                    .into_iter()
+                    .flat_map(|meshes| meshes.keys())
+                    .map(|mesh| &**mesh);
                 Vec::from_iter(Draft::workload(&workload.0, &workload.1, meshes))
             }
         };
-        drafts.into_iter().map(|draft| (draft.key.clone(), Some(Box::new(draft)))).collect()
+        drafts
+            .into_iter()
+            .map(|draft| (draft.key.clone(), Some(Box::new(draft))))
+            .collect()
     }
 
-    /// Whether it asks for a zone proxy outside the system namespace. Such a proxy would get the traffic of all namespaces.
+    /// Whether it asks for a zone proxy outside the system namespace. Such a proxy would get the
+    /// traffic of all namespaces.
     fn is_misplaced(&self, service: &Service) -> bool {
-        service.meta.label(ZONE_PROXY_TYPE).is_some() && service.meta.namespace != self.settings.zone.system_namespace
+        service.meta.label(ZONE_PROXY_TYPE).is_some()
+            && service.meta.namespace != self.settings.zone.system_namespace
     }
 
-    fn pod_subject<'a>(&'a self, namespace: &'a Namespace, pod: &'a Pod, services: Vec<&'a Service>) -> dataplane::Subject<'a> {
+    fn pod_subject<'a>(
+        &'a self,
+        namespace: &'a Namespace,
+        pod: &'a Pod,
+        services: Vec<&'a Service>,
+    ) -> dataplane::Subject<'a> {
         let mesh = namespace.mesh_of(&pod.meta);
         dataplane::Subject {
             settings: &self.settings,
@@ -384,15 +575,25 @@ impl Cache {
         }
     }
 
-    fn service_subject<'a>(&'a self, namespace: &'a Namespace, service: &'a Service) -> services::Subject<'a> {
-        let (mesh, mut slices) = (namespace.mesh_of(&service.meta), Vec::from_iter(namespace.slices_of(service)));
+    fn service_subject<'a>(
+        &'a self,
+        namespace: &'a Namespace,
+        service: &'a Service,
+    ) -> services::Subject<'a> {
+        let (mesh, mut slices) = (
+            namespace.mesh_of(&service.meta),
+            Vec::from_iter(namespace.slices_of(service)),
+        );
         slices.sort_by_key(|slice| slice.is_ipv6);
         services::Subject {
             settings: &self.settings,
             service,
             slices,
             pods: &namespace.pods,
-            namespace_is_injected: namespace.meta.as_ref().is_some_and(|meta| is_on(meta.label("kuma.io/sidecar-injection"))),
+            namespace_is_injected: namespace
+                .meta
+                .as_ref()
+                .is_some_and(|meta| is_on(meta.label("kuma.io/sidecar-injection"))),
             node_address: self.node_address(),
             mesh,
             mode: self.meshes.get(mesh).copied(),
@@ -401,23 +602,40 @@ impl Cache {
 
     /// What should be stored under a key, as of the last [`Cache::take_changes`].
     pub fn get(&self, key: &Key, world: &World) -> Target {
-        let first = self.drafts.range((key.clone(), Source::Pod(Name::default()))..).next();
-        let Some(((_, source), draft)) = first.filter(|((first, _), _)| first == key) else { return Target::Absent };
+        let first = self
+            .drafts
+            .range((key.clone(), Source::Pod(Name::default()))..)
+            .next();
+        let Some(((_, source), draft)) = first.filter(|((first, _), _)| first == key) else {
+            return Target::Absent;
+        };
         let stored = world.get(key).map(|stored| &**stored);
         let is_stale = stored.is_some_and(|stored| self.is_stale(source, stored));
         match draft {
-            Some(draft) => Target::Present(Box::new(Present { is_stale, ..draft.over(&self.settings.zone, stored) })),
+            Some(draft) => Target::Present(Box::new(Present {
+                is_stale,
+                ..draft.over(&self.settings.zone, stored)
+            })),
             None if is_stale => Target::Absent,
             None => Target::Keep,
         }
     }
 
-    /// Whether a stored proxy would draw traffic to a Pod that is going away, or to an address that its Pod does not have.
+    /// Whether a stored proxy would draw traffic to a Pod that is going away, or to an address that
+    /// its Pod does not have.
     fn is_stale(&self, source: &Source, stored: &Resource) -> bool {
-        let Source::Pod((namespace, name)) = source else { return false };
-        self.namespaces.get(namespace).and_then(|namespace| namespace.pods.get(name)).zip(stored.kubernetes_uid()).is_some_and(|(pod, uid)| {
-            pod.is_terminating || uid != pod.meta.uid || stored.spec.parsed()["networking"]["address"] != pod.address.as_str()
-        })
+        let Source::Pod((namespace, name)) = source else {
+            return false;
+        };
+        self.namespaces
+            .get(namespace)
+            .and_then(|namespace| namespace.pods.get(name))
+            .zip(stored.kubernetes_uid())
+            .is_some_and(|(pod, uid)| {
+                pod.is_terminating
+                    || uid != pod.meta.uid
+                    || stored.spec.parsed()["networking"]["address"] != pod.address.as_str()
+            })
     }
 
     /// The keys that follow from an object.
@@ -426,19 +644,39 @@ impl Cache {
     }
 
     /// Converts a Pod as if these were its Services, in this order.
-    pub fn convert_pod(&self, kind: ProxyKind, pod: &Value, services: &[Value]) -> Result<Draft, String> {
-        let (pod, services, empty) = (Pod::read(pod), Vec::from_iter(services.iter().map(Service::read)), Namespace::default());
-        let subject = self.pod_subject(self.namespaces.get(&pod.meta.namespace).unwrap_or(&empty), &pod, services.iter().collect());
+    pub fn convert_pod(
+        &self,
+        kind: ProxyKind,
+        pod: &Value,
+        services: &[Value],
+    ) -> Result<Draft, String> {
+        let (pod, services, empty) = (
+            Pod::read(pod),
+            Vec::from_iter(services.iter().map(Service::read)),
+            Namespace::default(),
+        );
+        let subject = self.pod_subject(
+            self.namespaces.get(&pod.meta.namespace).unwrap_or(&empty),
+            &pod,
+            services.iter().collect(),
+        );
         subject.convert(kind, &mut Vec::new())
     }
 
     /// The kind and the name of what stands for a Pod that has no Service.
     pub fn owner_of(&self, pod: &Value) -> (String, String) {
         let pod = Pod::read(pod);
-        self.namespaces.get(&pod.meta.namespace).unwrap_or(&Namespace::default()).owner_of(&pod)
+        self.namespaces
+            .get(&pod.meta.namespace)
+            .unwrap_or(&Namespace::default())
+            .owner_of(&pod)
     }
 }
 
 fn workload_of(draft: &Draft) -> Option<Name> {
-    draft.labels.get(labels::WORKLOAD).filter(|_| draft.key.kind == Kind::Dataplane).map(|name| (draft.namespace.clone(), name.clone()))
+    draft
+        .labels
+        .get(labels::WORKLOAD)
+        .filter(|_| draft.key.kind == Kind::Dataplane)
+        .map(|name| (draft.namespace.clone(), name.clone()))
 }

@@ -1,4 +1,5 @@
-//! The result of a conversion, and how it is combined with what the controllers have written into the stored resource.
+//! The result of a conversion, and how it is combined with what the controllers have written into
+//! the stored resource.
 
 use ikada_k8s_resources::{Derived, Refusal, Wanted, Zone, derive, join};
 use ikada_model::{Json, Key, Kind, Labels, Resource, labels};
@@ -38,7 +39,9 @@ fn is_proxy(kind: Kind) -> bool {
 /// Whether a stored resource was derived from a Pod or a Service.
 pub fn is_derived(stored: &Resource) -> bool {
     match stored.kind() {
-        Kind::MeshService | Kind::MeshZoneAddress | Kind::Workload => stored.is_derived_from_kubernetes(),
+        Kind::MeshService | Kind::MeshZoneAddress | Kind::Workload => {
+            stored.is_derived_from_kubernetes()
+        }
         kind => is_proxy(kind) && stored.kubernetes_uid().is_some(),
     }
 }
@@ -71,7 +74,9 @@ pub struct Present {
 fn remove_absent(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null() && field.as_array().is_none_or(|list| !list.is_empty()));
+            fields.retain(|_, field| {
+                !field.is_null() && field.as_array().is_none_or(|list| !list.is_empty())
+            });
             fields.values_mut().for_each(remove_absent);
         }
         Value::Array(items) => items.iter_mut().for_each(remove_absent),
@@ -79,9 +84,11 @@ fn remove_absent(value: &mut Value) {
     }
 }
 
-/// Kuma never removes a label from a Pod's proxy. Here, only a proxy that another control plane wrote keeps its labels and its zone.
+/// Kuma never removes a label from a Pod's proxy. Here, only a proxy that another control plane
+/// wrote keeps its labels and its zone.
 fn with_earlier(mut all: Labels, stored: Option<&Resource>) -> Labels {
-    let taken_over = stored.filter(|stored| is_proxy(stored.kind()) && stored.kubernetes_uid().is_none());
+    let taken_over =
+        stored.filter(|stored| is_proxy(stored.kind()) && stored.kubernetes_uid().is_none());
     for (key, value) in taken_over.into_iter().flat_map(|stored| &stored.labels) {
         if key == labels::ZONE || !all.contains_key(key) {
             all.insert(key.clone(), value.clone());
@@ -91,14 +98,31 @@ fn with_earlier(mut all: Labels, stored: Option<&Resource>) -> Labels {
 }
 
 impl Draft {
-    pub(crate) fn new(kind: Kind, mesh: &str, (namespace, name): (&str, &str), labels: Labels, mut spec: Value) -> Draft {
+    pub(crate) fn new(
+        kind: Kind,
+        mesh: &str,
+        (namespace, name): (&str, &str),
+        labels: Labels,
+        mut spec: Value,
+    ) -> Draft {
         remove_absent(&mut spec);
         let key = Key::new(kind, mesh, &join(name, namespace));
-        Draft { key, namespace: namespace.to_owned(), name: name.to_owned(), labels, spec: Json::from_value(&spec), vips: Vec::new(), owner: None }
+        Draft {
+            key,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            labels,
+            spec: Json::from_value(&spec),
+            vips: Vec::new(),
+            owner: None,
+        }
     }
 
     pub(crate) fn owned_by(self, owner: ObjectRef) -> Draft {
-        Draft { owner: Some(owner), ..self }
+        Draft {
+            owner: Some(owner),
+            ..self
+        }
     }
 
     pub(crate) fn with_vips(self, vips: Vec<String>) -> Draft {
@@ -106,14 +130,30 @@ impl Draft {
     }
 
     pub(crate) fn managed() -> Labels {
-        Labels::from([(labels::MANAGED_BY.to_owned(), labels::KUBERNETES_CONTROLLER.to_owned())])
+        Labels::from([(
+            labels::MANAGED_BY.to_owned(),
+            labels::KUBERNETES_CONTROLLER.to_owned(),
+        )])
     }
 
-    /// The Workload of a namespace whose Dataplanes are in these meshes. There is one only if they are all in the same mesh.
-    pub fn workload<'a>(namespace: &str, name: &str, meshes: impl IntoIterator<Item = &'a str>) -> Option<Draft> {
+    /// The Workload of a namespace whose Dataplanes are in these meshes. There is one only if they
+    /// are all in the same mesh.
+    pub fn workload<'a>(
+        namespace: &str,
+        name: &str,
+        meshes: impl IntoIterator<Item = &'a str>,
+    ) -> Option<Draft> {
         let mut meshes = meshes.into_iter();
         let mesh = meshes.next()?;
-        meshes.all(|other| other == mesh).then(|| Draft::new(Kind::Workload, mesh, (namespace, name), Draft::managed(), json!({})))
+        meshes.all(|other| other == mesh).then(|| {
+            Draft::new(
+                Kind::Workload,
+                mesh,
+                (namespace, name),
+                Draft::managed(),
+                json!({}),
+            )
+        })
     }
 
     /// With the fields that the controllers have written into the stored spec.
@@ -124,17 +164,42 @@ impl Draft {
             Kind::ZoneIngress => &["availableServices"],
             _ => &[],
         };
-        if let Some(before) = stored.filter(|_| !of_controllers.is_empty()).map(|stored| stored.spec.parsed()) {
-            of_controllers.iter().filter_map(|field| Some((*field, before.get(*field)?))).for_each(|(field, value)| spec[field] = value.clone());
+        if let Some(before) = stored
+            .filter(|_| !of_controllers.is_empty())
+            .map(|stored| stored.spec.parsed())
+        {
+            of_controllers
+                .iter()
+                .filter_map(|field| Some((*field, before.get(*field)?)))
+                .for_each(|(field, value)| spec[field] = value.clone());
         }
-        let uid = self.owner.as_ref().map_or("none", |owner| owner.uid.as_str());
-        Derived { kind, mesh: &self.key.mesh, name: &self.name, namespace: &self.namespace, uid, labels: self.labels.clone(), spec }
+        let uid = self
+            .owner
+            .as_ref()
+            .map_or("none", |owner| owner.uid.as_str());
+        Derived {
+            kind,
+            mesh: &self.key.mesh,
+            name: &self.name,
+            namespace: &self.namespace,
+            uid,
+            labels: self.labels.clone(),
+            spec,
+        }
     }
 
     /// What should replace the `stored` resource.
     pub fn over(&self, zone: &Zone, stored: Option<&Resource>) -> Present {
-        let wanted = derive(zone, self.derived(stored)).map(|wanted| Wanted { labels: with_earlier(wanted.labels, stored), ..wanted });
-        Present { wanted, status: self.status(stored), owner: self.owner.clone(), is_stale: false }
+        let wanted = derive(zone, self.derived(stored)).map(|wanted| Wanted {
+            labels: with_earlier(wanted.labels, stored),
+            ..wanted
+        });
+        Present {
+            wanted,
+            status: self.status(stored),
+            owner: self.owner.clone(),
+            is_stale: false,
+        }
     }
 
     /// The resource of [`Draft::over`] before its validation and its defaults.
@@ -149,7 +214,11 @@ impl Draft {
             return None;
         }
         let vips: Value = self.vips.iter().map(|ip| json!({"ip": ip})).collect();
-        let mut status = stored.map(|stored| stored.status.parsed()).filter(Value::is_object).unwrap_or_default();
-        (std::mem::replace(&mut status["vips"], vips.clone()) != vips).then(|| Json::from_value(&status))
+        let mut status = stored
+            .map(|stored| stored.status.parsed())
+            .filter(Value::is_object)
+            .unwrap_or_default();
+        (std::mem::replace(&mut status["vips"], vips.clone()) != vips)
+            .then(|| Json::from_value(&status))
     }
 }

@@ -31,30 +31,59 @@ fn state_field(state: State) -> Option<&'static str> {
 impl Inbound {
     pub fn to_json(&self) -> Value {
         json!({
-            "port": self.port, "name": Some(&self.name).filter(|name| !name.is_empty()), "protocol": self.protocol,
-            "state": state_field(self.state), "health": {"ready": (self.state == State::Ready).then_some(true)},
+            "port": self.port,
+            "name": Some(&self.name).filter(|name| !name.is_empty()),
+            "protocol": self.protocol,
+            "state": state_field(self.state),
+            "health": {"ready": (self.state == State::Ready).then_some(true)},
             "tags": Some(&self.tags).filter(|tags| !tags.is_empty()),
         })
     }
 }
 
-/// The number, the name and the state of the Pod's port behind a port of a Service. It is `None` for a name that no container has.
+/// The number, the name and the state of the Pod's port behind a port of a Service. It is `None`
+/// for a name that no container has.
 fn target(pod: &Pod, service: &Service, port: &ServicePort) -> Option<(u32, String, State)> {
-    let mut declared = pod.containers.iter().flat_map(|container| container.ports.iter().map(move |(name, number)| (*number, name, container)));
+    let mut declared = pod.containers.iter().flat_map(|container| {
+        container
+            .ports
+            .iter()
+            .map(move |(name, number)| (*number, name, container))
+    });
     let (number, found) = match &port.target {
         TargetPort::Number(wanted) => (*wanted, declared.find(|(number, ..)| number == wanted)),
-        TargetPort::Name(wanted) => declared.find(|(_, name, _)| *name == wanted).map(|found| (found.0, Some(found)))?,
+        TargetPort::Name(wanted) => declared
+            .find(|(_, name, _)| *name == wanted)
+            .map(|found| (found.0, Some(found)))?,
     };
-    // The Pod's own condition counts where no container's status can: for an undeclared port, and after its node has stopped reporting.
-    let follows_pod = !service.publishes_unready && (found.is_none() || pod.containers.iter().all(|container| !container.is_unready));
-    let is_unready = found.is_some_and(|(.., container)| container.is_unready) || follows_pod && pod.is_unready;
-    let state = if is_unready || pod.sidecar_is_unready || pod.is_terminating { State::NotReady } else { State::Ready };
-    Some((number, found.map(|(_, name, _)| name.clone()).unwrap_or_default(), state))
+    // The Pod's own condition counts where no container's status can: for an undeclared port, and
+    // after its node has stopped reporting.
+    let follows_pod = !service.publishes_unready
+        && (found.is_none() || pod.containers.iter().all(|container| !container.is_unready));
+    let is_unready =
+        found.is_some_and(|(.., container)| container.is_unready) || follows_pod && pod.is_unready;
+    let state = if is_unready || pod.sidecar_is_unready || pod.is_terminating {
+        State::NotReady
+    } else {
+        State::Ready
+    };
+    Some((
+        number,
+        found.map(|(_, name, _)| name.clone()).unwrap_or_default(),
+        state,
+    ))
 }
 
 fn protocol_of(service: &Service, port: &ServicePort) -> String {
-    let annotated = service.meta.annotation(&format!("{}.service.kuma.io/protocol", port.port)).filter(|protocol| !protocol.is_empty());
-    if protocol::is_known(&port.app_protocol) { port.app_protocol.to_lowercase() } else { annotated.unwrap_or("tcp").to_lowercase() }
+    let annotated = service
+        .meta
+        .annotation(&format!("{}.service.kuma.io/protocol", port.port))
+        .filter(|protocol| !protocol.is_empty());
+    if protocol::is_known(&port.app_protocol) {
+        port.app_protocol.to_lowercase()
+    } else {
+        annotated.unwrap_or("tcp").to_lowercase()
+    }
 }
 
 impl Subject<'_> {
@@ -63,50 +92,108 @@ impl Subject<'_> {
         if self.settings.inbound_tags_disabled {
             return Tags::new();
         }
-        let of_pod = self.pod.meta.labels.iter().filter(|(key, value)| keeps(key) && !value.is_empty());
-        let mut tags: Tags = of_pod.chain(self.node_labels.into_iter().flatten()).map(|(key, value)| (key.clone(), value.clone())).collect();
-        let place = [(labels::NAMESPACE, self.pod.meta.namespace.as_str()), (labels::ZONE, self.settings.zone_name())];
-        tags.extend(own.iter().chain(&place).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        let of_pod = self
+            .pod
+            .meta
+            .labels
+            .iter()
+            .filter(|(key, value)| keeps(key) && !value.is_empty());
+        let mut tags: Tags = of_pod
+            .chain(self.node_labels.into_iter().flatten())
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
+        let place = [
+            (labels::NAMESPACE, self.pod.meta.namespace.as_str()),
+            (labels::ZONE, self.settings.zone_name()),
+        ];
+        tags.extend(
+            own.iter()
+                .chain(&place)
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+        );
         tags
     }
 
     fn inbound(&self, service: &Service, port: &ServicePort) -> Option<Inbound> {
         let (number, name, state) = target(self.pod, service, port)?;
-        let is_ignored = !service.matches(self.pod, &[]) && service.matches(self.pod, &self.settings.ignored_service_selector_labels);
+        let is_ignored = !service.matches(self.pod, &[])
+            && service.matches(self.pod, &self.settings.ignored_service_selector_labels);
         let (protocol, service_port) = (protocol_of(service, port), port.port.to_string());
-        let legacy_name = format!("{}_{}_svc_{service_port}", service.meta.name, service.meta.namespace);
+        let legacy_name = format!(
+            "{}_{}_svc_{service_port}",
+            service.meta.name, service.meta.namespace
+        );
         let mut own = vec![
             (labels::TAG_SERVICE, legacy_name.as_str()),
             (labels::SERVICE_NAME, service.meta.name.as_str()),
             (labels::SERVICE_PORT, service_port.as_str()),
             (labels::TAG_PROTOCOL, protocol.as_str()),
         ];
-        own.extend(service.is_headless().then_some((labels::TAG_INSTANCE, self.pod.meta.name.as_str())));
+        own.extend(
+            service
+                .is_headless()
+                .then_some((labels::TAG_INSTANCE, self.pod.meta.name.as_str())),
+        );
         let tags = self.tags(|key| !key.contains("kuma.io/"), &own);
-        Some(Inbound { port: number, name, protocol, state: if is_ignored { State::Ignored } else { state }, tags })
+        Some(Inbound {
+            port: number,
+            name,
+            protocol,
+            state: if is_ignored { State::Ignored } else { state },
+            tags,
+        })
     }
 
     /// One inbound for each port of these Services, or a placeholder if that gives none.
     pub(crate) fn inbounds(&self, services: &[&Service]) -> Vec<Inbound> {
-        let all: Vec<_> = services.iter().flat_map(|service| service.ports.iter().filter_map(move |port| self.inbound(service, port))).collect();
+        let all: Vec<_> = services
+            .iter()
+            .flat_map(|service| {
+                service
+                    .ports
+                    .iter()
+                    .filter_map(move |port| self.inbound(service, port))
+            })
+            .collect();
         if !all.is_empty() {
             return all;
         }
         let pod = self.pod;
-        let is_unready = pod.sidecar_is_unready || pod.containers.iter().any(|container| container.is_unready && !container.is_init);
+        let is_unready = pod.sidecar_is_unready
+            || pod
+                .containers
+                .iter()
+                .any(|container| container.is_unready && !container.is_init);
         let legacy_name = format!("{}_{}_svc", self.owner.1, pod.meta.namespace);
-        let own = [(labels::TAG_SERVICE, legacy_name.as_str()), (labels::TAG_PROTOCOL, "tcp"), (labels::TAG_INSTANCE, pod.meta.name.as_str())];
-        let state = if is_unready { State::NotReady } else { State::Ready };
-        vec![Inbound { port: NO_PORT, name: String::new(), protocol: "tcp".into(), state, tags: self.tags(|_| true, &own) }]
+        let own = [
+            (labels::TAG_SERVICE, legacy_name.as_str()),
+            (labels::TAG_PROTOCOL, "tcp"),
+            (labels::TAG_INSTANCE, pod.meta.name.as_str()),
+        ];
+        let state = if is_unready {
+            State::NotReady
+        } else {
+            State::Ready
+        };
+        vec![Inbound {
+            port: NO_PORT,
+            name: String::new(),
+            protocol: "tcp".into(),
+            state,
+            tags: self.tags(|_| true, &own),
+        }]
     }
 }
 
-/// Keeps the first inbound of each port. An ignored one gives way, or it would take the Pod out of the Service that does select it.
+/// Keeps the first inbound of each port. An ignored one gives way, or it would take the Pod out of
+/// the Service that does select it.
 pub(crate) fn one_for_each_port(all: Vec<Inbound>) -> Vec<Inbound> {
     let mut kept: Vec<Inbound> = Vec::new();
     for inbound in all {
         match kept.iter_mut().find(|first| first.port == inbound.port) {
-            Some(first) if first.state == State::Ignored && inbound.state != State::Ignored => *first = inbound,
+            Some(first) if first.state == State::Ignored && inbound.state != State::Ignored => {
+                *first = inbound
+            }
             Some(_) => {}
             None => kept.push(inbound),
         }
@@ -125,21 +212,33 @@ pub(crate) fn listeners(pod: &Pod, services: &[&Service]) -> Result<Vec<Value>, 
             other => {
                 let namespace = &service.meta.namespace;
                 return Err(format!(
-                    "service {namespace}/{name} has invalid {ZONE_PROXY_TYPE} label value {other:?}; allowed: \"ingress\", \"egress\""
+                    "service {namespace}/{name} has invalid {ZONE_PROXY_TYPE} label value \
+                     {other:?}; allowed: \"ingress\", \"egress\""
                 ));
             }
         };
-        for (port, (number, _, state)) in service.ports.iter().filter_map(|port| Some((port, target(pod, service, port)?))) {
+        for (port, (number, _, state)) in service
+            .ports
+            .iter()
+            .filter_map(|port| Some((port, target(pod, service, port)?)))
+        {
             match by_port.entry(number) {
                 Entry::Vacant(free) => {
                     free.insert((kind, name));
-                    all.push(json!({"type": kind, "address": pod.address, "port": number, "name": port.section(), "state": state_field(state)}));
+                    all.push(json!({
+                        "type": kind,
+                        "address": pod.address,
+                        "port": number,
+                        "name": port.section(),
+                        "state": state_field(state),
+                    }));
                 }
                 Entry::Occupied(first) if first.get().0 == kind => {}
                 Entry::Occupied(first) => {
                     let first = first.get().1;
                     return Err(format!(
-                        "conflicting listener types on port {number}: services {first:?} and {name:?} have different {ZONE_PROXY_TYPE} labels"
+                        "conflicting listener types on port {number}: services {first:?} and \
+                         {name:?} have different {ZONE_PROXY_TYPE} labels"
                     ));
                 }
             }

@@ -1,6 +1,8 @@
-//! Derives Dataplanes, zone proxies, MeshServices, MeshZoneAddresses and Workloads from the Pods and Services of a cluster.
+//! Derives Dataplanes, zone proxies, MeshServices, MeshZoneAddresses and Workloads from the Pods
+//! and Services of a cluster.
 //!
-//! A [`Cache`] holds what the conversions read of the cluster, and repeats only those that a change affects. It does no I/O.
+//! A [`Cache`] holds what the conversions read of the cluster, and repeats only those that a change
+//! affects. It does no I/O.
 
 mod annotations;
 mod cache;
@@ -40,14 +42,22 @@ impl Settings {
         let list = |list: &Value| objects::items(list).iter().map(objects::text).collect();
         let kubernetes = &configuration["runtime"]["kubernetes"];
         let node_labels_to_copy = match &kubernetes["injector"]["nodeLabelsToCopy"] {
-            Value::Null => ["topology.kubernetes.io/zone", "topology.kubernetes.io/region", "kubernetes.io/hostname"].map(str::to_owned).into(),
+            Value::Null => [
+                "topology.kubernetes.io/zone",
+                "topology.kubernetes.io/region",
+                "kubernetes.io/hostname",
+            ]
+            .map(str::to_owned)
+            .into(),
             given => list(given),
         };
         Settings {
             zone,
             workload_labels: list(&kubernetes["workloadLabels"]),
             node_labels_to_copy,
-            ignored_service_selector_labels: list(&kubernetes["injector"]["ignoredServiceSelectorLabels"]),
+            ignored_service_selector_labels: list(
+                &kubernetes["injector"]["ignoredServiceSelectorLabels"],
+            ),
             inbound_tags_disabled: configuration["experimental"]["inboundTagsDisabled"] == true,
         }
     }

@@ -17,12 +17,40 @@ pub fn prune(object: &mut Value) {
         }
     };
     remove(object.get_mut("metadata"), &["managedFields"]);
-    remove(object.pointer_mut("/metadata/annotations"), &["kubectl.kubernetes.io/last-applied-configuration"]);
-    remove(object.get_mut("spec"), &["template", "volumes", "affinity", "tolerations"]);
+    remove(
+        object.pointer_mut("/metadata/annotations"),
+        &["kubectl.kubernetes.io/last-applied-configuration"],
+    );
+    remove(
+        object.get_mut("spec"),
+        &["template", "volumes", "affinity", "tolerations"],
+    );
     remove(object.get_mut("status"), &["images"]);
-    for list in ["/spec/containers", "/spec/initContainers", "/status/containerStatuses", "/status/initContainerStatuses"] {
-        for container in object.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            remove(Some(container), &["env", "volumeMounts", "resources", "securityContext", "allocatedResources", "state", "lastState", "user"]);
+    for list in [
+        "/spec/containers",
+        "/spec/initContainers",
+        "/status/containerStatuses",
+        "/status/initContainerStatuses",
+    ] {
+        for container in object
+            .pointer_mut(list)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            remove(
+                Some(container),
+                &[
+                    "env",
+                    "volumeMounts",
+                    "resources",
+                    "securityContext",
+                    "allocatedResources",
+                    "state",
+                    "lastState",
+                    "user",
+                ],
+            );
         }
     }
 }
@@ -36,15 +64,26 @@ pub(crate) fn items(value: &Value) -> &[Value] {
 }
 
 fn number(value: &Value) -> u32 {
-    value.as_u64().and_then(|number| number.try_into().ok()).unwrap_or_default()
+    value
+        .as_u64()
+        .and_then(|number| number.try_into().ok())
+        .unwrap_or_default()
 }
 
 fn map(value: &Value, keeps: impl Fn(&str) -> bool) -> Labels {
-    value.as_object().into_iter().flatten().filter(|(key, _)| keeps(key)).map(|(key, value)| (key.clone(), text(value))).collect()
+    value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| keeps(key))
+        .map(|(key, value)| (key.clone(), text(value)))
+        .collect()
 }
 
 fn is_tcp(port: &Value) -> bool {
-    port["protocol"].as_str().is_none_or(|protocol| protocol == "TCP")
+    port["protocol"]
+        .as_str()
+        .is_none_or(|protocol| protocol == "TCP")
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -65,7 +104,10 @@ impl Meta {
             namespace: text(&meta["namespace"]),
             name: text(&meta["name"]),
             uid: text(&meta["uid"]),
-            labels: map(&meta["labels"], |key| !key.starts_with(labels::CLUSTER_IP_PREFIX)).into(),
+            labels: map(&meta["labels"], |key| {
+                !key.starts_with(labels::CLUSTER_IP_PREFIX)
+            })
+            .into(),
             annotations: map(&meta["annotations"], |key| key.contains("kuma.io/")).into(),
         }
     }
@@ -80,11 +122,19 @@ impl Meta {
 
     /// The mesh that the object itself names.
     pub fn mesh(&self) -> Option<&str> {
-        [self.label(labels::MESH), self.annotation(labels::MESH)].into_iter().flatten().find(|mesh| !mesh.is_empty())
+        [self.label(labels::MESH), self.annotation(labels::MESH)]
+            .into_iter()
+            .flatten()
+            .find(|mesh| !mesh.is_empty())
     }
 
     pub fn reference(&self, kind: &'static str) -> ObjectRef {
-        ObjectRef { kind, namespace: self.namespace.clone(), name: self.name.clone(), uid: self.uid.clone() }
+        ObjectRef {
+            kind,
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+            uid: self.uid.clone(),
+        }
     }
 }
 
@@ -93,7 +143,10 @@ pub(crate) type Owner = (String, String);
 
 pub(crate) fn owner(object: &Value) -> Option<Owner> {
     let all = items(&object["metadata"]["ownerReferences"]);
-    all.iter().find(|owner| owner["controller"] == true).or(all.first()).map(|owner| (text(&owner["kind"]), text(&owner["name"])))
+    all.iter()
+        .find(|owner| owner["controller"] == true)
+        .or(all.first())
+        .map(|owner| (text(&owner["kind"]), text(&owner["name"])))
 }
 
 #[derive(Debug, PartialEq)]
@@ -129,19 +182,33 @@ impl Pod {
     pub fn read(object: &Value) -> Pod {
         let (spec, status) = (&object["spec"], &object["status"]);
         let is_unready = |name: &Value| {
-            let mut all = items(&status["containerStatuses"]).iter().chain(items(&status["initContainerStatuses"]));
-            all.find(|status| status["name"] == *name).is_some_and(|status| status["ready"] != true)
+            let mut all = items(&status["containerStatuses"])
+                .iter()
+                .chain(items(&status["initContainerStatuses"]));
+            all.find(|status| status["name"] == *name)
+                .is_some_and(|status| status["ready"] != true)
         };
         let container = |container: &Value, is_init: bool| {
-            let probes = ["livenessProbe", "readinessProbe", "startupProbe"].into_iter().filter_map(|probe| container[probe].get("httpGet"));
+            let probes = ["livenessProbe", "readinessProbe", "startupProbe"]
+                .into_iter()
+                .filter_map(|probe| container[probe].get("httpGet"));
             Container {
-                ports: items(&container["ports"]).iter().filter(|p| is_tcp(p)).map(|p| (text(&p["name"]), number(&p["containerPort"]))).collect(),
-                probes: probes.filter(|_| container["name"] != SIDECAR).map(|get| (number(&get["port"]), text(&get["path"]))).collect(),
+                ports: items(&container["ports"])
+                    .iter()
+                    .filter(|p| is_tcp(p))
+                    .map(|p| (text(&p["name"]), number(&p["containerPort"])))
+                    .collect(),
+                probes: probes
+                    .filter(|_| container["name"] != SIDECAR)
+                    .map(|get| (number(&get["port"]), text(&get["path"])))
+                    .collect(),
                 is_init,
                 is_unready: is_unready(&container["name"]),
             }
         };
-        let init = items(&spec["initContainers"]).iter().map(|c| container(c, true));
+        let init = items(&spec["initContainers"])
+            .iter()
+            .map(|c| container(c, true));
         Pod {
             meta: Meta::read(object),
             owner: owner(object),
@@ -149,9 +216,15 @@ impl Pod {
             node: text(&spec["nodeName"]),
             address: text(&status["podIP"]),
             second_address: text(&status["podIPs"][1]["ip"]),
-            containers: items(&spec["containers"]).iter().map(|c| container(c, false)).chain(init).collect(),
+            containers: items(&spec["containers"])
+                .iter()
+                .map(|c| container(c, false))
+                .chain(init)
+                .collect(),
             sidecar_is_unready: is_unready(&SIDECAR.into()),
-            is_unready: items(&status["conditions"]).iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "False"),
+            is_unready: items(&status["conditions"])
+                .iter()
+                .any(|condition| condition["type"] == "Ready" && condition["status"] == "False"),
             is_terminating: !object["metadata"]["deletionTimestamp"].is_null(),
             has_ended: status["phase"] == "Succeeded" || status["phase"] == "Failed",
         }
@@ -171,7 +244,11 @@ pub(crate) struct ServicePort {
 impl ServicePort {
     /// Its name, or else its number.
     pub fn section(&self) -> String {
-        if self.name.is_empty() { self.port.to_string() } else { self.name.clone() }
+        if self.name.is_empty() {
+            self.port.to_string()
+        } else {
+            self.name.clone()
+        }
     }
 }
 
@@ -191,7 +268,10 @@ pub(crate) struct Service {
 
 impl Service {
     pub fn read(object: &Value) -> Service {
-        let (spec, balancer) = (&object["spec"], &object["status"]["loadBalancer"]["ingress"][0]);
+        let (spec, balancer) = (
+            &object["spec"],
+            &object["status"]["loadBalancer"]["ingress"][0],
+        );
         let port = |port: &Value| ServicePort {
             name: text(&port["name"]),
             port: number(&port["port"]),
@@ -201,14 +281,22 @@ impl Service {
                 target => TargetPort::Number(number(target)),
             },
             node_port: number(&port["nodePort"]),
-            app_protocol: if port["appProtocol"] == "kubernetes.io/h2c" { "http2".to_owned() } else { text(&port["appProtocol"]) },
+            app_protocol: if port["appProtocol"] == "kubernetes.io/h2c" {
+                "http2".to_owned()
+            } else {
+                text(&port["appProtocol"])
+            },
         };
         Service {
             meta: Meta::read(object),
             kind: text(&spec["type"]),
             cluster_ip: text(&spec["clusterIP"]),
             selector: map(&spec["selector"], |_| true),
-            ports: items(&spec["ports"]).iter().filter(|port| is_tcp(port)).map(port).collect(),
+            ports: items(&spec["ports"])
+                .iter()
+                .filter(|port| is_tcp(port))
+                .map(port)
+                .collect(),
             publishes_unready: spec["publishNotReadyAddresses"] == true,
             external_ip: text(&spec["externalIPs"][0]),
             balancer_ip: text(&balancer["ip"]),
@@ -222,7 +310,9 @@ impl Service {
 
     /// Whether the Pod has the labels of the selector, apart from the `ignored` keys.
     pub fn matches(&self, pod: &Pod, ignored: &[String]) -> bool {
-        self.selector.iter().all(|(key, value)| pod.meta.labels.get(key) == Some(value) || ignored.contains(key))
+        self.selector
+            .iter()
+            .all(|(key, value)| pod.meta.labels.get(key) == Some(value) || ignored.contains(key))
     }
 }
 
@@ -246,19 +336,26 @@ impl EndpointSlice {
         let all = items(&object["endpoints"]);
         let endpoint = |endpoint: &Value| Endpoint {
             addresses: items(&endpoint["addresses"]).iter().map(text).collect(),
-            pod: endpoint.get("targetRef").filter(|target| target["kind"] == "Pod").map(|pod| (text(&pod["name"]), text(&pod["uid"]))),
+            pod: endpoint
+                .get("targetRef")
+                .filter(|target| target["kind"] == "Pod")
+                .map(|pod| (text(&pod["name"]), text(&pod["uid"]))),
         };
         EndpointSlice {
             service: text(&object["metadata"]["labels"]["kubernetes.io/service-name"]),
             is_ipv6: object["addressType"] == "IPv6",
             endpoints: all.iter().map(endpoint).collect(),
-            has_ready_endpoint: all.iter().any(|endpoint| endpoint["conditions"]["ready"] == true),
+            has_ready_endpoint: all
+                .iter()
+                .any(|endpoint| endpoint["conditions"]["ready"] == true),
         }
     }
 
     /// The names and uids of its Pods.
     pub fn pods(&self) -> impl Iterator<Item = &(String, String)> {
-        self.endpoints.iter().filter_map(|endpoint| endpoint.pod.as_ref())
+        self.endpoints
+            .iter()
+            .filter_map(|endpoint| endpoint.pod.as_ref())
     }
 }
 
@@ -272,10 +369,18 @@ pub(crate) struct Node {
 
 impl Node {
     pub fn read(object: &Value, copied: &[String]) -> Node {
-        let of_type = |kind: &str| items(&object["status"]["addresses"]).iter().find(|address| address["type"] == kind);
+        let of_type = |kind: &str| {
+            items(&object["status"]["addresses"])
+                .iter()
+                .find(|address| address["type"] == kind)
+        };
         Node {
-            labels: map(&object["metadata"]["labels"], |key| copied.iter().any(|copied| copied == key)),
-            address: of_type("ExternalIP").or_else(|| of_type("InternalIP")).map(|address| text(&address["address"])),
+            labels: map(&object["metadata"]["labels"], |key| {
+                copied.iter().any(|copied| copied == key)
+            }),
+            address: of_type("ExternalIP")
+                .or_else(|| of_type("InternalIP"))
+                .map(|address| text(&address["address"])),
         }
     }
 }

@@ -9,51 +9,108 @@ use std::collections::BTreeMap;
 
 fn world(meshes: &[(&str, &str)]) -> World {
     let put = |(name, mode): &(&str, &str)| {
-        Op::Put(Put::new(Key::new(Kind::Mesh, "", name), Labels::new(), Json::from_value(&json!({"meshServices": {"mode": mode}}))))
+        Op::Put(Put::new(
+            Key::new(Kind::Mesh, "", name),
+            Labels::new(),
+            Json::from_value(&json!({"meshServices": {"mode": mode}})),
+        ))
     };
-    World::empty().apply(EntryMeta { index: 1, time: Timestamp::ZERO }, &Command { id: [1; 16], ops: meshes.iter().map(put).collect() }).0
+    World::empty()
+        .apply(
+            EntryMeta {
+                index: 1,
+                time: Timestamp::ZERO,
+            },
+            &Command {
+                id: [1; 16],
+                ops: meshes.iter().map(put).collect(),
+            },
+        )
+        .0
 }
 
 fn settings() -> Settings {
     let injector = json!({"ignoredServiceSelectorLabels": ["hash"]});
-    Settings::read(Zone::default(), &json!({"runtime": {"kubernetes": {"workloadLabels": ["app"], "injector": injector}}}))
+    Settings::read(
+        Zone::default(),
+        &json!({"runtime": {"kubernetes": {"workloadLabels": ["app"], "injector": injector}}}),
+    )
 }
 
 fn object(kind: &str, name: &str, mut rest: Value) -> Value {
     rest["kind"] = kind.into();
-    for (field, value) in [("name", name), ("uid", name), ("namespace", if ["Node", "Namespace"].contains(&kind) { "" } else { "kuma-system" })] {
+    for (field, value) in [
+        ("name", name),
+        ("uid", name),
+        (
+            "namespace",
+            if ["Node", "Namespace"].contains(&kind) {
+                ""
+            } else {
+                "kuma-system"
+            },
+        ),
+    ] {
         rest["metadata"][field] = value.into();
     }
     rest
 }
 
 fn pod(name: &str, labels: Value) -> Value {
-    let spec = json!({"serviceAccountName": "account", "containers": [{"name": "app", "ports": [{"containerPort": 8080}]}]});
+    let spec = json!({
+        "serviceAccountName": "account",
+        "containers": [{"name": "app", "ports": [{"containerPort": 8080}]}],
+    });
     let metadata = json!({"labels": labels, "annotations": {"kuma.io/sidecar-injected": "true"}});
-    object("Pod", name, json!({"metadata": metadata, "spec": spec, "status": {"podIP": "10.1.0.1"}}))
+    object(
+        "Pod",
+        name,
+        json!({"metadata": metadata, "spec": spec, "status": {"podIP": "10.1.0.1"}}),
+    )
 }
 
 fn service(name: &str, selector: Value, target: u32) -> Value {
-    let spec = json!({"clusterIP": "10.96.0.1", "selector": selector, "ports": [{"port": 80, "targetPort": target}]});
-    object("Service", name, json!({"metadata": {"labels": {labels::MESH: "default"}}, "spec": spec}))
+    let spec = json!({
+        "clusterIP": "10.96.0.1",
+        "selector": selector,
+        "ports": [{"port": 80, "targetPort": target}],
+    });
+    object(
+        "Service",
+        name,
+        json!({"metadata": {"labels": {labels::MESH: "default"}}, "spec": spec}),
+    )
 }
 
 fn slice(name: &str, service: &str, pod: Option<&str>) -> Value {
     let target = pod.map(|pod| json!({"kind": "Pod", "name": pod, "uid": pod}));
-    let endpoints = json!([{"addresses": ["10.1.0.1"], "targetRef": target, "conditions": {"ready": true}}]);
-    object("EndpointSlice", name, json!({"metadata": {"labels": {"kubernetes.io/service-name": service}}, "endpoints": endpoints}))
+    let endpoints =
+        json!([{"addresses": ["10.1.0.1"], "targetRef": target, "conditions": {"ready": true}}]);
+    object(
+        "EndpointSlice",
+        name,
+        json!({
+            "metadata": {"labels": {"kubernetes.io/service-name": service}},
+            "endpoints": endpoints,
+        }),
+    )
 }
 
 fn loaded<'a>(objects: impl IntoIterator<Item = &'a Value>, world: &World) -> (Cache, Changes) {
     let mut cache = Cache::new(settings());
-    objects.into_iter().for_each(|object| cache.apply(object["kind"].as_str().unwrap(), object));
+    objects
+        .into_iter()
+        .for_each(|object| cache.apply(object["kind"].as_str().unwrap(), object));
     let changes = cache.take_changes(world);
     (cache, changes)
 }
 
 fn wanted(objects: &[Value], kind: Kind, name: &str) -> Option<ikada_k8s_resources::Wanted> {
     let world = world(&[("default", "Exclusive")]);
-    match loaded(objects, &world).0.get(&Key::new(kind, "default", &format!("{name}.kuma-system")), &world) {
+    match loaded(objects, &world).0.get(
+        &Key::new(kind, "default", &format!("{name}.kuma-system")),
+        &world,
+    ) {
         Target::Present(present) => Some(present.wanted.unwrap()),
         _ => None,
     }
@@ -61,13 +118,24 @@ fn wanted(objects: &[Value], kind: Kind, name: &str) -> Option<ikada_k8s_resourc
 
 /// The Service and the state of each inbound of the Pod `web`.
 fn inbounds(objects: &[Value]) -> Value {
-    let spec = wanted(objects, Kind::Dataplane, "web").unwrap().spec.parsed();
-    spec["networking"]["inbound"].as_array().unwrap().iter().map(|i| json!([i["tags"][labels::SERVICE_NAME], i["state"]])).collect()
+    let spec = wanted(objects, Kind::Dataplane, "web")
+        .unwrap()
+        .spec
+        .parsed();
+    spec["networking"]["inbound"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|i| json!([i["tags"][labels::SERVICE_NAME], i["state"]]))
+        .collect()
 }
 
 #[test]
 fn a_pod_has_inbounds_for_the_services_that_select_it_or_name_it() {
-    let (mut ignored, mut alias) = (service("ignored", json!({"app": "web"}), 1), service("alias", json!({"app": "web"}), 2));
+    let (mut ignored, mut alias) = (
+        service("ignored", json!({"app": "web"}), 1),
+        service("alias", json!({"app": "web"}), 2),
+    );
     ignored["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
     alias["spec"]["type"] = "ExternalName".into();
     let all = [
@@ -82,39 +150,83 @@ fn a_pod_has_inbounds_for_the_services_that_select_it_or_name_it() {
         ignored,
         alias,
     ];
-    assert_eq!(inbounds(&all), json!([["active", null], ["manual", null], ["preview", "Ignored"]]));
-    assert!(wanted(&all, Kind::MeshService, "manual").is_some() && wanted(&all, Kind::MeshService, "outside").is_none());
+    assert_eq!(
+        inbounds(&all),
+        json!([["active", null], ["manual", null], ["preview", "Ignored"]])
+    );
+    assert!(
+        wanted(&all, Kind::MeshService, "manual").is_some()
+            && wanted(&all, Kind::MeshService, "outside").is_none()
+    );
 }
 
 #[test]
 fn the_condition_of_a_pod_counts_for_undeclared_ports_and_after_its_node_is_lost() {
     let mut web = pod("web", json!({"app": "web"}));
-    web["spec"]["containers"].as_array_mut().unwrap().push(json!({"name": "other"}));
+    web["spec"]["containers"]
+        .as_array_mut()
+        .unwrap()
+        .push(json!({"name": "other"}));
     web["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
     for (other_is_ready, declared) in [(false, Value::Null), (true, json!("NotReady"))] {
-        web["status"]["containerStatuses"] = json!([{"name": "app", "ready": true}, {"name": "other", "ready": other_is_ready}]);
-        let all = [web.clone(), service("declared", json!({"app": "web"}), 8080), service("undeclared", json!({"app": "web"}), 9090)];
-        assert_eq!(inbounds(&all), json!([["declared", declared], ["undeclared", "NotReady"]]));
+        web["status"]["containerStatuses"] =
+            json!([{"name": "app", "ready": true}, {"name": "other", "ready": other_is_ready}]);
+        let all = [
+            web.clone(),
+            service("declared", json!({"app": "web"}), 8080),
+            service("undeclared", json!({"app": "web"}), 9090),
+        ];
+        assert_eq!(
+            inbounds(&all),
+            json!([["declared", declared], ["undeclared", "NotReady"]])
+        );
     }
 }
 
 #[test]
 fn a_pod_cannot_choose_the_labels_that_the_control_plane_believes() {
     let cluster_ip = format!("{}web", labels::CLUSTER_IP_PREFIX);
-    let keys = [labels::SERVICE_ACCOUNT, labels::WORKLOAD, labels::NAMESPACE, labels::KUBERNETES_UID, labels::ORIGIN, labels::ZONE, &cluster_ip];
-    let dataplane = wanted(&[pod("web", keys.into_iter().map(|key| (key, "forged")).collect())], Kind::Dataplane, "web").unwrap();
-    assert!(!dataplane.labels.values().any(|value| value == "forged"), "{:?}", dataplane.labels);
+    let keys = [
+        labels::SERVICE_ACCOUNT,
+        labels::WORKLOAD,
+        labels::NAMESPACE,
+        labels::KUBERNETES_UID,
+        labels::ORIGIN,
+        labels::ZONE,
+        &cluster_ip,
+    ];
+    let dataplane = wanted(
+        &[pod(
+            "web",
+            keys.into_iter().map(|key| (key, "forged")).collect(),
+        )],
+        Kind::Dataplane,
+        "web",
+    )
+    .unwrap();
+    assert!(
+        !dataplane.labels.values().any(|value| value == "forged"),
+        "{:?}",
+        dataplane.labels
+    );
 }
 
 #[test]
 fn a_builtin_gateway_cannot_take_the_identity_of_another_namespace() {
     let is_converted = |service: &str, namespace: &str| {
-        let (mut gateway, tags) = (pod("edge", json!({})), json!({labels::TAG_SERVICE: service, labels::NAMESPACE: namespace}));
-        gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "builtin", "kuma.io/tags": tags.to_string()});
+        let (mut gateway, tags) = (
+            pod("edge", json!({})),
+            json!({labels::TAG_SERVICE: service, labels::NAMESPACE: namespace}),
+        );
+        gateway["metadata"]["annotations"] =
+            json!({"kuma.io/gateway": "builtin", "kuma.io/tags": tags.to_string()});
         wanted(&[gateway], Kind::Dataplane, "edge").is_some()
     };
     assert!(is_converted("edge_kuma-system_svc", "kuma-system"));
-    assert!(!is_converted("bank_shop_svc_80", "kuma-system") && !is_converted("edge_kuma-system_svc", "shop"));
+    assert!(
+        !is_converted("bank_shop_svc_80", "kuma-system")
+            && !is_converted("edge_kuma-system_svc", "shop")
+    );
 }
 
 #[test]
@@ -131,18 +243,31 @@ fn a_failure_keeps_the_stored_version_and_is_reported_once() {
 
 #[test]
 fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
-    let (good, key) = (pod("web", json!({})), Key::new(Kind::Dataplane, "default", "web.kuma-system"));
-    let world = world(&[("default", "Exclusive")]).with_resource(wanted(std::slice::from_ref(&good), Kind::Dataplane, "web").unwrap().resource());
-    for (part, field, value) in
-        [("metadata", "deletionTimestamp", "2026-01-01T00:00:00Z"), ("metadata", "uid", "new"), ("status", "podIP", "10.1.0.2")]
-    {
+    let (good, key) = (
+        pod("web", json!({})),
+        Key::new(Kind::Dataplane, "default", "web.kuma-system"),
+    );
+    let world = world(&[("default", "Exclusive")]).with_resource(
+        wanted(std::slice::from_ref(&good), Kind::Dataplane, "web")
+            .unwrap()
+            .resource(),
+    );
+    for (part, field, value) in [
+        ("metadata", "deletionTimestamp", "2026-01-01T00:00:00Z"),
+        ("metadata", "uid", "new"),
+        ("status", "podIP", "10.1.0.2"),
+    ] {
         let mut web = good.clone();
         web["metadata"]["annotations"]["kuma.io/envoy-admin-port"] = "many".into();
         let (mut cache, _) = loaded([&web], &world);
         assert!(matches!(cache.get(&key, &world), Target::Keep));
         web[part][field] = value.into();
         cache.apply("Pod", &web);
-        assert!(cache.take_changes(&world).keys.contains(&key) && matches!(cache.get(&key, &world), Target::Absent), "{field}");
+        assert!(
+            cache.take_changes(&world).keys.contains(&key)
+                && matches!(cache.get(&key, &world), Target::Absent),
+            "{field}"
+        );
     }
 }
 
@@ -150,49 +275,109 @@ fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
 fn only_the_system_namespace_has_zone_proxies() {
     let world = world(&[("default", "Exclusive")]);
     for (namespace, is_allowed) in [("kuma-system", true), ("shop", false)] {
-        let mut all = [service("in", json!({"app": "web"}), 8080), pod("web", json!({"app": "web"})), slice("in-1", "in", Some("web"))];
+        let mut all = [
+            service("in", json!({"app": "web"}), 8080),
+            pod("web", json!({"app": "web"})),
+            slice("in-1", "in", Some("web")),
+        ];
         all[0]["metadata"]["labels"][objects::ZONE_PROXY_TYPE] = "ingress".into();
         all[0]["spec"]["externalIPs"] = json!(["192.0.2.1"]);
-        all.iter_mut().for_each(|object| object["metadata"]["namespace"] = namespace.into());
+        all.iter_mut()
+            .for_each(|object| object["metadata"]["namespace"] = namespace.into());
         let (cache, changes) = loaded(&all, &world);
-        let Target::Present(web) = cache.get(&Key::new(Kind::Dataplane, "default", &format!("web.{namespace}")), &world) else { panic!() };
-        assert_eq!(web.wanted.unwrap().spec.parsed()["networking"]["listeners"].is_array(), is_allowed);
-        assert_eq!(cache.keys().any(|key| key.kind == Kind::MeshZoneAddress), is_allowed);
-        assert_eq!(changes.events.iter().all(|event| event.reason != "ZoneProxyOutsideSystemNamespace"), is_allowed);
+        let Target::Present(web) = cache.get(
+            &Key::new(Kind::Dataplane, "default", &format!("web.{namespace}")),
+            &world,
+        ) else {
+            panic!()
+        };
+        assert_eq!(
+            web.wanted.unwrap().spec.parsed()["networking"]["listeners"].is_array(),
+            is_allowed
+        );
+        assert_eq!(
+            cache.keys().any(|key| key.kind == Kind::MeshZoneAddress),
+            is_allowed
+        );
+        assert_eq!(
+            changes
+                .events
+                .iter()
+                .all(|event| event.reason != "ZoneProxyOutsideSystemNamespace"),
+            is_allowed
+        );
     }
 }
 
 #[test]
 fn an_endpoint_slice_can_name_only_the_addresses_of_its_pods() {
-    let (world, mut db, mut headless) = (world(&[("default", "Exclusive")]), pod("db", json!({})), service("db", json!({}), 8080));
+    let (world, mut db, mut headless) = (
+        world(&[("default", "Exclusive")]),
+        pod("db", json!({})),
+        service("db", json!({}), 8080),
+    );
     db["status"]["podIPs"] = json!([{"ip": "10.1.0.1"}, {"ip": "fd00::1"}]);
     headless["spec"]["clusterIP"] = "None".into();
     let vips = |pod: &str, addresses: Value| {
         let mut slice = slice("db-1", "db", Some(pod));
         slice["endpoints"][0]["addresses"] = addresses;
         let (cache, _) = loaded([&db, &headless, &slice], &world);
-        let Target::Present(present) = cache.get(cache.keys().find(|key| key.kind == Kind::MeshService)?, &world) else { return None };
+        let Target::Present(present) = cache.get(
+            cache.keys().find(|key| key.kind == Kind::MeshService)?,
+            &world,
+        ) else {
+            return None;
+        };
         Some(present.status?.parsed()["vips"].clone())
     };
-    assert_eq!(vips("db", json!(["10.96.0.7", "10.1.0.1"])), Some(json!([{"ip": "10.1.0.1"}])));
-    assert_eq!(vips("db", json!(["fd00::1"])), Some(json!([{"ip": "fd00::1"}])));
-    assert_eq!([vips("db", json!(["10.96.0.7"])), vips("absent", json!(["10.96.0.7"]))], [None, None]);
+    assert_eq!(
+        vips("db", json!(["10.96.0.7", "10.1.0.1"])),
+        Some(json!([{"ip": "10.1.0.1"}]))
+    );
+    assert_eq!(
+        vips("db", json!(["fd00::1"])),
+        Some(json!([{"ip": "fd00::1"}]))
+    );
+    assert_eq!(
+        [
+            vips("db", json!(["10.96.0.7"])),
+            vips("absent", json!(["10.96.0.7"]))
+        ],
+        [None, None]
+    );
 }
 
 #[test]
 fn a_change_of_one_pod_names_only_its_dataplane() {
-    let (world, mut web) = (world(&[("default", "Exclusive")]), pod("web", json!({"app": "web"})));
-    let (mut cache, _) = loaded([&web, &pod("other", json!({"app": "web"})), &service("web", json!({"app": "web"}), 8080)], &world);
+    let (world, mut web) = (
+        world(&[("default", "Exclusive")]),
+        pod("web", json!({"app": "web"})),
+    );
+    let (mut cache, _) = loaded(
+        [
+            &web,
+            &pod("other", json!({"app": "web"})),
+            &service("web", json!({"app": "web"}), 8080),
+        ],
+        &world,
+    );
     web["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     cache.apply("Pod", &web);
     cache.apply("EndpointSlice", &slice("web-1", "web", Some("web")));
-    assert_eq!(cache.take_changes(&world).keys, [Key::new(Kind::Dataplane, "default", "web.kuma-system")]);
+    assert_eq!(
+        cache.take_changes(&world).keys,
+        [Key::new(Kind::Dataplane, "default", "web.kuma-system")]
+    );
 }
 
 #[test]
 fn the_names_of_a_headless_service_are_kumas_and_stay_dns_labels() {
-    assert_eq!(services::headless_name("db", "shop", "db-0"), "db-0-69fcd685c9");
-    let [first, second] = [0, 1].map(|index| services::headless_name("db", "shop", &format!("{}-{index}", "x".repeat(60))));
+    assert_eq!(
+        services::headless_name("db", "shop", "db-0"),
+        "db-0-69fcd685c9"
+    );
+    let [first, second] = [0, 1]
+        .map(|index| services::headless_name("db", "shop", &format!("{}-{index}", "x".repeat(60))));
     assert!(first != second && first.len() <= 63);
 }
 
@@ -200,35 +385,74 @@ fn the_names_of_a_headless_service_are_kumas_and_stay_dns_labels() {
 #[ignore = "needs shared"]
 fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
     let folder = ikada_testkit::shared("recorded").join("kubernetes");
-    let read = |file: std::path::PathBuf| ikada_model::yaml::parse_documents(&std::fs::read_to_string(folder.join(file)).unwrap()).unwrap();
-    let pods = std::fs::read_dir(folder.join("cluster/pods")).unwrap().map(|entry| entry.unwrap().path());
-    let others = ["cluster/Service", "cluster/EndpointSlice", "cluster/ReplicaSet", "cluster/Node", "inputs/01-namespaces"];
-    let (mut settings, world) = (Settings::read(Zone::default(), &Value::Null), world(&[("default", "Exclusive"), ("old", "Disabled")]));
+    let read = |file: std::path::PathBuf| {
+        ikada_model::yaml::parse_documents(&std::fs::read_to_string(folder.join(file)).unwrap())
+            .unwrap()
+    };
+    let pods = std::fs::read_dir(folder.join("cluster/pods"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let others = [
+        "cluster/Service",
+        "cluster/EndpointSlice",
+        "cluster/ReplicaSet",
+        "cluster/Node",
+        "inputs/01-namespaces",
+    ];
+    let (mut settings, world) = (
+        Settings::read(Zone::default(), &Value::Null),
+        world(&[("default", "Exclusive"), ("old", "Disabled")]),
+    );
     settings.zone.admission.zone = "east".into();
     let mut cache = Cache::new(settings);
-    for mut object in pods.chain(others.map(|name| format!("{name}.yaml").into())).flat_map(read) {
+    for mut object in pods
+        .chain(others.map(|name| format!("{name}.yaml").into()))
+        .flat_map(read)
+    {
         prune(&mut object);
         cache.apply(object["kind"].as_str().unwrap(), &object);
     }
     assert_eq!(cache.take_changes(&world).events, []);
     let mut recorded = Vec::new();
-    for kind in [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress, Kind::MeshService, Kind::Workload] {
+    for kind in [
+        Kind::Dataplane,
+        Kind::ZoneIngress,
+        Kind::ZoneEgress,
+        Kind::MeshService,
+        Kind::Workload,
+    ] {
         for body in read(format!("zone-api/{}.yaml", kind.descriptor().path).into()) {
             let kuma = ikada_model::rest::from_value_verbatim(&body).unwrap();
-            let Target::Present(ours) = cache.get(&kuma.key, &world) else { panic!("{} is missing", kuma.key) };
+            let Target::Present(ours) = cache.get(&kuma.key, &world) else {
+                panic!("{} is missing", kuma.key)
+            };
             let (mut wanted, mut spec) = (ours.wanted.unwrap(), kuma.spec.parsed());
             wanted.labels.retain(|key, _| !key.contains("ikada.io/"));
             assert_eq!(wanted.labels, *kuma.labels, "{}", kuma.key);
-            assert_eq!(ours.status.map(|status| status.parsed()["vips"].clone()).unwrap_or_default(), kuma.status.parsed()["vips"]);
-            spec.as_object_mut().unwrap().retain(|field, _| !["identities", "availableServices"].contains(&field.as_str()));
+            assert_eq!(
+                ours.status
+                    .map(|status| status.parsed()["vips"].clone())
+                    .unwrap_or_default(),
+                kuma.status.parsed()["vips"]
+            );
+            spec.as_object_mut()
+                .unwrap()
+                .retain(|field, _| !["identities", "availableServices"].contains(&field.as_str()));
             // Kuma's API shows the outbounds that its generator has added to a cached copy.
-            spec.get_mut("networking").and_then(Value::as_object_mut).and_then(|networking| networking.remove("outbound"));
-            spec.get_mut("state").into_iter().for_each(|state| *state = "Unavailable".into());
+            spec.get_mut("networking")
+                .and_then(Value::as_object_mut)
+                .and_then(|networking| networking.remove("outbound"));
+            spec.get_mut("state")
+                .into_iter()
+                .for_each(|state| *state = "Unavailable".into());
             assert_eq!(wanted.spec.parsed(), spec, "{}", kuma.key);
             recorded.push(kuma.key);
         }
     }
-    assert_eq!(Vec::from_iter(cache.keys().filter(|key| !recorded.contains(key))), Vec::<&Key>::new());
+    assert_eq!(
+        Vec::from_iter(cache.keys().filter(|key| !recorded.contains(key))),
+        Vec::<&Key>::new()
+    );
 }
 
 /// An object whose every choice is among few, so that objects often refer to each other.
@@ -236,36 +460,83 @@ fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
     let (name, other) = (["a", "b", "c"][a % 3], ["a", "b", "c"][b % 3]);
     match kind {
         "Namespace" => {
-            let labels = json!({"kuma.io/sidecar-injection": (["enabled", "false"][b % 2]), labels::MESH: (["default", "other"][c % 2])});
+            let labels = json!({
+                "kuma.io/sidecar-injection": (["enabled", "false"][b % 2]),
+                labels::MESH: (["default", "other"][c % 2]),
+            });
             object(kind, "kuma-system", json!({"metadata": {"labels": labels}}))
         }
         "Node" => {
-            let status = json!({"addresses": [{"type": "InternalIP", "address": format!("10.0.0.{c}")}]});
-            object(kind, name, json!({"metadata": {"labels": {"kubernetes.io/hostname": other}}, "status": status}))
+            let status =
+                json!({"addresses": [{"type": "InternalIP", "address": format!("10.0.0.{c}")}]});
+            object(
+                kind,
+                name,
+                json!({
+                    "metadata": {"labels": {"kubernetes.io/hostname": other}},
+                    "status": status,
+                }),
+            )
         }
         "Pod" => {
-            let labels = json!({"app": other, "hash": c.to_string(), "apps.kubernetes.io/pod-index": d.to_string()});
+            let labels = json!({
+                "app": other,
+                "hash": c.to_string(),
+                "apps.kubernetes.io/pod-index": d.to_string(),
+            });
             let mut pod = pod(name, labels);
-            let annotations =
-                [("kuma.io/gateway", "enabled"), ("kuma.io/ingress", "enabled"), ("kuma.io/envoy-admin-port", "x"), (labels::MESH, "other")];
-            annotations.get(e).into_iter().for_each(|(key, value)| pod["metadata"]["annotations"][*key] = (*value).into());
-            pod["metadata"]["ownerReferences"] = json!([{"kind": (["ReplicaSet", "Job"][d % 2]), "name": other}]);
+            let annotations = [
+                ("kuma.io/gateway", "enabled"),
+                ("kuma.io/ingress", "enabled"),
+                ("kuma.io/envoy-admin-port", "x"),
+                (labels::MESH, "other"),
+            ];
+            annotations
+                .get(e)
+                .into_iter()
+                .for_each(|(key, value)| pod["metadata"]["annotations"][*key] = (*value).into());
+            pod["metadata"]["ownerReferences"] =
+                json!([{"kind": (["ReplicaSet", "Job"][d % 2]), "name": other}]);
             pod["spec"]["nodeName"] = ["a", "b"][f % 2].into();
             pod["status"]["podIP"] = ["10.1.0.2", "10.1.0.1", "10.1.0.1"][c % 3].into();
             pod["status"]["phase"] = if f == 0 { "Succeeded" } else { "Running" }.into();
             pod
         }
         "Service" => {
-            let mut service = service(name, [json!({}), json!({"app": other}), json!({"app": other, "hash": "1"})][c % 3].clone(), 8080);
+            let mut service = service(
+                name,
+                [
+                    json!({}),
+                    json!({"app": other}),
+                    json!({"app": other, "hash": "1"}),
+                ][c % 3]
+                    .clone(),
+                8080,
+            );
             service["spec"]["clusterIP"] = ["None", "10.96.0.1", "10.96.0.2"][d % 3].into();
             service["spec"]["type"] = ["ClusterIP", "NodePort"][f % 2].into();
             service["spec"]["ports"][0]["nodePort"] = 30080.into();
-            service["metadata"]["labels"] =
-                [json!({}), json!({labels::MESH: "default"}), json!({objects::ZONE_PROXY_TYPE: "ingress"})][e % 3].clone();
+            service["metadata"]["labels"] = [
+                json!({}),
+                json!({labels::MESH: "default"}),
+                json!({objects::ZONE_PROXY_TYPE: "ingress"}),
+            ][e % 3]
+                .clone();
             service
         }
         "EndpointSlice" => slice(name, other, ["a", "b", "c"].get(c % 4).copied()),
-        _ => object(kind, name, json!({"metadata": {"ownerReferences": [{"kind": (["Deployment", "CronJob"][c % 2]), "name": format!("o{b}")}]}})),
+        _ => object(
+            kind,
+            name,
+            json!({
+                "metadata": {
+                    "ownerReferences": [{
+                        "kind": (["Deployment", "CronJob"][c % 2]),
+                        "name": format!("o{b}"),
+                    }],
+                },
+            }),
+        ),
     }
 }
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// What a backendRef means.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backend {
-    /// A resource. By name it is not looked up: it may be missing. The section is the reference's sectionName or port as text, see
-    /// [`resolve_port`].
+    /// A resource. By name it is not looked up: it may be missing. The section is the reference's
+    /// sectionName or port as text, see [`resolve_port`].
     Real(Kri),
     /// A destination known by tags, `kuma.io/service` among them.
     Legacy(Tags),
@@ -28,13 +28,18 @@ pub fn is_real(r: &BackendRef) -> bool {
     }
 }
 
-/// Resolves a reference in a conf that `origin` contributed. `None`: nothing has the labels, or the kind is no destination.
+/// Resolves a reference in a conf that `origin` contributed. `None`: nothing has the labels, or the
+/// kind is no destination.
 pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> Option<Backend> {
     let t = &r.target_ref;
     if !is_real(r) {
         let mut tags = t.tags.clone();
         tags.insert(TAG_SERVICE.to_owned(), t.name.clone());
-        return matches!(t.kind, TargetRefKind::MeshService | TargetRefKind::MeshServiceSubset).then_some(Backend::Legacy(tags));
+        return matches!(
+            t.kind,
+            TargetRefKind::MeshService | TargetRefKind::MeshServiceSubset
+        )
+        .then_some(Backend::Legacy(tags));
     }
     let kind = t.kind.resource()?;
     let section = match r.port {
@@ -45,23 +50,40 @@ pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> 
     let kri = if t.labels.is_empty() {
         kri_of_ref(origin, kind, &t.name, &t.namespace)
     } else {
-        Kri::of(oldest_with_labels(world.list_in(kind, origin.mesh()), &t.labels)?)
+        Kri::of(oldest_with_labels(
+            world.list_in(kind, origin.mesh()),
+            &t.labels,
+        )?)
     };
     Some(Backend::Real(kri.with_section(section)))
 }
 
-/// What a reference by labels means: the oldest that has them all, then the first name. Without labels, nothing.
-pub fn oldest_with_labels<'w>(all: impl Iterator<Item = &'w Arc<Resource>>, wanted: &Tags) -> Option<&'w Arc<Resource>> {
-    all.filter(|r| !wanted.is_empty() && labels_match(wanted, &r.labels)).min_by_key(|r| (r.creation_time, &r.key.name))
+/// What a reference by labels means: the oldest that has them all, then the first name. Without
+/// labels, nothing.
+pub fn oldest_with_labels<'w>(
+    all: impl Iterator<Item = &'w Arc<Resource>>,
+    wanted: &Tags,
+) -> Option<&'w Arc<Resource>> {
+    all.filter(|r| !wanted.is_empty() && labels_match(wanted, &r.labels))
+        .min_by_key(|r| (r.creation_time, &r.key.name))
 }
 
-/// The MeshExternalService or MeshMultiZoneService of the global that has this name there. A zone stores it under a hashed name, and a
-/// `backendRef` means it if the zone has none of its own. MeshServices of other zones do not count: several zones may use one name.
-pub fn of_global<'w>(mut all: impl Iterator<Item = &'w Arc<Resource>>, name: &str) -> Option<&'w Arc<Resource>> {
-    all.find(|r| r.kind() != Kind::MeshService && r.display_name() == name && r.label(ORIGIN) == Some("global"))
+/// The MeshExternalService or MeshMultiZoneService of the global that has this name there. A zone
+/// stores it under a hashed name, and a `backendRef` means it if the zone has none of its own.
+/// MeshServices of other zones do not count: several zones may use one name.
+pub fn of_global<'w>(
+    mut all: impl Iterator<Item = &'w Arc<Resource>>,
+    name: &str,
+) -> Option<&'w Arc<Resource>> {
+    all.find(|r| {
+        r.kind() != Kind::MeshService
+            && r.display_name() == name
+            && r.label(ORIGIN) == Some("global")
+    })
 }
 
-/// Name of the cluster of a destination that is known by tags: the service, and a hash when other tags narrow it down.
+/// Name of the cluster of a destination that is known by tags: the service, and a hash when other
+/// tags narrow it down.
 pub fn cluster_of_tags(tags: &Tags) -> String {
     let service = tags.get(TAG_SERVICE).map_or("", String::as_str);
     if tags.len() <= 1 {
@@ -77,10 +99,15 @@ pub fn hash_of_tags<'t>(tags: impl IntoIterator<Item = (&'t String, &'t String)>
         hash.update(k.as_bytes());
         hash.update(v.as_bytes());
     }
-    hash.finalize().iter().take(8).map(|b| format!("{b:02x}")).collect()
+    hash.finalize()
+        .iter()
+        .take(8)
+        .map(|b| format!("{b:02x}"))
+        .collect()
 }
 
-/// Port (number, section name) of a destination that a section means: a port name or a decimal number.
+/// Port (number, section name) of a destination that a section means: a port name or a decimal
+/// number.
 pub fn resolve_port(destination: &Resource, section: &str) -> Option<(u32, String)> {
     let ports = crate::resource::ports(destination);
     let by_name = ports.iter().position(|(_, name)| name == section);

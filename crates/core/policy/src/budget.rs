@@ -1,11 +1,15 @@
-//! The budget for generating one proxy, or for deriving the resources of one mesh: bytes held, steps taken, and the depth of documents.
+//! The budget for generating one proxy, or for deriving the resources of one mesh: bytes held,
+//! steps taken, and the depth of documents.
 //!
-//! [`run`] gives the current thread a budget. Code that multiplies its input (a list by a list, a conf by the routes that get it) charges the
-//! budget before it allocates. The charge that exceeds the budget does not return: the stack unwinds to [`run`], which gives [`Exceeded`].
-//! So no caller can forget to check, and no half-built value reaches a cache. The panic hook is not involved. Do not charge while a lock is held.
+//! [`run`] gives the current thread a budget. Code that multiplies its input (a list by a list, a
+//! conf by the routes that get it) charges the budget before it allocates. The charge that exceeds
+//! the budget does not return: the stack unwinds to [`run`], which gives [`Exceeded`]. So no caller
+//! can forget to check, and no half-built value reaches a cache. The panic hook is not involved. Do
+//! not charge while a lock is held.
 //!
-//! Charges are estimates that depend on the input alone. A cache stores the [`Cost`] of each value and charges it again on every hit, so a
-//! proxy fits or does not fit regardless of what was generated before it. Outside of [`run`], charges have no effect.
+//! Charges are estimates that depend on the input alone. A cache stores the [`Cost`] of each value
+//! and charges it again on every hit, so a proxy fits or does not fit regardless of what was
+//! generated before it. Outside of [`run`], charges have no effect.
 
 #[cfg(panic = "abort")]
 compile_error!("the generation budget needs panic = \"unwind\"");
@@ -37,11 +41,20 @@ pub struct Limits {
 
 impl Limits {
     /// The default for one proxy, with all its policies.
-    pub const PROXY: Limits = Limits { bytes: 256 << 20, steps: 1 << 26 };
+    pub const PROXY: Limits = Limits {
+        bytes: 256 << 20,
+        steps: 1 << 26,
+    };
     /// For one policy on a minimal proxy, when the policy is written.
-    pub const POLICY: Limits = Limits { bytes: 128 << 20, steps: 1 << 24 };
+    pub const POLICY: Limits = Limits {
+        bytes: 128 << 20,
+        steps: 1 << 24,
+    };
     /// For one controller in one mesh, before the allowance for the size of the mesh.
-    pub const MESH: Limits = Limits { bytes: 128 << 20, steps: 1 << 26 };
+    pub const MESH: Limits = Limits {
+        bytes: 128 << 20,
+        steps: 1 << 26,
+    };
 }
 
 /// The limit that was exceeded, with its value.
@@ -70,7 +83,8 @@ impl fmt::Display for Limit {
 pub struct Exceeded {
     /// What ran out.
     pub limit: Limit,
-    /// The policy kinds that spent a notable part of the budget, the most expensive first. Empty if the mesh itself is too large.
+    /// The policy kinds that spent a notable part of the budget, the most expensive first. Empty if
+    /// the mesh itself is too large.
     pub kinds: Vec<Kind>,
 }
 
@@ -117,10 +131,22 @@ impl Meter {
     }
 
     fn exceeded(&self, limit: Limit) -> Exceeded {
-        let mut spent: Vec<(Kind, usize)> = Kind::all().filter_map(|kind| Some((kind, *self.steps_by_kind.get(kind as usize)?))).collect();
+        let mut spent: Vec<(Kind, usize)> = Kind::all()
+            .filter_map(|kind| Some((kind, *self.steps_by_kind.get(kind as usize)?)))
+            .collect();
         spent.sort_by_key(|(_, steps)| Reverse(*steps));
-        let notable = spent.first().map_or(0, |(_, most)| most / 4).max(self.steps / 32);
-        Exceeded { limit, kinds: spent.into_iter().take_while(|(_, steps)| *steps > notable).map(|(kind, _)| kind).collect() }
+        let notable = spent
+            .first()
+            .map_or(0, |(_, most)| most / 4)
+            .max(self.steps / 32);
+        Exceeded {
+            limit,
+            kinds: spent
+                .into_iter()
+                .take_while(|(_, steps)| *steps > notable)
+                .map(|(kind, _)| kind)
+                .collect(),
+        }
     }
 }
 
@@ -139,7 +165,14 @@ fn stop_if(exceeded: Option<Exceeded>) {
 /// # Errors
 /// The work needs more. Everything that it had built is dropped.
 pub fn run<T>(limits: Limits, work: impl FnOnce() -> T) -> Result<T, Exceeded> {
-    let outer = METER.replace(Some(Meter { limits, held: 0, peak: 0, steps: 0, kind: None, steps_by_kind: [0; KINDS] }));
+    let outer = METER.replace(Some(Meter {
+        limits,
+        held: 0,
+        peak: 0,
+        steps: 0,
+        kind: None,
+        steps_by_kind: [0; KINDS],
+    }));
     let result = catch_unwind(AssertUnwindSafe(work));
     METER.set(outer);
     result.map_err(|cause| match cause.downcast::<Exceeded>() {
@@ -148,15 +181,29 @@ pub fn run<T>(limits: Limits, work: impl FnOnce() -> T) -> Result<T, Exceeded> {
     })
 }
 
-/// Does lazy work that many proxies share, and that only the first of them sees. It gets a quarter of the current limits and is not charged to
-/// the caller, unless it fails.
+/// Does lazy work that many proxies share, and that only the first of them sees. It gets a quarter
+/// of the current limits and is not charged to the caller, unless it fails.
 pub(crate) fn separately<T>(kind: Option<Kind>, work: impl FnOnce() -> T) -> T {
-    let Some(Limits { bytes, steps }) = with_meter(|meter| meter.limits) else { return work() };
-    run(Limits { bytes: bytes / 4, steps: steps / 4 }, work)
-        .unwrap_or_else(|exceeded| resume_unwind(Box::new(Exceeded { kinds: kind.into_iter().collect(), ..exceeded })))
+    let Some(Limits { bytes, steps }) = with_meter(|meter| meter.limits) else {
+        return work();
+    };
+    run(
+        Limits {
+            bytes: bytes / 4,
+            steps: steps / 4,
+        },
+        work,
+    )
+    .unwrap_or_else(|exceeded| {
+        resume_unwind(Box::new(Exceeded {
+            kinds: kind.into_iter().collect(),
+            ..exceeded
+        }))
+    })
 }
 
-/// Does work that is about a whole mesh and not one proxy. Nothing is charged, so it may hold a lock.
+/// Does work that is about a whole mesh and not one proxy. Nothing is charged, so it may hold a
+/// lock.
 pub(crate) fn unmetered<T>(work: impl FnOnce() -> T) -> T {
     let outer = METER.replace(None);
     let result = work();
@@ -182,13 +229,32 @@ pub fn temporary<T>(work: impl FnOnce() -> T) -> T {
 
 /// Does `work` and tells what it was charged.
 pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Cost) {
-    let before = with_meter(|meter| (meter.held, std::mem::replace(&mut meter.peak, meter.held), meter.steps, meter.steps_by_kind));
+    let before = with_meter(|meter| {
+        (
+            meter.held,
+            std::mem::replace(&mut meter.peak, meter.held),
+            meter.steps,
+            meter.steps_by_kind,
+        )
+    });
     let result = work();
     let cost = before.and_then(|(held, peak, steps, by_kind)| {
         with_meter(|meter| {
-            let by_kind = meter.steps_by_kind.iter().zip(by_kind).map(|(now, before)| now - before);
-            let largest = by_kind.enumerate().max_by_key(|(_, steps)| *steps).unwrap_or_default();
-            let cost = Cost { steps: meter.steps - steps, peak: meter.peak - held, kept: meter.held.saturating_sub(held), largest };
+            let by_kind = meter
+                .steps_by_kind
+                .iter()
+                .zip(by_kind)
+                .map(|(now, before)| now - before);
+            let largest = by_kind
+                .enumerate()
+                .max_by_key(|(_, steps)| *steps)
+                .unwrap_or_default();
+            let cost = Cost {
+                steps: meter.steps - steps,
+                peak: meter.peak - held,
+                kept: meter.held.saturating_sub(held),
+                largest,
+            };
             meter.peak = meter.peak.max(peak);
             cost
         })
@@ -198,17 +264,28 @@ pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Cost) {
 
 /// Charges what a cached value cost when it was built.
 pub fn charge(cost: Cost) {
-    stop_if(with_meter(|meter| meter.charge(cost, Some(cost.largest).filter(|(_, steps)| *steps > 0))).flatten());
+    stop_if(
+        with_meter(|meter| meter.charge(cost, Some(cost.largest).filter(|(_, steps)| *steps > 0)))
+            .flatten(),
+    );
 }
 
 /// Charges work that allocates nothing.
 pub fn steps(steps: usize) {
-    charge(Cost { steps, ..Cost::default() });
+    charge(Cost {
+        steps,
+        ..Cost::default()
+    });
 }
 
 /// Charges an allocation.
 pub fn bytes(bytes: usize) {
-    charge(Cost { steps: 1 + bytes / BYTES_PER_STEP, peak: bytes, kept: bytes, largest: (0, 0) });
+    charge(Cost {
+        steps: 1 + bytes / BYTES_PER_STEP,
+        peak: bytes,
+        kept: bytes,
+        largest: (0, 0),
+    });
 }
 
 /// Charges a copy of a JSON value.
@@ -223,8 +300,14 @@ pub fn read(value: &Value) {
 
 /// Stops the work if `value` is nested too deeply when it is put below `above` levels.
 pub fn depth(above: usize, value: &Value) {
-    if MAX_DEPTH.checked_sub(above).is_none_or(|levels| is_deeper(value, levels)) {
-        stop_if(with_meter(|meter| Exceeded { limit: Limit::Depth, kinds: meter.kind.into_iter().collect() }));
+    if MAX_DEPTH
+        .checked_sub(above)
+        .is_none_or(|levels| is_deeper(value, levels))
+    {
+        stop_if(with_meter(|meter| Exceeded {
+            limit: Limit::Depth,
+            kinds: meter.kind.into_iter().collect(),
+        }));
     }
 }
 
@@ -232,7 +315,9 @@ pub fn depth(above: usize, value: &Value) {
 pub fn is_deeper(value: &Value, levels: usize) -> bool {
     match value {
         Value::Array(items) => levels == 0 || items.iter().any(|item| is_deeper(item, levels - 1)),
-        Value::Object(fields) => levels == 0 || fields.values().any(|field| is_deeper(field, levels - 1)),
+        Value::Object(fields) => {
+            levels == 0 || fields.values().any(|field| is_deeper(field, levels - 1))
+        }
         _ => false,
     }
 }
@@ -244,14 +329,21 @@ pub fn weight(value: &Value) -> usize {
             Value::String(text) => text.len(),
             Value::Array(items) => items.iter().map(weight).sum(),
             // A tree node has room for eleven fields.
-            Value::Object(fields) => 384 + fields.iter().map(|(name, field)| 48 + name.len() + weight(field)).sum::<usize>(),
+            Value::Object(fields) => {
+                384 + fields
+                    .iter()
+                    .map(|(name, field)| 48 + name.len() + weight(field))
+                    .sum::<usize>()
+            }
             _ => 0,
         }
 }
 
 /// The approximate bytes of a copy of tags.
 pub fn weight_of_tags(tags: &Tags) -> usize {
-    tags.iter().map(|(key, value)| 64 + key.len() + value.len()).sum()
+    tags.iter()
+        .map(|(key, value)| 64 + key.len() + value.len())
+        .sum()
 }
 
 #[cfg(test)]
@@ -259,7 +351,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const SMALL: Limits = Limits { bytes: 1000, steps: 1000 };
+    const SMALL: Limits = Limits {
+        bytes: 1000,
+        steps: 1000,
+    };
 
     #[test]
     fn the_charge_that_exceeds_the_budget_does_not_return() {
@@ -270,7 +365,16 @@ mod tests {
                 done += 1;
             }
         });
-        assert_eq!((done, exceeded), (3, Err(Exceeded { limit: Limit::Bytes(1000), kinds: vec![Kind::MeshRetry] })));
+        assert_eq!(
+            (done, exceeded),
+            (
+                3,
+                Err(Exceeded {
+                    limit: Limit::Bytes(1000),
+                    kinds: vec![Kind::MeshRetry]
+                })
+            )
+        );
         // The thread has no budget afterwards.
         bytes(usize::MAX);
         assert!(Kind::all().count() <= KINDS);
@@ -278,8 +382,16 @@ mod tests {
 
     #[test]
     fn temporary_bytes_are_released_and_steps_are_not() {
-        assert_eq!(run(SMALL, || (0..10).for_each(|_| temporary(|| bytes(900)))), Ok(()));
-        assert_eq!(run(SMALL, || (0..100).for_each(|_| temporary(|| bytes(900)))).unwrap_err().limit, Limit::Steps(1000));
+        assert_eq!(
+            run(SMALL, || (0..10).for_each(|_| temporary(|| bytes(900)))),
+            Ok(())
+        );
+        assert_eq!(
+            run(SMALL, || (0..100).for_each(|_| temporary(|| bytes(900))))
+                .unwrap_err()
+                .limit,
+            Limit::Steps(1000)
+        );
     }
 
     #[test]
@@ -314,7 +426,12 @@ mod tests {
     fn depth_counts_the_place_and_the_value() {
         let nested = json!({"a": [{"b": 1}]});
         assert_eq!(run(SMALL, || depth(MAX_DEPTH - 3, &nested)), Ok(()));
-        assert_eq!(run(SMALL, || depth(MAX_DEPTH - 2, &nested)).unwrap_err().limit, Limit::Depth);
+        assert_eq!(
+            run(SMALL, || depth(MAX_DEPTH - 2, &nested))
+                .unwrap_err()
+                .limit,
+            Limit::Depth
+        );
     }
 
     #[test]

@@ -1,7 +1,9 @@
-//! Which items of a list may speak about the same client, and what it costs to tell their clients apart.
+//! Which items of a list may speak about the same client, and what it costs to tell their clients
+//! apart.
 //!
-//! Items with consistent tags (no key with two values) may share a client, and every client falls into one subset of each group of such
-//! items. Groups and subsets can be exponentially many, so what they cost is counted before they are made.
+//! Items with consistent tags (no key with two values) may share a client, and every client falls
+//! into one subset of each group of such items. Groups and subsets can be exponentially many, so
+//! what they cost is counted before they are made.
 
 use ikada_model::Tags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +25,11 @@ pub(crate) struct Budget {
 
 impl Default for Budget {
     fn default() -> Self {
-        Budget { work: MAX_WORK, subsets: MAX_SUBSETS, tags: MAX_TAGS }
+        Budget {
+            work: MAX_WORK,
+            subsets: MAX_SUBSETS,
+            tags: MAX_TAGS,
+        }
     }
 }
 
@@ -32,7 +38,8 @@ impl Budget {
         self.work = self.work.checked_sub(steps)?;
         Some(())
     }
-    /// Subsets of a group with this many values for each of its keys, when a look at each subset takes this much.
+    /// Subsets of a group with this many values for each of its keys, when a look at each subset
+    /// takes this much.
     fn group(&mut self, values: impl Iterator<Item = usize>, look: usize) -> Option<()> {
         let (mut subsets, mut tags) = (1usize, 0usize);
         for n in values {
@@ -95,12 +102,18 @@ impl<'a> Items<'a> {
                 values.entry(k).or_default().insert(v);
             }
         }
-        let keys: Vec<(&String, Vec<&String>)> = values.into_iter().map(|(k, v)| (k, v.into_iter().collect())).collect();
+        let keys: Vec<(&String, Vec<&String>)> = values
+            .into_iter()
+            .map(|(k, v)| (k, v.into_iter().collect()))
+            .collect();
         let number = |(key, value): (&String, &String)| {
             let k = keys.binary_search_by(|(known, _)| (*known).cmp(key)).ok()?;
             Some((k, keys.get(k)?.1.binary_search(&value).ok()?))
         };
-        let sets = distinct.into_iter().map(|(tags, items)| (tags.iter().filter_map(number).collect(), items)).collect();
+        let sets = distinct
+            .into_iter()
+            .map(|(tags, items)| (tags.iter().filter_map(number).collect(), items))
+            .collect();
         Items { keys, sets }
     }
 
@@ -109,20 +122,38 @@ impl<'a> Items<'a> {
     }
 
     fn members(&self, group: &Group) -> Vec<usize> {
-        let mut all: Vec<usize> = group.0.iter().filter_map(|s| self.sets.get(*s)).flat_map(|(_, items)| items).copied().collect();
+        let mut all: Vec<usize> = group
+            .0
+            .iter()
+            .filter_map(|s| self.sets.get(*s))
+            .flat_map(|(_, items)| items)
+            .copied()
+            .collect();
         all.sort_unstable();
         all
     }
 
-    /// All groups in the order in which Kuma goes through them, within a budget that their subsets count against.
-    /// `connected`: also items belong together that have no client in common, when others lead from one to the other.
+    /// All groups in the order in which Kuma goes through them, within a budget that their subsets
+    /// count against. `connected`: also items belong together that have no client in common, when
+    /// others lead from one to the other.
     pub(crate) fn groups(&self, connected: bool, budget: &mut Budget) -> Option<Vec<Group>> {
-        let groups = if connected { self.components(budget)? } else { self.cliques(budget)? };
+        let groups = if connected {
+            self.components(budget)?
+        } else {
+            self.cliques(budget)?
+        };
         let mut named = Vec::with_capacity(groups.len());
         for group in groups {
             let members = self.members(&group);
             budget.work(members.len())?;
-            named.push((members.iter().map(usize::to_string).collect::<Vec<_>>().join(":"), group));
+            named.push((
+                members
+                    .iter()
+                    .map(usize::to_string)
+                    .collect::<Vec<_>>()
+                    .join(":"),
+                group,
+            ));
         }
         named.sort_by(|a, b| b.0.cmp(&a.0));
         Some(named.into_iter().map(|(_, group)| group).collect())
@@ -140,21 +171,39 @@ impl<'a> Items<'a> {
         budget.group(values.values().map(BTreeSet::len), look)
     }
 
-    /// Largest groups in which every two items may share a client: then all of them may, as each key has one value in the whole group.
-    /// They are found by going through the values of one key after the other for which there are several.
+    /// Largest groups in which every two items may share a client: then all of them may, as each
+    /// key has one value in the whole group. They are found by going through the values of one key
+    /// after the other for which there are several.
     fn cliques(&self, budget: &mut Budget) -> Option<Vec<Group>> {
-        let (everyone, others): (Vec<usize>, Vec<usize>) = (0..self.sets.len()).partition(|s| self.set(*s).is_empty());
+        let (everyone, others): (Vec<usize>, Vec<usize>) =
+            (0..self.sets.len()).partition(|s| self.set(*s).is_empty());
         let mut found = Vec::new();
-        // Groups that lost all items with one of the chosen values: other choices may have led to the same, or to a larger one.
+        // Groups that lost all items with one of the chosen values: other choices may have led to
+        // the same, or to a larger one.
         let mut again = BTreeSet::new();
         let mut value_of: Vec<Option<usize>> = vec![None; self.keys.len()];
-        let mut todo = if self.sets.is_empty() { Vec::new() } else { vec![(others, Vec::new())] };
+        let mut todo = if self.sets.is_empty() {
+            Vec::new()
+        } else {
+            vec![(others, Vec::new())]
+        };
         while let Some((sets, chosen)) = todo.pop() {
             let tags = || sets.iter().flat_map(|s| self.set(*s));
             budget.work(1 + sets.len() + tags().count())?;
-            let several = tags().find(|(k, v)| value_of.get_mut(*k).is_some_and(|known| *known.get_or_insert(*v) != *v)).map(|(k, _)| *k);
+            let several = tags()
+                .find(|(k, v)| {
+                    value_of
+                        .get_mut(*k)
+                        .is_some_and(|known| *known.get_or_insert(*v) != *v)
+                })
+                .map(|(k, _)| *k);
             if let Some(key) = several {
-                tags().for_each(|(k, _)| value_of.get_mut(*k).into_iter().for_each(|known| *known = None));
+                tags().for_each(|(k, _)| {
+                    value_of
+                        .get_mut(*k)
+                        .into_iter()
+                        .for_each(|known| *known = None)
+                });
                 let mut with: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
                 let mut without = Vec::new();
                 for s in sets {
@@ -170,14 +219,30 @@ impl<'a> Items<'a> {
                 }
                 continue;
             }
-            let fits = |set: &[Tag]| set.iter().all(|(k, v)| value_of.get(*k).copied().flatten().is_none_or(|known| known == *v));
-            let lost = chosen.iter().any(|k| value_of.get(*k).copied().flatten().is_none());
+            let fits = |set: &[Tag]| {
+                set.iter().all(|(k, v)| {
+                    value_of
+                        .get(*k)
+                        .copied()
+                        .flatten()
+                        .is_none_or(|known| known == *v)
+                })
+            };
+            let lost = chosen
+                .iter()
+                .any(|k| value_of.get(*k).copied().flatten().is_none());
             let mut largest = true;
             if lost {
                 budget.work(self.sets.len())?;
-                largest = (0..self.sets.len()).filter(|s| fits(self.set(*s))).count() == sets.len() + everyone.len();
+                largest = (0..self.sets.len()).filter(|s| fits(self.set(*s))).count()
+                    == sets.len() + everyone.len();
             }
-            tags().for_each(|(k, _)| value_of.get_mut(*k).into_iter().for_each(|known| *known = None));
+            tags().for_each(|(k, _)| {
+                value_of
+                    .get_mut(*k)
+                    .into_iter()
+                    .for_each(|known| *known = None)
+            });
             let mut group = sets;
             group.extend(&everyone);
             group.sort_unstable();
@@ -200,7 +265,9 @@ impl<'a> Items<'a> {
             while let Some(one) = group.get(at).copied() {
                 at += 1;
                 budget.work(left.len())?;
-                let (near, far) = left.into_iter().partition::<Vec<usize>, _>(|s| consistent(self.set(one), self.set(*s)));
+                let (near, far) = left
+                    .into_iter()
+                    .partition::<Vec<usize>, _>(|s| consistent(self.set(one), self.set(*s)));
                 group.extend(near);
                 left = far;
             }
@@ -211,15 +278,20 @@ impl<'a> Items<'a> {
         Some(found)
     }
 
-    /// The subsets of a group, in the order of an odometer whose first wheel turns fastest, each key a wheel with its values and "none of
-    /// them". Those that no item speaks about are left out.
+    /// The subsets of a group, in the order of an odometer whose first wheel turns fastest, each
+    /// key a wheel with its values and "none of them". Those that no item speaks about are left
+    /// out.
     pub(crate) fn subsets(&self, group: &Group) -> Vec<Subset<'a>> {
         let mut values: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
-        let sets: Vec<&(Set, Vec<usize>)> = group.0.iter().filter_map(|s| self.sets.get(*s)).collect();
+        let sets: Vec<&(Set, Vec<usize>)> =
+            group.0.iter().filter_map(|s| self.sets.get(*s)).collect();
         for (k, v) in sets.iter().flat_map(|(set, _)| set) {
             values.entry(*k).or_default().insert(*v);
         }
-        let wheels: Vec<(usize, Vec<usize>)> = values.into_iter().map(|(k, v)| (k, v.into_iter().collect())).collect();
+        let wheels: Vec<(usize, Vec<usize>)> = values
+            .into_iter()
+            .map(|(k, v)| (k, v.into_iter().collect()))
+            .collect();
         let total: usize = wheels.iter().map(|(_, v)| v.len() + 1).product();
         let mut at = vec![0usize; wheels.len()];
         // The value that clients of the subset have for a key.
@@ -232,16 +304,32 @@ impl<'a> Items<'a> {
                     break;
                 }
             }
-            has.extend(at.iter().zip(&wheels).map(|(at, (k, values))| (*k, values.len().checked_sub(at + 1).and_then(|i| values.get(i)).copied())));
+            has.extend(at.iter().zip(&wheels).map(|(at, (k, values))| {
+                (
+                    *k,
+                    values
+                        .len()
+                        .checked_sub(at + 1)
+                        .and_then(|i| values.get(i))
+                        .copied(),
+                )
+            }));
             let speaks = |set: &[Tag]| set.iter().all(|(k, v)| has.get(k) == Some(&Some(*v)));
-            let mut items: Vec<usize> = sets.iter().filter(|(set, _)| speaks(set)).flat_map(|(_, items)| items).copied().collect();
+            let mut items: Vec<usize> = sets
+                .iter()
+                .filter(|(set, _)| speaks(set))
+                .flat_map(|(_, items)| items)
+                .copied()
+                .collect();
             if items.is_empty() {
                 continue;
             }
             items.sort_unstable();
             let mut tags = Vec::new();
             for (key, values) in &wheels {
-                let Some((name, texts)) = self.keys.get(*key) else { continue };
+                let Some((name, texts)) = self.keys.get(*key) else {
+                    continue;
+                };
                 let text = |v: &usize, not| texts.get(*v).map(|text| (*name, *text, not));
                 match has.get(key).copied().flatten() {
                     Some(value) => tags.extend(text(&value, false)),

@@ -1,4 +1,5 @@
-//! Confs of route policies: MeshHTTPRoute's merging by hostname and matches, and the hash that names a rule.
+//! Confs of route policies: MeshHTTPRoute's merging by hostname and matches, and the hash that
+//! names a rule.
 
 use crate::{budget, merge::merge, spec::Item};
 use base64::Engine;
@@ -10,7 +11,8 @@ use std::{collections::HashMap, sync::Arc};
 /// Tag of a rule that speaks about one rule of a MeshHTTPRoute.
 pub const RULE_MATCHES_HASH_TAG: &str = "__rule-matches-hash__";
 
-/// Conf of a `to` item. Route policies keep it beside the targetRef; for MeshTCPRoute an item without rules stands for its own target.
+/// Conf of a `to` item. Route policies keep it beside the targetRef; for MeshTCPRoute an item
+/// without rules stands for its own target.
 pub fn item_conf(kind: Kind, item: &Item) -> Arc<Value> {
     if kind != Kind::MeshTCPRoute {
         return item.conf.clone();
@@ -44,7 +46,9 @@ pub fn item_conf(kind: Kind, item: &Item) -> Arc<Value> {
 }
 
 fn list<'a>(v: &'a Value, key: &str) -> &'a [Value] {
-    v.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    v.get(key)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// The host names of a conf. One without any has `None`.
@@ -55,8 +59,9 @@ pub(crate) fn hostnames(conf: &Value) -> Vec<Option<&str>> {
     }
 }
 
-/// Merges confs of MeshHTTPRoutes, weakest first: one conf per hostname in order of first appearance (without a hostname: one more).
-/// Rules with equal `matches` are merged; the rules of the strongest policy come first.
+/// Merges confs of MeshHTTPRoutes, weakest first: one conf per hostname in order of first
+/// appearance (without a hostname: one more). Rules with equal `matches` are merged; the rules of
+/// the strongest policy come first.
 pub fn merge_confs(confs: &[Arc<Value>]) -> Vec<Arc<Value>> {
     let mut groups: Vec<(Option<&str>, Vec<&Value>)> = Vec::new();
     let mut group_of: HashMap<Option<&str>, usize> = HashMap::new();
@@ -86,14 +91,26 @@ fn merge_rules(confs: &[&Value]) -> Vec<Value> {
     let nothing = Value::Array(Vec::new());
     // By matches: the place of their last occurrence, and their confs, weakest first.
     let mut by_matches: HashMap<&Value, (usize, Vec<Arc<Value>>)> = HashMap::new();
-    for (i, rule) in confs.iter().flat_map(|c| list(c, "rules").iter().rev()).enumerate() {
-        let (last, parts) = by_matches.entry(rule.get("matches").unwrap_or(&nothing)).or_default();
+    for (i, rule) in confs
+        .iter()
+        .flat_map(|c| list(c, "rules").iter().rev())
+        .enumerate()
+    {
+        let (last, parts) = by_matches
+            .entry(rule.get("matches").unwrap_or(&nothing))
+            .or_default();
         *last = i;
-        parts.push(Arc::new(rule.get("default").cloned().unwrap_or_else(|| json!({}))));
+        parts.push(Arc::new(
+            rule.get("default").cloned().unwrap_or_else(|| json!({})),
+        ));
     }
     let mut rules: Vec<_> = by_matches.into_iter().collect();
     rules.sort_unstable_by_key(|(_, (last, _))| *last);
-    rules.iter().rev().map(|(matches, (_, parts))| json!({ "matches": matches, "default": *merge(parts) })).collect()
+    rules
+        .iter()
+        .rev()
+        .map(|(matches, (_, parts))| json!({ "matches": matches, "default": *merge(parts) }))
+        .collect()
 }
 
 /// Hashes of the `matches` of a conf's rules; empty for every kind but MeshHTTPRoute.
@@ -101,7 +118,10 @@ pub(crate) fn hashes(kind: Kind, conf: &Value) -> Vec<String> {
     if kind != Kind::MeshHTTPRoute {
         return Vec::new();
     }
-    list(conf, "rules").iter().map(|r| matches_hash(r.get("matches").unwrap_or(&Value::Null))).collect()
+    list(conf, "rules")
+        .iter()
+        .map(|r| matches_hash(r.get("matches").unwrap_or(&Value::Null)))
+        .collect()
 }
 
 /// Base64 of the SHA-256 of `matches` in Kuma's compact JSON: the Envoy route name of a rule.
@@ -123,14 +143,26 @@ pub fn matches_hash(matches: &Value) -> String {
 fn write_match(out: &mut String, m: &Value) {
     let mut fields = Vec::new();
     if let Some(path) = m.get("path").filter(|p| p.is_object()) {
-        fields.push(("path", object(&[("value", path.get("value"), true), ("type", path.get("type"), true)])));
+        fields.push((
+            "path",
+            object(&[
+                ("value", path.get("value"), true),
+                ("type", path.get("type"), true),
+            ]),
+        ));
     }
     if let Some(method) = m.get("method").and_then(Value::as_str) {
         fields.push(("method", quoted(method)));
     }
     let params: Vec<String> = list(m, "queryParams")
         .iter()
-        .map(|q| object(&[("type", q.get("type"), true), ("name", q.get("name"), true), ("value", q.get("value"), true)]))
+        .map(|q| {
+            object(&[
+                ("type", q.get("type"), true),
+                ("name", q.get("name"), true),
+                ("value", q.get("value"), true),
+            ])
+        })
         .collect();
     if !params.is_empty() {
         fields.push(("queryParams", format!("[{}]", params.join(","))));
@@ -138,7 +170,13 @@ fn write_match(out: &mut String, m: &Value) {
     let exact = Value::from("Exact");
     let headers: Vec<String> = list(m, "headers")
         .iter()
-        .map(|h| object(&[("type", h.get("type").or(Some(&exact)), true), ("name", h.get("name"), true), ("value", h.get("value"), false)]))
+        .map(|h| {
+            object(&[
+                ("type", h.get("type").or(Some(&exact)), true),
+                ("name", h.get("name"), true),
+                ("value", h.get("value"), false),
+            ])
+        })
         .collect();
     if !headers.is_empty() {
         fields.push(("headers", format!("[{}]", headers.join(","))));
@@ -161,7 +199,9 @@ fn quoted(s: &str) -> String {
     let mut out = String::new();
     for c in Value::from(s).to_string().chars() {
         match c {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => out.push_str(&format!("\\u{:04x}", u32::from(c))),
+            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
+                out.push_str(&format!("\\u{:04x}", u32::from(c)))
+            }
             // serde_json writes \b and \f, which Go does since 1.22 as well.
             _ => out.push(c),
         }
@@ -185,15 +225,24 @@ mod tests {
     #[test]
     fn hashes_of_the_reference() {
         let prefix = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
-        assert_eq!(matches_hash(&prefix), "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=");
+        assert_eq!(
+            matches_hash(&prefix),
+            "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo="
+        );
         let exact = json!([{"path": {"type": "Exact", "value": "/"}}]);
-        assert_eq!(matches_hash(&exact), "JNNc6//C3P17nUsOJm5f4kqG+U3v8pXhS0od9C3+oss=");
+        assert_eq!(
+            matches_hash(&exact),
+            "JNNc6//C3P17nUsOJm5f4kqG+U3v8pXhS0od9C3+oss="
+        );
     }
 
     #[test]
     fn text_of_a_match() {
-        let m = json!({"headers": [{"name": "a", "value": "<&>"}, {"type": "Present", "name": "b"}], "method": "GET",
-            "queryParams": [{"value": "1", "name": "q", "type": "Exact"}]});
+        let m = json!({
+            "headers": [{"name": "a", "value": "<&>"}, {"type": "Present", "name": "b"}],
+            "method": "GET",
+            "queryParams": [{"value": "1", "name": "q", "type": "Exact"}],
+        });
         let mut text = String::new();
         write_match(&mut text, &m);
         assert_eq!(
@@ -204,20 +253,48 @@ mod tests {
 
     #[test]
     fn strongest_rules_first_and_equal_matches_merged() {
-        let rule = |path: &str, default: Value| json!({"matches": [{"path": {"type": "Exact", "value": path}}], "default": default});
-        let weak = Arc::new(json!({"rules": [rule("/a", json!({"filters": [1]})), rule("/b", json!({}))]}));
-        let strong = Arc::new(json!({"rules": [rule("/c", json!({})), rule("/a", json!({"backendRefs": [2]}))]}));
+        let rule = |path: &str, default: Value| {
+            json!({
+                "matches": [{"path": {"type": "Exact", "value": path}}],
+                "default": default,
+            })
+        };
+        let weak = Arc::new(
+            json!({"rules": [rule("/a", json!({"filters": [1]})), rule("/b", json!({}))]}),
+        );
+        let strong = Arc::new(
+            json!({"rules": [rule("/c", json!({})), rule("/a", json!({"backendRefs": [2]}))]}),
+        );
         let merged = merge_confs(&[weak, strong]);
         assert_eq!(merged.len(), 1);
-        let want = [rule("/c", json!({})), rule("/a", json!({"filters": [1], "backendRefs": [2]})), rule("/b", json!({}))];
+        let want = [
+            rule("/c", json!({})),
+            rule("/a", json!({"filters": [1], "backendRefs": [2]})),
+            rule("/b", json!({})),
+        ];
         assert_eq!(merged[0]["rules"], json!(want));
     }
 
     #[test]
     fn one_conf_per_hostname() {
-        let with = |hosts: Value, path: &str| Arc::new(json!({"hostnames": hosts, "rules": [{"matches": [{"path": path}], "default": {}}]}));
-        let merged = merge_confs(&[with(json!(["a", "b"]), "1"), with(json!([]), "2"), with(json!(["b"]), "3")]);
-        let hosts: Vec<_> = merged.iter().map(|c| (c.get("hostnames").cloned(), list(c, "rules").len())).collect();
-        assert_eq!(hosts, [(Some(json!(["a"])), 1), (Some(json!(["b"])), 2), (None, 1)]);
+        let with = |hosts: Value, path: &str| {
+            Arc::new(json!({
+                "hostnames": hosts,
+                "rules": [{"matches": [{"path": path}], "default": {}}],
+            }))
+        };
+        let merged = merge_confs(&[
+            with(json!(["a", "b"]), "1"),
+            with(json!([]), "2"),
+            with(json!(["b"]), "3"),
+        ]);
+        let hosts: Vec<_> = merged
+            .iter()
+            .map(|c| (c.get("hostnames").cloned(), list(c, "rules").len()))
+            .collect();
+        assert_eq!(
+            hosts,
+            [(Some(json!(["a"])), 1), (Some(json!(["b"])), 2), (None, 1)]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Policies of one kind by what their top-level reference asks for, so that matching a proxy looks at few of them.
+//! Policies of one kind by what their top-level reference asks for, so that matching a proxy looks
+//! at few of them.
 
 use crate::{
     select::Proxy,
@@ -51,7 +52,12 @@ impl PolicyIndex {
                 Some(c) => index.by.entry(c).or_default(),
                 None => &mut index.wide,
             };
-            match near.iter().rev().take(COMPARED).find(|class| select_alike(&index.policies[index.classes[**class][0]], policy)) {
+            match near
+                .iter()
+                .rev()
+                .take(COMPARED)
+                .find(|class| select_alike(&index.policies[index.classes[**class][0]], policy))
+            {
                 Some(class) => index.classes[*class].push(at),
                 None => {
                     near.push(index.classes.len());
@@ -65,20 +71,33 @@ impl PolicyIndex {
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty()
     }
-    /// Those that may select the proxy, in the order of the list. The others do not, and warn of nothing.
+    /// Those that may select the proxy, in the order of the list. The others do not, and warn of
+    /// nothing.
     pub fn candidates(&self, proxy: &Proxy<'_>) -> Vec<&Arc<Resource>> {
-        let all: BTreeSet<usize> = self.candidate_classes(proxy).into_iter().flat_map(|class| &self.classes[class]).copied().collect();
+        let all: BTreeSet<usize> = self
+            .candidate_classes(proxy)
+            .into_iter()
+            .flat_map(|class| &self.classes[class])
+            .copied()
+            .collect();
         all.into_iter().map(|i| &self.policies[i]).collect()
     }
-    /// What is selected of the proxy, by class. It costs as much as there are different references, however many policies have them.
+    /// What is selected of the proxy, by class. It costs as much as there are different references,
+    /// however many policies have them.
     pub fn selections(&self, world: &World, proxy: &Proxy<'_>) -> Vec<(usize, Selection)> {
         let of_class = |class: usize| {
             let policy = &self.policies[*self.classes[class].first()?];
-            let selection = proxy.select(world, policy, policy.view()?).ok().filter(|s| !s.is_empty())?;
+            let selection = proxy
+                .select(world, policy, policy.view()?)
+                .ok()
+                .filter(|s| !s.is_empty())?;
             crate::budget::bytes(64 * selection.inbounds.len());
             Some((class, selection))
         };
-        self.candidate_classes(proxy).into_iter().filter_map(of_class).collect()
+        self.candidate_classes(proxy)
+            .into_iter()
+            .filter_map(of_class)
+            .collect()
     }
     fn candidate_classes(&self, proxy: &Proxy<'_>) -> BTreeSet<usize> {
         let mut all: BTreeSet<usize> = self.wide.iter().copied().collect();
@@ -100,12 +119,19 @@ impl PolicyIndex {
 fn select_alike(a: &Resource, b: &Resource) -> bool {
     a.view::<PolicySpec>().map(|s| &s.target_ref) == b.view::<PolicySpec>().map(|s| &s.target_ref)
         && (role(a), is_shadow(a), a.namespace()) == (role(b), is_shadow(b), b.namespace())
-        && [labels::ORIGIN, labels::ZONE].iter().all(|label| a.label(label) == b.label(label))
+        && [labels::ORIGIN, labels::ZONE]
+            .iter()
+            .all(|label| a.label(label) == b.label(label))
 }
 
 fn condition(spec: &PolicySpec) -> Option<Condition> {
     let t = &spec.target_ref;
-    let concrete = || t.tags.iter().find(|(_, v)| *v != "*").map(|(k, v)| Condition::Tag(k.clone(), v.clone()));
+    let concrete = || {
+        t.tags
+            .iter()
+            .find(|(_, v)| *v != "*")
+            .map(|(k, v)| Condition::Tag(k.clone(), v.clone()))
+    };
     match t.kind {
         TargetRefKind::MeshSubset => concrete(),
         // A service's name may be the wildcard of tags.

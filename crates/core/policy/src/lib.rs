@@ -1,7 +1,7 @@
 //! Matches policies to a proxy, and merges them into rules.
 //!
-//! Pure. Everything is driven by [`ikada_model::kind::PolicyInfo`], so a new policy kind needs no code here. Confs are the JSON of the
-//! specs, merged; consumers read them into their own types.
+//! Pure. Everything is driven by [`ikada_model::kind::PolicyInfo`], so a new policy kind needs no
+//! code here. Confs are the JSON of the specs, merged; consumers read them into their own types.
 
 pub mod backend;
 pub mod budget;
@@ -31,12 +31,15 @@ mod testing;
 
 pub use backend::{Backend, cluster_of_tags, resolve_backend_ref, resolve_port};
 pub use index::PolicyIndex;
-pub use matching::{Build, Built, MatchOptions, Outgoing, RuleSource, match_egress, match_kind, match_policies, match_proxy, match_with, selection};
+pub use matching::{
+    Build, Built, MatchOptions, Outgoing, RuleSource, match_egress, match_kind, match_policies,
+    match_proxy, match_with, selection,
+};
 pub use merge::merge;
 pub use resource::{ResolvedRef, find_by_kri, resolve_target_ref};
 pub use rules::{
-    ClientRules, GatewayRules, InboundKey, InboundRule, ListenerKey, Matched, ResourceRule, RuleOrigin, SubsetRule, SubsetRules, SubsetTag, ToRules,
-    TypedMatch,
+    ClientRules, GatewayRules, InboundKey, InboundRule, ListenerKey, Matched, ResourceRule,
+    RuleOrigin, SubsetRule, SubsetRules, SubsetTag, ToRules, TypedMatch,
 };
 pub use select::{Proxy, Selection};
 pub use spec::{PolicySpec, is_of_tenant};

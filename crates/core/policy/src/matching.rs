@@ -7,7 +7,9 @@ use crate::{
     inbound::inbound_rules,
     order, permission,
     resource::resource_rules,
-    rules::{ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, ToRules, TypedMatch},
+    rules::{
+        ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, ToRules, TypedMatch,
+    },
     select::{Proxy, Selection, route_by_display_name, tags_match},
     spec::tags_of,
     spec::{Item, PolicySpec, Role, is_of_tenant, is_shadow, producer_zone, role},
@@ -22,7 +24,8 @@ use std::{
     sync::Arc,
 };
 
-/// Items that a policy on a MeshHTTPRoute may come to: one for each rule of the route and each of its own.
+/// Items that a policy on a MeshHTTPRoute may come to: one for each rule of the route and each of
+/// its own.
 const MAX_ITEMS_OF_ROUTE: usize = 16_384;
 
 /// Settings of matching.
@@ -30,12 +33,14 @@ const MAX_ITEMS_OF_ROUTE: usize = 16_384;
 pub struct MatchOptions {
     /// Shadow policies take part.
     pub include_shadow: bool,
-    /// `KUMA_MESH_TRAFFIC_PERMISSION_DISABLE_CLIQUES_ALGORITHM`: items are grouped by connected components.
+    /// `KUMA_MESH_TRAFFIC_PERMISSION_DISABLE_CLIQUES_ALGORITHM`: items are grouped by connected
+    /// components.
     pub disable_cliques: bool,
 }
 
-/// Where the rules of a list of matched policies come from. They depend on the list, the options and what of the world the policies refer to,
-/// not on the proxy: [`Build`] makes them each time, others may remember them.
+/// Where the rules of a list of matched policies come from. They depend on the list, the options
+/// and what of the world the policies refer to, not on the proxy: [`Build`] makes them each time,
+/// others may remember them.
 pub trait RuleSource {
     /// Rules by client tags.
     fn from(&self, policies: &[&Arc<Resource>]) -> Built<ClientRules>;
@@ -65,15 +70,21 @@ pub struct Built<T> {
 
 /// All targetRef policies of a dataplane's mesh, matched against it.
 pub fn match_policies(world: &World, dataplane: &Resource, options: &MatchOptions) -> Matched {
-    Proxy::new(world, dataplane).map(|proxy| match_proxy(world, &proxy, options)).unwrap_or_default()
+    Proxy::new(world, dataplane)
+        .map(|proxy| match_proxy(world, &proxy, options))
+        .unwrap_or_default()
 }
 
-/// [`match_policies`] of a proxy that was read before. The rules are for display: a kind whose rules are too large to build or to show has its
-/// policies, a warning and no rules.
+/// [`match_policies`] of a proxy that was read before. The rules are for display: a kind whose
+/// rules are too large to build or to show has its policies, a warning and no rules.
 pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> Matched {
     let (mut matched, mut spent) = (Matched::default(), Vec::new());
     for kind in Kind::all().filter(|k| k.is_target_ref_policy()) {
-        let once = Once { build: Build { world, options }, from: RefCell::default(), inbound: RefCell::default() };
+        let once = Once {
+            build: Build { world, options },
+            from: RefCell::default(),
+            inbound: RefCell::default(),
+        };
         let policies = || world.list_in(kind, proxy.resource.mesh());
         let attempt = budget::run(Limits::PROXY, || {
             spent.iter().copied().for_each(budget::charge);
@@ -85,8 +96,15 @@ pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> 
         });
         spent.extend(attempt.as_ref().map(|(_, cost)| *cost));
         let rules = attempt.map(|(rules, _)| rules).unwrap_or_else(|exceeded| {
-            let mut bare = TypedMatch { single: None, is_too_large: true, ..match_with(world, proxy, policies(), options, &NoRules) };
-            bare.warnings.push(format!("the {kind} rules of this proxy are not shown: they need {}", exceeded.limit));
+            let mut bare = TypedMatch {
+                single: None,
+                is_too_large: true,
+                ..match_with(world, proxy, policies(), options, &NoRules)
+            };
+            bare.warnings.push(format!(
+                "the {kind} rules of this proxy are not shown: they need {}",
+                exceeded.limit
+            ));
             bare
         });
         matched.insert(kind, rules);
@@ -94,21 +112,34 @@ pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> 
     matched
 }
 
-/// Rules share their confs, but whoever shows them writes each conf out once per rule. A list that several inbounds share is written once.
+/// Rules share their confs, but whoever shows them writes each conf out once per rule. A list that
+/// several inbounds share is written once.
 fn charge_display(rules: &TypedMatch) {
     let by_tags = |rules: &[SubsetRule]| rules.iter().for_each(|rule| budget::copy(&rule.conf));
-    for to in [&rules.to].into_iter().chain(rules.gateway.by_listener.values()).chain(rules.gateway.by_listener_and_hostname.values()) {
+    for to in [&rules.to]
+        .into_iter()
+        .chain(rules.gateway.by_listener.values())
+        .chain(rules.gateway.by_listener_and_hostname.values())
+    {
         by_tags(&to.subset);
-        to.resource.values().flat_map(|rule| &rule.conf).for_each(|conf| budget::copy(conf));
+        to.resource
+            .values()
+            .flat_map(|rule| &rule.conf)
+            .for_each(|conf| budget::copy(conf));
     }
     distinct(&rules.from).for_each(|from| by_tags(&from.subsets));
-    distinct(&rules.inbound).flatten().for_each(|rule| budget::copy(&rule.conf));
+    distinct(&rules.inbound)
+        .flatten()
+        .for_each(|rule| budget::copy(&rule.conf));
 }
 
 /// The rules of the inbounds. Shared ones come once.
 fn distinct<T>(by_inbound: &BTreeMap<InboundKey, Arc<T>>) -> impl Iterator<Item = &T> {
     let mut seen = HashSet::new();
-    by_inbound.values().filter(move |rules| seen.insert(Arc::as_ptr(*rules).addr())).map(|rules| &**rules)
+    by_inbound
+        .values()
+        .filter(move |rules| seen.insert(Arc::as_ptr(*rules).addr()))
+        .map(|rules| &**rules)
 }
 
 /// Builds no rules.
@@ -136,7 +167,11 @@ struct Once<'a> {
     inbound: Known<Vec<InboundRule>>,
 }
 
-fn once<T>(known: &Known<T>, policies: &[&Arc<Resource>], make: impl FnOnce() -> Built<T>) -> Built<T> {
+fn once<T>(
+    known: &Known<T>,
+    policies: &[&Arc<Resource>],
+    make: impl FnOnce() -> Built<T>,
+) -> Built<T> {
     let key = policies.iter().map(|p| Arc::as_ptr(p).addr()).collect();
     known.borrow_mut().entry(key).or_insert_with(make).clone()
 }
@@ -153,19 +188,28 @@ impl RuleSource for Once<'_> {
     }
 }
 
-/// What one policy selects of a dataplane; empty when it does not match or cannot be resolved. Shadow policies are not told apart.
+/// What one policy selects of a dataplane; empty when it does not match or cannot be resolved.
+/// Shadow policies are not told apart.
 pub fn selection(world: &World, dataplane: &Resource, policy: &Resource) -> Selection {
     let spec = policy.view::<PolicySpec>();
     let proxy = Proxy::new(world, dataplane);
-    spec.zip(proxy).and_then(|(spec, proxy)| proxy.select(world, policy, spec).ok()).unwrap_or_default()
+    spec.zip(proxy)
+        .and_then(|(spec, proxy)| proxy.select(world, policy, spec).ok())
+        .unwrap_or_default()
 }
 
 /// Policies of one kind, matched against a proxy.
-pub fn match_kind<'a>(world: &World, proxy: &Proxy<'_>, policies: impl IntoIterator<Item = &'a Arc<Resource>>, options: &MatchOptions) -> TypedMatch {
+pub fn match_kind<'a>(
+    world: &World,
+    proxy: &Proxy<'_>,
+    policies: impl IntoIterator<Item = &'a Arc<Resource>>,
+    options: &MatchOptions,
+) -> TypedMatch {
     match_with(world, proxy, policies, options, &Build { world, options })
 }
 
-/// [`match_kind`] with rules from elsewhere. Of the policies those may be left out that cannot select the proxy.
+/// [`match_kind`] with rules from elsewhere. Of the policies those may be left out that cannot
+/// select the proxy.
 pub fn match_with<'a>(
     world: &World,
     proxy: &Proxy<'_>,
@@ -179,7 +223,13 @@ pub fn match_with<'a>(
         if is_shadow(policy) && !options.include_shadow {
             continue;
         }
-        let unresolved = |e: &str| format!("unable to resolve TargetRef on policy: mesh:{} name:{} error:{e:?}", policy.mesh(), policy.name());
+        let unresolved = |e: &str| {
+            format!(
+                "unable to resolve TargetRef on policy: mesh:{} name:{} error:{e:?}",
+                policy.mesh(),
+                policy.name()
+            )
+        };
         let Some(spec) = policy.view::<PolicySpec>() else {
             t.warnings.push(unresolved("the spec cannot be read"));
             continue;
@@ -188,26 +238,39 @@ pub fn match_with<'a>(
             Ok(s) if s.is_empty() => {}
             Ok(s) => {
                 budget::bytes(64 * (1 + s.inbounds.len() + s.gateway_listeners.len()));
-                t.warnings.extend(spec.flaws.iter().map(|flaw| format!("{}: {flaw}", policy.key)));
+                t.warnings.extend(
+                    spec.flaws
+                        .iter()
+                        .map(|flaw| format!("{}: {flaw}", policy.key)),
+                );
                 selected.push((policy, spec, s));
             }
             Err(e) => t.warnings.push(unresolved(&e)),
         }
     }
-    // By hostname Kuma keeps the order of the list, which is that of names: visible where listeners differ in hostname only.
+    // By hostname Kuma keeps the order of the list, which is that of names: visible where listeners
+    // differ in hostname only.
     let mut by_hostname: BTreeMap<ListenerKey, Vec<&Arc<Resource>>> = BTreeMap::new();
     for (policy, _, s) in &selected {
         for l in &s.gateway_listeners {
             push_once(by_hostname.entry(l.clone()).or_default(), policy);
         }
     }
-    let selected = order::stable_sort(selected, |a, b| order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref)));
-    let Some(info) = selected.first().and_then(|(p, ..)| p.kind().descriptor().policy) else { return t };
+    let selected = order::stable_sort(selected, |a, b| {
+        order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref))
+    });
+    let Some(info) = selected
+        .first()
+        .and_then(|(p, ..)| p.kind().descriptor().policy)
+    else {
+        return t;
+    };
 
     let mut by_inbound: BTreeMap<InboundKey, Vec<&Arc<Resource>>> = BTreeMap::new();
     let mut by_listener: BTreeMap<InboundKey, Vec<&Arc<Resource>>> = BTreeMap::new();
     for (policy, _, s) in &selected {
-        let mut add = |key: &InboundKey| push_once(by_inbound.entry(key.clone()).or_default(), policy);
+        let mut add =
+            |key: &InboundKey| push_once(by_inbound.entry(key.clone()).or_default(), policy);
         s.inbounds.iter().for_each(&mut add);
         s.gateway_listeners.iter().for_each(|l| add(&l.listener));
         for l in &s.gateway_listeners {
@@ -218,25 +281,38 @@ pub fn match_with<'a>(
     let mut warnings: Vec<String> = Vec::new();
     if info.from {
         for (k, p) in &by_inbound {
-            t.from.insert(k.clone(), source.from(p).noted(&mut warnings));
+            t.from
+                .insert(k.clone(), source.from(p).noted(&mut warnings));
         }
     }
     if info.from || info.rules {
         for (k, p) in &by_inbound {
-            t.inbound.insert(k.clone(), source.inbound(p).noted(&mut warnings));
+            t.inbound
+                .insert(k.clone(), source.inbound(p).noted(&mut warnings));
         }
     }
-    if t.policies.first().is_some_and(|p| p.kind() == Kind::MeshTrafficPermission) {
-        warnings.extend(t.from.iter().filter_map(|(k, from)| permission::on_inbound(k, from, t.inbound.get(k)?)));
+    if t.policies
+        .first()
+        .is_some_and(|p| p.kind() == Kind::MeshTrafficPermission)
+    {
+        warnings.extend(
+            t.from
+                .iter()
+                .filter_map(|(k, from)| permission::on_inbound(k, from, t.inbound.get(k)?)),
+        );
     }
     if info.to {
         let all: Vec<&Arc<Resource>> = t.policies.iter().collect();
         t.to = source.to(&all, Outgoing::To).noted(&mut warnings);
         for (k, p) in by_listener {
-            t.gateway.by_listener.insert(k, source.to(&p, Outgoing::Gateway).noted(&mut warnings));
+            t.gateway
+                .by_listener
+                .insert(k, source.to(&p, Outgoing::Gateway).noted(&mut warnings));
         }
         for (k, p) in by_hostname {
-            t.gateway.by_listener_and_hostname.insert(k, source.to(&p, Outgoing::Gateway).noted(&mut warnings));
+            t.gateway
+                .by_listener_and_hostname
+                .insert(k, source.to(&p, Outgoing::Gateway).noted(&mut warnings));
         }
     }
     if !info.from && !info.to && !info.rules {
@@ -248,13 +324,19 @@ pub fn match_with<'a>(
 
 impl<T> Clone for Built<T> {
     fn clone(&self) -> Self {
-        Built { rules: self.rules.clone(), warnings: self.warnings.clone() }
+        Built {
+            rules: self.rules.clone(),
+            warnings: self.warnings.clone(),
+        }
     }
 }
 
 impl<T> Built<T> {
     fn of(rules: T, warnings: Vec<String>) -> Self {
-        Built { rules: Arc::new(rules), warnings: warnings.into() }
+        Built {
+            rules: Arc::new(rules),
+            warnings: warnings.into(),
+        }
     }
     /// The rules; what went wrong with them is told.
     fn noted(self, warnings: &mut Vec<String>) -> Arc<T> {
@@ -273,20 +355,32 @@ fn push_once<'a>(list: &mut Vec<&'a Arc<Resource>>, policy: &'a Arc<Resource>) {
 pub fn single_rule(policies: &[Arc<Resource>]) -> Option<SubsetRule> {
     let item = |p: &Arc<Resource>| {
         let conf = p.view::<PolicySpec>()?.default.clone()?;
-        Some(TagItem { tags: Tags::new(), conf, policy: p.clone() })
+        Some(TagItem {
+            tags: Tags::new(),
+            conf,
+            policy: p.clone(),
+        })
     };
     subset::single(&policies.iter().filter_map(item).collect::<Vec<_>>())
 }
 
 /// `from` rules of policies in the given order; for callers that match by other means.
-pub fn from_rules(world: &World, policies: &[&Arc<Resource>], options: &MatchOptions) -> (ClientRules, Vec<String>) {
+pub fn from_rules(
+    world: &World,
+    policies: &[&Arc<Resource>],
+    options: &MatchOptions,
+) -> (ClientRules, Vec<String>) {
     let mut warnings = Vec::new();
     let rules = Build { world, options }.client_rules(policies, &mut warnings);
     (rules, warnings)
 }
 
 /// `to` rules of policies in the given order; for callers that match by other means.
-pub fn to_rules(world: &World, policies: &[&Arc<Resource>], options: &MatchOptions) -> (ToRules, Vec<String>) {
+pub fn to_rules(
+    world: &World,
+    policies: &[&Arc<Resource>],
+    options: &MatchOptions,
+) -> (ToRules, Vec<String>) {
     let mut warnings = Vec::new();
     let rules = Build { world, options }.outgoing_rules(policies, Outgoing::To, &mut warnings);
     (rules, warnings)
@@ -325,41 +419,76 @@ impl Build<'_> {
     fn client_rules(&self, policies: &[&Arc<Resource>], warnings: &mut Vec<String>) -> ClientRules {
         let mut items = Vec::new();
         for policy in policies {
-            for item in policy.view::<PolicySpec>().into_iter().flat_map(|s| &s.from) {
+            for item in policy
+                .view::<PolicySpec>()
+                .into_iter()
+                .flat_map(|s| &s.from)
+            {
                 if let Some(tags) = tags_of(&item.target_ref) {
                     budget::steps(16 + 4 * tags.len());
-                    items.push(TagItem { tags, conf: item.conf.clone(), policy: (*policy).clone() });
+                    items.push(TagItem {
+                        tags,
+                        conf: item.conf.clone(),
+                        policy: (*policy).clone(),
+                    });
                 }
             }
         }
-        let subsets = or_warn("From", subset::with_negations(&items, self.options.disable_cliques), warnings);
-        ClientRules { policies: policies.iter().map(|p| (*p).clone()).collect(), subsets }
+        let subsets = or_warn(
+            "From",
+            subset::with_negations(&items, self.options.disable_cliques),
+            warnings,
+        );
+        ClientRules {
+            policies: policies.iter().map(|p| (*p).clone()).collect(),
+            subsets,
+        }
     }
 
-    fn outgoing_rules(&self, policies: &[&Arc<Resource>], what: Outgoing, warnings: &mut Vec<String>) -> ToRules {
+    fn outgoing_rules(
+        &self,
+        policies: &[&Arc<Resource>],
+        what: Outgoing,
+        warnings: &mut Vec<String>,
+    ) -> ToRules {
         let mut items = Vec::new();
         for policy in policies {
-            let Some(spec) = policy.view::<PolicySpec>() else { continue };
-            // A `kuma.io/service` tag stands for the service in all zones, so the policy of another zone gets no rule by tags.
-            if producer_zone(policy).is_some() || spec.to.iter().any(|i| i.target_ref.kind == TargetRefKind::MeshHTTPRoute) {
+            let Some(spec) = policy.view::<PolicySpec>() else {
+                continue;
+            };
+            // A `kuma.io/service` tag stands for the service in all zones, so the policy of another
+            // zone gets no rule by tags.
+            if producer_zone(policy).is_some()
+                || spec
+                    .to
+                    .iter()
+                    .any(|i| i.target_ref.kind == TargetRefKind::MeshHTTPRoute)
+            {
                 continue;
             }
             if spec.target_ref.kind == TargetRefKind::MeshHTTPRoute {
                 match self.items_of_route(policy, spec) {
                     Some(of_route) => items.extend(of_route),
                     None => warnings.push(format!(
-                        "couldn't create rules of {} for the routes of MeshHTTPRoute {:?}: its 'to' items and their rules combine to more than \
-                         {MAX_ITEMS_OF_ROUTE}",
+                        "couldn't create rules of {} for the routes of MeshHTTPRoute {:?}: its \
+                         'to' items and their rules combine to more than {MAX_ITEMS_OF_ROUTE}",
                         policy.key, spec.target_ref.name
                     )),
                 }
                 continue;
             }
-            // A producer's policy reaches all clients, and as a tag, a name without its namespace means the service of a machine.
+            // A producer's policy reaches all clients, and as a tag, a name without its namespace
+            // means the service of a machine.
             let is_producer = is_of_tenant(policy) && role(policy) == Role::Producer;
-            for item in spec.to.iter().filter(|item| !is_producer || item.target_ref.name.split('_').nth(1) == Some(policy.namespace())) {
+            for item in spec.to.iter().filter(|item| {
+                !is_producer || item.target_ref.name.split('_').nth(1) == Some(policy.namespace())
+            }) {
                 if let Some(tags) = tags_of(&item.target_ref) {
-                    items.push(TagItem { tags, conf: item_conf(policy.kind(), item), policy: (*policy).clone() });
+                    items.push(TagItem {
+                        tags,
+                        conf: item_conf(policy.kind(), item),
+                        policy: (*policy).clone(),
+                    });
                 }
             }
         }
@@ -367,14 +496,28 @@ impl Build<'_> {
             Outgoing::To => "To",
             Outgoing::Gateway => "Gateway",
         };
-        let subset = or_warn(what, subset::when_needed(items, self.options.disable_cliques), warnings);
-        ToRules { subset, resource: resource_rules(self.world, policies.iter().copied()) }
+        let subset = or_warn(
+            what,
+            subset::when_needed(items, self.options.disable_cliques),
+            warnings,
+        );
+        ToRules {
+            subset,
+            resource: resource_rules(self.world, policies.iter().copied()),
+        }
     }
 
-    /// Items of a policy on a MeshHTTPRoute: one for each of its rules and each own item. `None`: too many.
+    /// Items of a policy on a MeshHTTPRoute: one for each of its rules and each own item. `None`:
+    /// too many.
     fn items_of_route(&self, policy: &Arc<Resource>, spec: &PolicySpec) -> Option<Vec<TagItem>> {
-        let route = route_by_display_name(self.world, policy.mesh(), &spec.target_ref.name).and_then(|r| r.view::<PolicySpec>());
-        let rules_of = |item: &Item| item.conf.get("rules").and_then(Value::as_array).map_or(0, Vec::len);
+        let route = route_by_display_name(self.world, policy.mesh(), &spec.target_ref.name)
+            .and_then(|r| r.view::<PolicySpec>());
+        let rules_of = |item: &Item| {
+            item.conf
+                .get("rules")
+                .and_then(Value::as_array)
+                .map_or(0, Vec::len)
+        };
         let rules: usize = route.into_iter().flat_map(|r| &r.to).map(rules_of).sum();
         if rules.saturating_mul(spec.to.len()) > MAX_ITEMS_OF_ROUTE {
             return None;
@@ -382,7 +525,10 @@ impl Build<'_> {
         budget::bytes(1024 * rules * spec.to.len());
         let mut items = Vec::new();
         for entry in route.into_iter().flat_map(|r| &r.to) {
-            let by_service = !matches!(entry.target_ref.kind, TargetRefKind::Mesh | TargetRefKind::MeshSubset);
+            let by_service = !matches!(
+                entry.target_ref.kind,
+                TargetRefKind::Mesh | TargetRefKind::MeshSubset
+            );
             let rules = entry.conf.get("rules").and_then(Value::as_array);
             for rule in rules.into_iter().flatten() {
                 let hash = matches_hash(rule.get("matches").unwrap_or(&Value::Null));
@@ -391,7 +537,11 @@ impl Build<'_> {
                     if by_service {
                         tags.insert(TAG_SERVICE.to_owned(), entry.target_ref.name.clone());
                     }
-                    items.push(TagItem { tags, conf: item_conf(policy.kind(), own), policy: policy.clone() });
+                    items.push(TagItem {
+                        tags,
+                        conf: item_conf(policy.kind(), own),
+                        policy: policy.clone(),
+                    });
                 }
             }
         }
@@ -403,8 +553,9 @@ fn selects_tags(target: &TargetRef, tags: &Tags) -> bool {
     tags_of(target).is_some_and(|wanted| tags_match(&wanted, tags))
 }
 
-/// Policies of one kind for a service on a legacy zone egress. Rules are under the one key "empty listener". The egress serves
-/// every namespace, so the policies of this zone's tenants do not count. Otherwise roles, zones and namespaces are not looked at.
+/// Policies of one kind for a service on a legacy zone egress. Rules are under the one key "empty
+/// listener". The egress serves every namespace, so the policies of this zone's tenants do not
+/// count. Otherwise roles, zones and namespaces are not looked at.
 pub fn match_egress<'a>(
     world: &World,
     service_tags: &Tags,
@@ -412,40 +563,75 @@ pub fn match_egress<'a>(
     options: &MatchOptions,
 ) -> TypedMatch {
     let mut t = TypedMatch::default();
-    let counted = policies.into_iter().filter(|p| !is_of_tenant(p) && (options.include_shadow || !is_shadow(p)));
-    let all: Vec<(&Arc<Resource>, &PolicySpec)> = counted.filter_map(|p| p.view::<PolicySpec>().map(|s| (p, s))).collect();
-    let all = order::stable_sort(all, |a, b| order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref)));
-    let Some(info) = all.first().and_then(|(p, _)| p.kind().descriptor().policy) else { return t };
+    let counted = policies
+        .into_iter()
+        .filter(|p| !is_of_tenant(p) && (options.include_shadow || !is_shadow(p)));
+    let all: Vec<(&Arc<Resource>, &PolicySpec)> = counted
+        .filter_map(|p| p.view::<PolicySpec>().map(|s| (p, s)))
+        .collect();
+    let all = order::stable_sort(all, |a, b| {
+        order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref))
+    });
+    let Some(info) = all.first().and_then(|(p, _)| p.kind().descriptor().policy) else {
+        return t;
+    };
     let by_top_level = info.from;
-    let selected: Vec<&(&Arc<Resource>, &PolicySpec)> =
-        all.iter()
-            .filter(|(p, _)| producer_zone(p).is_none())
-            .filter(|(_, s)| {
-                if by_top_level { selects_tags(&s.target_ref, service_tags) } else { s.to.iter().any(|i| selects_tags(&i.target_ref, service_tags)) }
-            })
-            .collect();
+    let selected: Vec<&(&Arc<Resource>, &PolicySpec)> = all
+        .iter()
+        .filter(|(p, _)| producer_zone(p).is_none())
+        .filter(|(_, s)| {
+            if by_top_level {
+                selects_tags(&s.target_ref, service_tags)
+            } else {
+                s.to.iter()
+                    .any(|i| selects_tags(&i.target_ref, service_tags))
+            }
+        })
+        .collect();
     t.policies = selected.iter().map(|(p, _)| (*p).clone()).collect();
     let mut warnings = Vec::new();
     let build = Build { world, options };
     if by_top_level {
         let policies: Vec<&Arc<Resource>> = t.policies.iter().collect();
         let rules = build.client_rules(&policies, &mut warnings);
-        t.inbound.insert(InboundKey::default(), Arc::new(inbound_rules(policies)));
+        t.inbound
+            .insert(InboundKey::default(), Arc::new(inbound_rules(policies)));
         t.from.insert(InboundKey::default(), Arc::new(rules));
     } else {
         let mut items = Vec::new();
         for (policy, spec) in selected {
-            for item in spec.to.iter().filter(|i| selects_tags(&i.target_ref, service_tags)) {
+            for item in spec
+                .to
+                .iter()
+                .filter(|i| selects_tags(&i.target_ref, service_tags))
+            {
                 if let Some(tags) = tags_of(&spec.target_ref) {
-                    items.push(TagItem { tags, conf: item_conf(policy.kind(), item), policy: (*policy).clone() });
+                    items.push(TagItem {
+                        tags,
+                        conf: item_conf(policy.kind(), item),
+                        policy: (*policy).clone(),
+                    });
                 }
             }
         }
-        let rules = or_warn("From", subset::without_negations(&items, options.disable_cliques), &mut warnings);
-        t.from.insert(InboundKey::default(), Arc::new(ClientRules { subsets: rules, ..ClientRules::default() }));
+        let rules = or_warn(
+            "From",
+            subset::without_negations(&items, options.disable_cliques),
+            &mut warnings,
+        );
+        t.from.insert(
+            InboundKey::default(),
+            Arc::new(ClientRules {
+                subsets: rules,
+                ..ClientRules::default()
+            }),
+        );
     }
     if info.to {
-        t.to = Arc::new(ToRules { resource: resource_rules(world, all.iter().map(|(p, _)| *p)), ..ToRules::default() });
+        t.to = Arc::new(ToRules {
+            resource: resource_rules(world, all.iter().map(|(p, _)| *p)),
+            ..ToRules::default()
+        });
     }
     t.warnings = warnings;
     t

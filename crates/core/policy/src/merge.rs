@@ -4,8 +4,8 @@ use crate::budget;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// Merges confs, weakest first: JSON merge patch (RFC 7396), but arrays under keys that start with `append` are concatenated.
-/// One conf is shared, not copied. No confs: `null`.
+/// Merges confs, weakest first: JSON merge patch (RFC 7396), but arrays under keys that start with
+/// `append` are concatenated. One conf is shared, not copied. No confs: `null`.
 pub fn merge(confs: &[Arc<Value>]) -> Arc<Value> {
     match confs {
         [] => Arc::new(Value::Null),
@@ -71,9 +71,18 @@ mod tests {
     fn examples_of_the_reference() {
         let weak = json!({"http": {"requestTimeout": "15s", "streamIdleTimeout": "30m0s"}});
         let want = json!({"http": {"requestTimeout": "3s", "streamIdleTimeout": "30m0s"}});
-        assert_eq!(merged(&[weak, json!({"http": {"requestTimeout": "3s"}})]), want);
-        assert_eq!(merged(&[json!({"backends": ["A"]}), json!({"backends": ["B"]})]), json!({"backends": ["B"]}));
-        let append = merged(&[json!({"a": {"appendMatch": ["A"]}}), json!({"a": {"appendMatch": ["B"]}})]);
+        assert_eq!(
+            merged(&[weak, json!({"http": {"requestTimeout": "3s"}})]),
+            want
+        );
+        assert_eq!(
+            merged(&[json!({"backends": ["A"]}), json!({"backends": ["B"]})]),
+            json!({"backends": ["B"]})
+        );
+        let append = merged(&[
+            json!({"a": {"appendMatch": ["A"]}}),
+            json!({"a": {"appendMatch": ["B"]}}),
+        ]);
         assert_eq!(append, json!({"a": {"appendMatch": ["A", "B"]}}));
     }
 
@@ -83,12 +92,24 @@ mod tests {
         assert!(Arc::ptr_eq(&merge(std::slice::from_ref(&conf)), &conf));
     }
 
-    /// Objects as confs are: no nulls, every key with one type in all of them (a schema sees to that).
+    /// Objects as confs are: no nulls, every key with one type in all of them (a schema sees to
+    /// that).
     fn conf() -> impl Strategy<Value = Value> {
-        let scalar = |k: &'static str| prop::option::of(0u8..4).prop_map(move |v| v.map(|v| (k, json!(v))));
-        let list = |k: &'static str| prop::option::of(prop::collection::vec(0u8..4, 0..3)).prop_map(move |v| v.map(|v| (k, json!(v))));
-        let leaf = (scalar("a"), scalar("b"), list("list"), list("appendMatch"))
-            .prop_map(|(a, b, c, d)| [a, b, c, d].into_iter().flatten().map(|(k, v)| (k.to_owned(), v)).collect::<Map<_, _>>());
+        let scalar =
+            |k: &'static str| prop::option::of(0u8..4).prop_map(move |v| v.map(|v| (k, json!(v))));
+        let list = |k: &'static str| {
+            prop::option::of(prop::collection::vec(0u8..4, 0..3))
+                .prop_map(move |v| v.map(|v| (k, json!(v))))
+        };
+        let leaf = (scalar("a"), scalar("b"), list("list"), list("appendMatch")).prop_map(
+            |(a, b, c, d)| {
+                [a, b, c, d]
+                    .into_iter()
+                    .flatten()
+                    .map(|(k, v)| (k.to_owned(), v))
+                    .collect::<Map<_, _>>()
+            },
+        );
         (leaf.clone(), prop::option::of(leaf)).prop_map(|(mut top, inner)| {
             top.extend(inner.map(|i| ("inner".to_owned(), Value::Object(i))));
             Value::Object(top)

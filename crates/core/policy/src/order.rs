@@ -6,21 +6,31 @@ use std::cmp::Ordering;
 
 /// Policies: keys 1 to 5 and 7.
 pub fn policies(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering {
-    top_level(a, b).then_with(|| gateway_tags(a.1, b.1)).then_with(|| role(a.0).cmp(&role(b.0))).then_with(|| names(a.0, b.0))
+    top_level(a, b)
+        .then_with(|| gateway_tags(a.1, b.1))
+        .then_with(|| role(a.0).cmp(&role(b.0)))
+        .then_with(|| names(a.0, b.0))
 }
 
 /// Items of inbound lists: as policies, without the gateway key.
 pub fn inbound_items(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering {
-    top_level(a, b).then_with(|| role(a.0).cmp(&role(b.0))).then_with(|| names(a.0, b.0))
+    top_level(a, b)
+        .then_with(|| role(a.0).cmp(&role(b.0)))
+        .then_with(|| names(a.0, b.0))
 }
 
 /// Items of `to` for real resources: (policy, top level, item).
-pub fn to_items(a: (&Resource, &TargetRef, &TargetRef), b: (&Resource, &TargetRef, &TargetRef)) -> Ordering {
+pub fn to_items(
+    a: (&Resource, &TargetRef, &TargetRef),
+    b: (&Resource, &TargetRef, &TargetRef),
+) -> Ordering {
     top_level((a.0, a.1), (b.0, b.1))
         .then_with(|| role(a.0).cmp(&role(b.0)))
         .then_with(|| a.2.kind.cmp(&b.2.kind))
         .then_with(|| match (a.2.kind, b.2.kind) {
-            (TargetRefKind::MeshService, TargetRefKind::MeshService) => has_section(a.2).cmp(&has_section(b.2)),
+            (TargetRefKind::MeshService, TargetRefKind::MeshService) => {
+                has_section(a.2).cmp(&has_section(b.2))
+            }
             _ => Ordering::Equal,
         })
         .then_with(|| names(a.0, b.0))
@@ -37,7 +47,10 @@ fn top_level(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering
         }
         _ => Ordering::Equal,
     };
-    a.1.kind.cmp(&b.1.kind).then_with(by_dataplane).then_with(|| origin(a.0).cmp(&origin(b.0)))
+    a.1.kind
+        .cmp(&b.1.kind)
+        .then_with(by_dataplane)
+        .then_with(|| origin(a.0).cmp(&origin(b.0)))
 }
 
 /// 0 by labels, 1 by name; `None` for every dataplane, which is as strong as either.
@@ -75,15 +88,19 @@ fn names(a: &Resource, b: &Resource) -> Ordering {
     b.display_name().cmp(a.display_name())
 }
 
-/// Stable sort that takes any comparison. The precedence is not transitive where `kind: Dataplane` meets labels and names, which the
-/// standard sort may answer with a panic. Insertion within blocks, then merging; equal to insertion sort for up to 20 elements, as in Go.
+/// Stable sort that takes any comparison. The precedence is not transitive where `kind: Dataplane`
+/// meets labels and names, which the standard sort may answer with a panic. Insertion within
+/// blocks, then merging; equal to insertion sort for up to 20 elements, as in Go.
 pub fn stable_sort<T>(items: Vec<T>, cmp: impl Fn(&T, &T) -> Ordering) -> Vec<T> {
     const BLOCK: usize = 20;
     let mut runs: Vec<Vec<T>> = Vec::new();
     for item in items {
         match runs.last_mut().filter(|r| r.len() < BLOCK) {
             Some(run) => {
-                let at = run.iter().rposition(|x| cmp(&item, x) != Ordering::Less).map_or(0, |i| i + 1);
+                let at = run
+                    .iter()
+                    .rposition(|x| cmp(&item, x) != Ordering::Less)
+                    .map_or(0, |i| i + 1);
                 run.insert(at, item);
             }
             None => runs.push(vec![item]),
@@ -108,7 +125,11 @@ fn merge_runs<T>(a: Vec<T>, b: Vec<T>, cmp: &impl Fn(&T, &T) -> Ordering) -> Vec
     let (mut a, mut b) = (a.into_iter().peekable(), b.into_iter().peekable());
     loop {
         match (a.peek(), b.peek()) {
-            (Some(x), Some(y)) => out.extend(if cmp(y, x) == Ordering::Less { b.next() } else { a.next() }),
+            (Some(x), Some(y)) => out.extend(if cmp(y, x) == Ordering::Less {
+                b.next()
+            } else {
+                a.next()
+            }),
             (Some(_), None) => out.extend(a.next()),
             (None, Some(_)) => out.extend(b.next()),
             (None, None) => return out,

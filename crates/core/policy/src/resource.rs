@@ -11,7 +11,9 @@ use crate::{
 };
 use ikada_model::{
     Kind, Kri, MeshService, Resource, Tags, TargetRef, TargetRefKind,
-    kinds::{mesh_external_service::MeshExternalService, mesh_multi_zone_service::MeshMultiZoneService},
+    kinds::{
+        mesh_external_service::MeshExternalService, mesh_multi_zone_service::MeshMultiZoneService,
+    },
     kri::synced_name,
     labels,
 };
@@ -27,18 +29,34 @@ pub fn find_by_kri<'a>(world: &'a World, kri: &Kri) -> Option<&'a Arc<Resource>>
     if kri.kind == Kind::Mesh {
         return world.mesh(&kri.name);
     }
-    let is_it = |r: &&Arc<Resource>| r.display_name() == kri.name && r.zone() == kri.zone && r.namespace() == kri.namespace && r.mesh() == kri.mesh;
+    let is_it = |r: &&Arc<Resource>| {
+        r.display_name() == kri.name
+            && r.zone() == kri.zone
+            && r.namespace() == kri.namespace
+            && r.mesh() == kri.mesh
+    };
     let direct = world.find(kri.kind, &kri.mesh, &kri.name).filter(is_it);
     let part = |s: &str| Some(s.to_owned()).filter(|s| !s.is_empty());
     let synced = || {
-        let name = synced_name(&kri.mesh, &kri.name, part(&kri.zone).as_deref(), part(&kri.namespace).as_deref());
+        let name = synced_name(
+            &kri.mesh,
+            &kri.name,
+            part(&kri.zone).as_deref(),
+            part(&kri.namespace).as_deref(),
+        );
         world.find(kri.kind, &kri.mesh, &name).filter(is_it)
     };
-    direct.or_else(synced).or_else(|| scan(world, kri.kind, &kri.mesh).find(is_it))
+    direct
+        .or_else(synced)
+        .or_else(|| scan(world, kri.kind, &kri.mesh).find(is_it))
 }
 
 /// All resources of a kind in a mesh, for a search that is charged to the budget.
-pub fn scan<'a>(world: &'a World, kind: Kind, mesh: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+pub fn scan<'a>(
+    world: &'a World,
+    kind: Kind,
+    mesh: &str,
+) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
     world.list_in(kind, mesh).enumerate().map(|(i, resource)| {
         if i % 64 == 63 {
             budget::steps(16);
@@ -51,13 +69,21 @@ pub fn scan<'a>(world: &'a World, kind: Kind, mesh: &str) -> impl Iterator<Item 
 pub fn ports(r: &Resource) -> Vec<(u32, String)> {
     budget::steps(r.spec.text().len() / 32);
     match r.kind() {
-        Kind::MeshService => r.view::<MeshService>().map(|ms| ms.ports.iter().map(|p| (p.port, p.section())).collect()).unwrap_or_default(),
-        Kind::MeshExternalService => {
-            r.view::<MeshExternalService>().map(|s| s.traffic.port).filter(|p| *p > 0).map(|p| (p, p.to_string())).into_iter().collect()
-        }
-        Kind::MeshMultiZoneService => {
-            r.view::<MeshMultiZoneService>().map(|s| s.ports().iter().map(|p| (p.port, p.section())).collect()).unwrap_or_default()
-        }
+        Kind::MeshService => r
+            .view::<MeshService>()
+            .map(|ms| ms.ports.iter().map(|p| (p.port, p.section())).collect())
+            .unwrap_or_default(),
+        Kind::MeshExternalService => r
+            .view::<MeshExternalService>()
+            .map(|s| s.traffic.port)
+            .filter(|p| *p > 0)
+            .map(|p| (p, p.to_string()))
+            .into_iter()
+            .collect(),
+        Kind::MeshMultiZoneService => r
+            .view::<MeshMultiZoneService>()
+            .map(|s| s.ports().iter().map(|p| (p.port, p.section())).collect())
+            .unwrap_or_default(),
         _ => Vec::new(),
     }
 }
@@ -85,7 +111,11 @@ enum PortFilter {
 }
 
 /// Resources that a `to` reference means.
-pub fn resolve_target_ref(world: &World, policy: &Resource, target: &TargetRef) -> Vec<ResolvedRef> {
+pub fn resolve_target_ref(
+    world: &World,
+    policy: &Resource,
+    target: &TargetRef,
+) -> Vec<ResolvedRef> {
     let mut resolved = resolve_in_any_zone(world, policy, target);
     if let Some(zone) = producer_zone(policy) {
         resolved.retain(|r| r.resource.kind() != Kind::Mesh && r.resource.zone() == zone);
@@ -94,13 +124,25 @@ pub fn resolve_target_ref(world: &World, policy: &Resource, target: &TargetRef) 
 }
 
 fn resolve_in_any_zone(world: &World, policy: &Resource, target: &TargetRef) -> Vec<ResolvedRef> {
-    let Some(kind) = target.kind.resource() else { return Vec::new() };
+    let Some(kind) = target.kind.resource() else {
+        return Vec::new();
+    };
     if kind == Kind::Mesh {
-        return world.mesh(policy.mesh()).map(|m| ResolvedRef { resource: m.clone(), section: String::new() }).into_iter().collect();
+        return world
+            .mesh(policy.mesh())
+            .map(|m| ResolvedRef {
+                resource: m.clone(),
+                section: String::new(),
+            })
+            .into_iter()
+            .collect();
     }
     let mut wanted = target.labels.clone();
-    let mut port =
-        if target.section_name.is_empty() || kind == Kind::MeshHTTPRoute { PortFilter::None } else { PortFilter::Name(target.section_name.clone()) };
+    let mut port = if target.section_name.is_empty() || kind == Kind::MeshHTTPRoute {
+        PortFilter::None
+    } else {
+        PortFilter::Name(target.section_name.clone())
+    };
     if wanted.is_empty()
         && kind == Kind::MeshService
         && target.section_name.is_empty()
@@ -110,19 +152,35 @@ fn resolve_in_any_zone(world: &World, policy: &Resource, target: &TargetRef) -> 
         port = number.map_or(PortFilter::None, PortFilter::Number);
     }
     let resources: Vec<&Arc<Resource>> = if wanted.is_empty() {
-        find_by_kri(world, &kri_of_ref(policy, kind, &target.name, &target.namespace)).into_iter().collect()
+        find_by_kri(
+            world,
+            &kri_of_ref(policy, kind, &target.name, &target.namespace),
+        )
+        .into_iter()
+        .collect()
     } else {
-        scan(world, kind, policy.mesh()).filter(|r| labels_match(&wanted, &r.labels)).collect()
+        scan(world, kind, policy.mesh())
+            .filter(|r| labels_match(&wanted, &r.labels))
+            .collect()
     };
     let section_of = |r: &Resource| match &port {
         PortFilter::None => Some(String::new()),
         PortFilter::Name(n) => ports(r).into_iter().map(|(_, s)| s).find(|s| s == n),
         PortFilter::Number(n) => ports(r).into_iter().find(|(p, _)| p == n).map(|(_, s)| s),
     };
-    resources.into_iter().filter_map(|r| section_of(r).map(|section| ResolvedRef { resource: r.clone(), section })).collect()
+    resources
+        .into_iter()
+        .filter_map(|r| {
+            section_of(r).map(|section| ResolvedRef {
+                resource: r.clone(),
+                section,
+            })
+        })
+        .collect()
 }
 
-/// `<name>_<namespace>_svc[_<port>]`, the `kuma.io/service` of a Kubernetes Service, as labels and a port.
+/// `<name>_<namespace>_svc[_<port>]`, the `kuma.io/service` of a Kubernetes Service, as labels and
+/// a port.
 fn legacy_service_name(name: &str) -> Option<(Tags, Option<u32>)> {
     let parts: Vec<&str> = name.split('_').collect();
     let (name, namespace, port) = match parts.as_slice() {
@@ -131,7 +189,13 @@ fn legacy_service_name(name: &str) -> Option<(Tags, Option<u32>)> {
         _ => return None,
     };
     let labels = [(labels::DISPLAY_NAME, name), (labels::NAMESPACE, namespace)];
-    Some((labels.into_iter().map(|(k, v)| (k.to_owned(), (*v).to_owned())).collect(), port))
+    Some((
+        labels
+            .into_iter()
+            .map(|(k, v)| (k.to_owned(), (*v).to_owned()))
+            .collect(),
+        port,
+    ))
 }
 
 /// A `to` item of a matched policy.
@@ -149,20 +213,42 @@ pub struct ToEntry<'a> {
     pub conf: Arc<Value>,
 }
 
-/// `to` items of policies for real resources, weakest first. Policies with a top-level MeshHTTPRoute have none.
-pub fn sorted_to_entries<'a>(policies: impl IntoIterator<Item = &'a Arc<Resource>>) -> Vec<ToEntry<'a>> {
+/// `to` items of policies for real resources, weakest first. Policies with a top-level
+/// MeshHTTPRoute have none.
+pub fn sorted_to_entries<'a>(
+    policies: impl IntoIterator<Item = &'a Arc<Resource>>,
+) -> Vec<ToEntry<'a>> {
     let mut entries = Vec::new();
     for policy in policies {
-        let Some(spec) = policy.view::<PolicySpec>().filter(|s| s.target_ref.kind != TargetRefKind::MeshHTTPRoute) else { continue };
+        let Some(spec) = policy
+            .view::<PolicySpec>()
+            .filter(|s| s.target_ref.kind != TargetRefKind::MeshHTTPRoute)
+        else {
+            continue;
+        };
         for (index, item) in spec.to.iter().enumerate() {
-            entries.push(ToEntry { policy, spec, index, target: &item.target_ref, conf: item_conf(policy.kind(), item) });
+            entries.push(ToEntry {
+                policy,
+                spec,
+                index,
+                target: &item.target_ref,
+                conf: item_conf(policy.kind(), item),
+            });
         }
     }
-    order::stable_sort(entries, |a, b| order::to_items((a.policy, &a.spec.target_ref, a.target), (b.policy, &b.spec.target_ref, b.target)))
+    order::stable_sort(entries, |a, b| {
+        order::to_items(
+            (a.policy, &a.spec.target_ref, a.target),
+            (b.policy, &b.spec.target_ref, b.target),
+        )
+    })
 }
 
 /// Rules of matched policies by resource: one for each resource, or port, that some item means.
-pub fn resource_rules<'a>(world: &World, policies: impl IntoIterator<Item = &'a Arc<Resource>>) -> BTreeMap<Kri, ResourceRule> {
+pub fn resource_rules<'a>(
+    world: &World,
+    policies: impl IntoIterator<Item = &'a Arc<Resource>>,
+) -> BTreeMap<Kri, ResourceRule> {
     let entries = sorted_to_entries(policies);
     let mut keys: BTreeMap<Kri, ResolvedRef> = BTreeMap::new();
     // Which entries speak about a mesh, and about a resource with which section.
@@ -175,7 +261,10 @@ pub fn resource_rules<'a>(world: &World, policies: impl IntoIterator<Item = &'a 
             if whole.kind == Kind::Mesh {
                 by_mesh.entry(whole.name.clone()).or_default().push(i);
             } else {
-                by_resource.entry(whole.clone()).or_default().push((i, resolved.section.clone()));
+                by_resource
+                    .entry(whole.clone())
+                    .or_default()
+                    .push((i, resolved.section.clone()));
             }
             keys.insert(whole.with_section(resolved.section.clone()), resolved);
         }
@@ -184,22 +273,63 @@ pub fn resource_rules<'a>(world: &World, policies: impl IntoIterator<Item = &'a 
     let mut merged: HashMap<Vec<usize>, Vec<Arc<Value>>> = HashMap::new();
     let mut rules = BTreeMap::new();
     for (key, resolved) in keys {
-        let mesh = if key.kind == Kind::Mesh { &key.name } else { &key.mesh };
-        let mut relevant: BTreeSet<usize> = by_mesh.get(mesh).into_iter().flatten().copied().collect();
+        let mesh = if key.kind == Kind::Mesh {
+            &key.name
+        } else {
+            &key.mesh
+        };
+        let mut relevant: BTreeSet<usize> =
+            by_mesh.get(mesh).into_iter().flatten().copied().collect();
         let by_port = matches!(key.kind, Kind::MeshService | Kind::MeshMultiZoneService);
-        let about = by_resource.get(&key.without_section()).into_iter().flatten();
-        relevant.extend(about.filter(|(_, s)| !by_port || s.is_empty() || *s == key.section).map(|(i, _)| *i));
+        let about = by_resource
+            .get(&key.without_section())
+            .into_iter()
+            .flatten();
+        relevant.extend(
+            about
+                .filter(|(_, s)| !by_port || s.is_empty() || *s == key.section)
+                .map(|(i, _)| *i),
+        );
         let relevant: Vec<usize> = relevant.into_iter().collect();
         budget::bytes(size_of::<ResourceRule>() + 2 * size_of::<Kri>() + 32 * relevant.len());
         let items: Vec<&ToEntry> = relevant.iter().filter_map(|i| entries.get(*i)).collect();
-        let Some(kind) = items.first().map(|e| e.policy.kind()) else { continue };
-        let conf = merged.entry(relevant).or_insert_with(|| conf_list(kind, &items.iter().map(|e| e.conf.clone()).collect::<Vec<_>>())).clone();
+        let Some(kind) = items.first().map(|e| e.policy.kind()) else {
+            continue;
+        };
+        let conf = merged
+            .entry(relevant)
+            .or_insert_with(|| {
+                conf_list(
+                    kind,
+                    &items.iter().map(|e| e.conf.clone()).collect::<Vec<_>>(),
+                )
+            })
+            .clone();
         let mut seen = BTreeSet::new();
-        let origin = |e: &ToEntry| RuleOrigin { policy: e.policy.clone(), index: e.index };
-        let origins = items.iter().filter(|e| seen.insert((&e.policy.key, e.index))).map(|e| origin(e)).collect();
-        let by_hash = items.iter().flat_map(|e| hashes(kind, &e.conf).into_iter().map(|h| (h, origin(e)))).collect();
+        let origin = |e: &ToEntry| RuleOrigin {
+            policy: e.policy.clone(),
+            index: e.index,
+        };
+        let origins = items
+            .iter()
+            .filter(|e| seen.insert((&e.policy.key, e.index)))
+            .map(|e| origin(e))
+            .collect();
+        let by_hash = items
+            .iter()
+            .flat_map(|e| hashes(kind, &e.conf).into_iter().map(|h| (h, origin(e))))
+            .collect();
         let section = resolved.section;
-        rules.insert(key, ResourceRule { resource: resolved.resource, section, conf, origins, origin_by_matches: by_hash });
+        rules.insert(
+            key,
+            ResourceRule {
+                resource: resolved.resource,
+                section,
+                conf,
+                origins,
+                origin_by_matches: by_hash,
+            },
+        );
     }
     rules
 }

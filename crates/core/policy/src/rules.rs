@@ -21,7 +21,11 @@ pub struct InboundKey {
 
 impl fmt::Display for InboundKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.address.contains(':') { write!(f, "[{}]:{}", self.address, self.port) } else { write!(f, "{}:{}", self.address, self.port) }
+        if self.address.contains(':') {
+            write!(f, "[{}]:{}", self.address, self.port)
+        } else {
+            write!(f, "{}:{}", self.address, self.port)
+        }
     }
 }
 
@@ -70,14 +74,18 @@ impl fmt::Debug for Deferred {
     }
 }
 
-/// A list of rules that may be merged only when somebody looks at it. Where all outbounds lead to real resources, nobody does.
+/// A list of rules that may be merged only when somebody looks at it. Where all outbounds lead to
+/// real resources, nobody does.
 #[derive(Clone, Debug, Default)]
 pub struct SubsetRules(Option<Arc<Deferred>>);
 
 impl SubsetRules {
     /// `make` gives at least one.
     pub(crate) fn deferred(make: impl Fn() -> Vec<SubsetRule> + Send + Sync + 'static) -> Self {
-        SubsetRules(Some(Arc::new(Deferred { rules: OnceLock::new(), make: Box::new(make) })))
+        SubsetRules(Some(Arc::new(Deferred {
+            rules: OnceLock::new(),
+            make: Box::new(make),
+        })))
     }
     /// Merges nothing.
     pub fn is_empty(&self) -> bool {
@@ -87,14 +95,21 @@ impl SubsetRules {
 
 impl From<Vec<SubsetRule>> for SubsetRules {
     fn from(rules: Vec<SubsetRule>) -> Self {
-        SubsetRules((!rules.is_empty()).then(|| Arc::new(Deferred { rules: rules.into(), make: Box::new(Vec::new) })))
+        SubsetRules((!rules.is_empty()).then(|| {
+            Arc::new(Deferred {
+                rules: rules.into(),
+                make: Box::new(Vec::new),
+            })
+        }))
     }
 }
 
 impl Deref for SubsetRules {
     type Target = [SubsetRule];
     fn deref(&self) -> &[SubsetRule] {
-        self.0.as_deref().map_or(&[], |deferred| deferred.rules.get_or_init(&deferred.make).as_slice())
+        self.0.as_deref().map_or(&[], |deferred| {
+            deferred.rules.get_or_init(&deferred.make).as_slice()
+        })
     }
 }
 
@@ -103,14 +118,20 @@ impl Deref for SubsetRules {
 pub struct ClientRules {
     /// The policies, weakest first: [`ClientRules::items`].
     pub policies: Vec<Arc<Resource>>,
-    /// The merged items by subsets of clients, as Kuma makes them. None, although there are items: there would be too many.
+    /// The merged items by subsets of clients, as Kuma makes them. None, although there are items:
+    /// there would be too many.
     pub subsets: Vec<SubsetRule>,
 }
 
 impl ClientRules {
-    /// All items, weakest first, with the tags of the clients that they speak about. Of those that speak about a client the last one counts.
+    /// All items, weakest first, with the tags of the clients that they speak about. Of those that
+    /// speak about a client the last one counts.
     pub fn items(&self) -> impl Iterator<Item = (Tags, &Arc<Value>)> {
-        let items = self.policies.iter().filter_map(|p| p.view::<PolicySpec>()).flat_map(|s| &s.from);
+        let items = self
+            .policies
+            .iter()
+            .filter_map(|p| p.view::<PolicySpec>())
+            .flat_map(|s| &s.from);
         items.filter_map(|i| Some((tags_of(&i.target_ref)?, &i.conf)))
     }
 }
@@ -177,7 +198,8 @@ pub struct TypedMatch {
     pub to: Arc<ToRules>,
     /// Incoming traffic by client tags. A matched inbound has an entry, possibly an empty one.
     pub from: BTreeMap<InboundKey, Arc<ClientRules>>,
-    /// Incoming traffic by match, most specific first. A matched inbound has an entry, possibly an empty one.
+    /// Incoming traffic by match, most specific first. A matched inbound has an entry, possibly an
+    /// empty one.
     pub inbound: BTreeMap<InboundKey, Arc<Vec<InboundRule>>>,
     /// Builtin gateways.
     pub gateway: GatewayRules,
@@ -214,7 +236,10 @@ impl Matched {
     }
     /// All warnings.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
-        self.kinds.values().flat_map(|t| &t.warnings).map(String::as_str)
+        self.kinds
+            .values()
+            .flat_map(|t| &t.warnings)
+            .map(String::as_str)
     }
 }
 
@@ -244,14 +269,23 @@ pub fn subset_contains(subset: &[SubsetTag], element: &Tags) -> bool {
 
 /// The first rule whose subset contains the element.
 pub fn first_containing<'a>(rules: &'a [SubsetRule], element: &Tags) -> Option<&'a SubsetRule> {
-    let found = rules.iter().position(|r| subset_contains(&r.subset, element));
+    let found = rules
+        .iter()
+        .position(|r| subset_contains(&r.subset, element));
     budget::steps(found.unwrap_or(rules.len()) / 8);
     rules.get(found?)
 }
 
 /// KRI of a mesh, as rules are keyed by it.
 pub fn mesh_kri(mesh: &str) -> Kri {
-    Kri { kind: Kind::Mesh, mesh: String::new(), zone: String::new(), namespace: String::new(), name: mesh.to_owned(), section: String::new() }
+    Kri {
+        kind: Kind::Mesh,
+        mesh: String::new(),
+        zone: String::new(),
+        namespace: String::new(),
+        name: mesh.to_owned(),
+        section: String::new(),
+    }
 }
 
 impl ToRules {
@@ -265,28 +299,54 @@ impl ToRules {
     }
     /// Rule for a legacy destination known by its `kuma.io/service`.
     pub fn for_service(&self, service: &str) -> Option<&SubsetRule> {
-        self.for_tags(&Tags::from([(ikada_model::labels::TAG_SERVICE.to_owned(), service.to_owned())]))
+        self.for_tags(&Tags::from([(
+            ikada_model::labels::TAG_SERVICE.to_owned(),
+            service.to_owned(),
+        )]))
     }
-    /// Rule for a route of a legacy destination, which a MeshHTTPRoute's rule with these matches made. Policies that are attached to such a route
-    /// speak about it; without one it is that of the destination.
+    /// Rule for a route of a legacy destination, which a MeshHTTPRoute's rule with these matches
+    /// made. Policies that are attached to such a route speak about it; without one it is that of
+    /// the destination.
     pub fn for_route(&self, service: &str, matches_hash: &str) -> Option<&SubsetRule> {
         let of_route = (RULE_MATCHES_HASH_TAG.to_owned(), matches_hash.to_owned());
-        self.for_tags(&Tags::from([(ikada_model::labels::TAG_SERVICE.to_owned(), service.to_owned()), of_route]))
+        self.for_tags(&Tags::from([
+            (
+                ikada_model::labels::TAG_SERVICE.to_owned(),
+                service.to_owned(),
+            ),
+            of_route,
+        ]))
     }
-    /// Lookup A (MeshTimeout, MeshRetry, MeshAccessLog, MeshLoadBalancingStrategy): the first hit of route with section, route
-    /// without, service with section, service without, mesh. The whole rule wins.
-    pub fn resource_context(&self, route: Option<&Kri>, service: Option<&Kri>, mesh: &str) -> Option<&ResourceRule> {
-        let exact_then_whole = |k: &Kri| self.resource.get(k).or_else(|| self.resource.get(&k.without_section()));
-        route.and_then(exact_then_whole).or_else(|| service.and_then(exact_then_whole)).or_else(|| self.resource.get(&mesh_kri(mesh)))
+    /// Lookup A (MeshTimeout, MeshRetry, MeshAccessLog, MeshLoadBalancingStrategy): the first hit
+    /// of route with section, route without, service with section, service without, mesh. The whole
+    /// rule wins.
+    pub fn resource_context(
+        &self,
+        route: Option<&Kri>,
+        service: Option<&Kri>,
+        mesh: &str,
+    ) -> Option<&ResourceRule> {
+        let exact_then_whole = |k: &Kri| {
+            self.resource
+                .get(k)
+                .or_else(|| self.resource.get(&k.without_section()))
+        };
+        route
+            .and_then(exact_then_whole)
+            .or_else(|| service.and_then(exact_then_whole))
+            .or_else(|| self.resource.get(&mesh_kri(mesh)))
     }
-    /// Lookup B (MeshHTTPRoute, MeshTCPRoute, MeshCircuitBreaker, MeshHealthCheck): the resource, without section, its mesh. Kinds that
-    /// are neither a service nor a MeshHTTPRoute: the exact key alone.
+    /// Lookup B (MeshHTTPRoute, MeshTCPRoute, MeshCircuitBreaker, MeshHealthCheck): the resource,
+    /// without section, its mesh. Kinds that are neither a service nor a MeshHTTPRoute: the exact
+    /// key alone.
     pub fn compute(&self, key: &Kri) -> Option<&ResourceRule> {
         let exact = self.resource.get(key);
         if !key.kind.descriptor().is_destination() && key.kind != Kind::MeshHTTPRoute {
             return exact;
         }
-        exact.or_else(|| self.resource.get(&key.without_section())).or_else(|| self.resource.get(&mesh_kri(&key.mesh)))
+        exact
+            .or_else(|| self.resource.get(&key.without_section()))
+            .or_else(|| self.resource.get(&mesh_kri(&key.mesh)))
     }
 }
 
@@ -298,10 +358,19 @@ impl ResourceRule {
 }
 
 impl InboundRule {
-    /// Conf of the traffic that no match speaks about: merge of the rules without match. `None` when there is none.
+    /// Conf of the traffic that no match speaks about: merge of the rules without match. `None`
+    /// when there is none.
     pub fn all_traffic(rules: &[InboundRule]) -> Option<Arc<Value>> {
         budget::steps(rules.len() / 8);
-        let confs: Vec<_> = rules.iter().filter(|r| r.r#match.is_none()).map(|r| r.conf.clone()).collect();
-        if confs.is_empty() { None } else { Some(crate::merge::merge(&confs)) }
+        let confs: Vec<_> = rules
+            .iter()
+            .filter(|r| r.r#match.is_none())
+            .map(|r| r.conf.clone())
+            .collect();
+        if confs.is_empty() {
+            None
+        } else {
+            Some(crate::merge::merge(&confs))
+        }
     }
 }

@@ -33,7 +33,10 @@ impl<'de> Deserialize<'de> for Item {
             Some(conf) => conf,
             None => Value::Object(m),
         };
-        Ok(Item { target_ref, conf: Arc::new(conf) })
+        Ok(Item {
+            target_ref,
+            conf: Arc::new(conf),
+        })
     }
 }
 
@@ -79,7 +82,10 @@ impl View for PolicySpec {
     fn parse(kind: Kind, text: &str) -> Option<Self> {
         let mut spec: Value = serde_json::from_str(text).ok()?;
         let flaws = envoy_rules::repair(kind, &mut spec);
-        Some(PolicySpec { flaws, ..PolicySpec::deserialize(spec).ok()? })
+        Some(PolicySpec {
+            flaws,
+            ..PolicySpec::deserialize(spec).ok()?
+        })
     }
 }
 
@@ -106,15 +112,18 @@ pub fn role(policy: &Resource) -> Role {
     }
 }
 
-/// Whether a policy comes from a namespace of this zone's cluster other than the system namespace. Its writer has no say in other namespaces.
+/// Whether a policy comes from a namespace of this zone's cluster other than the system namespace.
+/// Its writer has no say in other namespaces.
 pub fn is_of_tenant(policy: &Resource) -> bool {
     policy.kubernetes_uid().is_some() && role(policy) != Role::System
 }
 
-/// The zone that wrote a producer policy which the global has passed on to this zone. Such a policy applies only to calls to the services
-/// of that zone: anybody who writes policies there can give one the labels of a producer.
+/// The zone that wrote a producer policy which the global has passed on to this zone. Such a policy
+/// applies only to calls to the services of that zone: anybody who writes policies there can give
+/// one the labels of a producer.
 pub(crate) fn producer_zone(policy: &Resource) -> Option<&str> {
-    let is_synced = role(policy) == Role::Producer && policy.label(labels::ORIGIN) == Some("global");
+    let is_synced =
+        role(policy) == Role::Producer && policy.label(labels::ORIGIN) == Some("global");
     Some(policy.zone()).filter(|zone| is_synced && !zone.is_empty())
 }
 

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 pub const MIN_CALLS: u64 = 20;
 /// A rise needs this many failures after the change, and this many calls before it.
 const MIN_FAILURES: u64 = 5;
-/// The share of failures must rise by this much, and by this many standard errors. The second limit is high because a watch compares many
-/// calls many times, and a false alarm undoes a good change.
+/// The share of failures must rise by this much, and by this many standard errors. The second limit
+/// is high because a watch compares many calls many times, and a false alarm undoes a good change.
 const MIN_RISE: f64 = 0.02;
 const MIN_STANDARD_ERRORS: f64 = 4.0;
 /// A rise of this much that may still be chance is not called harmless.
@@ -32,7 +32,8 @@ pub struct Affected {
     pub servers: BTreeSet<usize>,
     /// Whether an ingress or an egress changes.
     pub zone_proxies: bool,
-    /// The clients and services between which the change denies some or all calls, by the names in its preview.
+    /// The clients and services between which the change denies some or all calls, by the names in
+    /// its preview.
     pub denials: HashMap<(String, String), Verdict>,
     /// The name that the preview has for each proxy's service.
     pub names: Vec<String>,
@@ -45,22 +46,52 @@ impl Affected {
     }
 
     fn changes_outbound(&self, client: usize, destination: &Destination) -> bool {
-        self.clients.get(&client).is_some_and(|wanted| wanted.as_ref().is_none_or(|wanted| wanted.contains(destination)))
+        self.clients.get(&client).is_some_and(|wanted| {
+            wanted
+                .as_ref()
+                .is_none_or(|wanted| wanted.contains(destination))
+        })
     }
 
-    fn covers(&self, directory: &Directory, client: usize, destination: &Destination, target: &Target) -> bool {
-        let (from, to) = (&directory.nodes[directory.proxies[client].node], &directory.nodes[target.node]);
+    fn covers(
+        &self,
+        directory: &Directory,
+        client: usize,
+        destination: &Destination,
+        target: &Target,
+    ) -> bool {
+        let (from, to) = (
+            &directory.nodes[directory.proxies[client].node],
+            &directory.nodes[target.node],
+        );
         self.changes_outbound(client, destination)
-            || target.inbounds.iter().any(|(server, _)| self.servers.contains(server))
+            || target
+                .inbounds
+                .iter()
+                .any(|(server, _)| self.servers.contains(server))
             || (self.zone_proxies && (to.kind == NodeKind::External || to.zone != from.zone))
     }
 
-    fn denial(&self, directory: &Directory, client: usize, destination: &Destination, target: &Target) -> Option<Verdict> {
+    fn denial(
+        &self,
+        directory: &Directory,
+        client: usize,
+        destination: &Destination,
+        target: &Target,
+    ) -> Option<Verdict> {
         let name = |(server, position): &(usize, usize)| {
-            inbounds(&directory.proxies[*server].resource)[*position].service().unwrap_or(self.names[*server].as_str())
+            inbounds(&directory.proxies[*server].resource)[*position]
+                .service()
+                .unwrap_or(self.names[*server].as_str())
         };
         let services = target.servers.iter().map(name).chain([destination.name()]);
-        services.filter_map(|service| self.denials.get(&(self.names[client].clone(), service.to_owned()))).min().copied()
+        services
+            .filter_map(|service| {
+                self.denials
+                    .get(&(self.names[client].clone(), service.to_owned()))
+            })
+            .min()
+            .copied()
     }
 }
 
@@ -91,7 +122,8 @@ pub struct Comparison {
     directory: Directory,
     affected: Affected,
     readings: HashMap<usize, Reading>,
-    /// The proxies whose Envoy was replaced. Their counters jump when the old Envoy's are added, so they are left out.
+    /// The proxies whose Envoy was replaced. Their counters jump when the old Envoy's are added, so
+    /// they are left out.
     restarted: BTreeSet<usize>,
     edges: BTreeMap<Edge, Periods>,
     has_changed: bool,
@@ -101,21 +133,49 @@ fn counts(cluster: &ClusterStats) -> CallCounts {
     let counters = &cluster.counters;
     if cluster.is_http {
         // Envoy counts its own answer to a failed gRPC call in both ways.
-        let (errors, denials) = (counters.server_errors.max(counters.grpc_errors), counters.forbidden.max(counters.grpc_denials));
-        return CallCounts { calls: counters.requests, errors, denials };
+        let (errors, denials) = (
+            counters.server_errors.max(counters.grpc_errors),
+            counters.forbidden.max(counters.grpc_denials),
+        );
+        return CallCounts {
+            calls: counters.requests,
+            errors,
+            denials,
+        };
     }
-    CallCounts { calls: counters.calls(), errors: counters.failed_connections.saturating_add(counters.no_endpoint), denials: 0 }
+    CallCounts {
+        calls: counters.calls(),
+        errors: counters
+            .failed_connections
+            .saturating_add(counters.no_endpoint),
+        denials: 0,
+    }
 }
 
 fn add(sum: &mut CallCounts, more: CallCounts) {
-    let (calls, errors) = (sum.calls.saturating_add(more.calls), sum.errors.saturating_add(more.errors));
-    *sum = CallCounts { calls, errors, denials: sum.denials.saturating_add(more.denials) };
+    let (calls, errors) = (
+        sum.calls.saturating_add(more.calls),
+        sum.errors.saturating_add(more.errors),
+    );
+    *sum = CallCounts {
+        calls,
+        errors,
+        denials: sum.denials.saturating_add(more.denials),
+    };
 }
 
-/// What was counted between two readings. It is nothing if a counter has fallen, because a cluster was removed.
+/// What was counted between two readings. It is nothing if a counter has fallen, because a cluster
+/// was removed.
 fn between(earlier: CallCounts, later: CallCounts) -> Option<CallCounts> {
-    let (calls, errors) = (later.calls.checked_sub(earlier.calls)?, later.errors.checked_sub(earlier.errors)?);
-    Some(CallCounts { calls, errors, denials: later.denials.checked_sub(earlier.denials)? })
+    let (calls, errors) = (
+        later.calls.checked_sub(earlier.calls)?,
+        later.errors.checked_sub(earlier.errors)?,
+    );
+    Some(CallCounts {
+        calls,
+        errors,
+        denials: later.denials.checked_sub(earlier.denials)?,
+    })
 }
 
 /// The failures of one kind among some calls.
@@ -132,26 +192,47 @@ impl Share {
 
     /// This is the z-test for two proportions.
     fn is_clearly_above(self, earlier: Share) -> bool {
-        let pooled = Share { failures: self.failures.saturating_add(earlier.failures), calls: self.calls.saturating_add(earlier.calls) }.value();
-        let standard_error = (pooled * (1.0 - pooled) * (1.0 / self.calls.max(1) as f64 + 1.0 / earlier.calls.max(1) as f64)).sqrt();
+        let pooled = Share {
+            failures: self.failures.saturating_add(earlier.failures),
+            calls: self.calls.saturating_add(earlier.calls),
+        }
+        .value();
+        let standard_error = (pooled
+            * (1.0 - pooled)
+            * (1.0 / self.calls.max(1) as f64 + 1.0 / earlier.calls.max(1) as f64))
+            .sqrt();
         let rise = self.value() - earlier.value();
-        self.failures >= MIN_FAILURES && earlier.calls >= MIN_FAILURES && rise >= MIN_RISE && rise >= MIN_STANDARD_ERRORS * standard_error
+        self.failures >= MIN_FAILURES
+            && earlier.calls >= MIN_FAILURES
+            && rise >= MIN_RISE
+            && rise >= MIN_STANDARD_ERRORS * standard_error
     }
 }
 
 impl Periods {
     fn judge(&self, failures: fn(&CallCounts) -> u64) -> CallVerdict {
         let [lifetime, before, after] =
-            [self.lifetime, self.before, self.after].map(|counts| Share { failures: failures(&counts), calls: counts.calls });
-        // The lifetime has far more calls than the last seconds, but it would blame the change for an outage that began just before it.
-        let is_above_lifetime = before.value() <= lifetime.value() && after.is_clearly_above(lifetime);
-        // Calls that the change has sent to another service have no past. Any other new calls might have failed without the change too.
-        let is_new = self.may_be_rerouted && lifetime.calls < MIN_FAILURES && lifetime.failures == 0;
+            [self.lifetime, self.before, self.after].map(|counts| Share {
+                failures: failures(&counts),
+                calls: counts.calls,
+            });
+        // The lifetime has far more calls than the last seconds, but it would blame the change for
+        // an outage that began just before it.
+        let is_above_lifetime =
+            before.value() <= lifetime.value() && after.is_clearly_above(lifetime);
+        // Calls that the change has sent to another service have no past. Any other new calls might
+        // have failed without the change too.
+        let is_new =
+            self.may_be_rerouted && lifetime.calls < MIN_FAILURES && lifetime.failures == 0;
         let is_new_and_broken = is_new && after.calls >= MIN_CALLS && after.value() >= 0.5;
         if after.is_clearly_above(before) || is_above_lifetime || is_new_and_broken {
             return CallVerdict::Worse;
         }
-        let earlier = if before.calls >= MIN_FAILURES { before } else { lifetime };
+        let earlier = if before.calls >= MIN_FAILURES {
+            before
+        } else {
+            lifetime
+        };
         if after.calls < MIN_CALLS || after.value() - earlier.value() >= DOUBTFUL_RISE {
             CallVerdict::TooLittleTraffic
         } else {
@@ -174,7 +255,14 @@ impl Periods {
 impl Comparison {
     /// Starts without readings.
     pub fn new(directory: Directory, affected: Affected) -> Comparison {
-        Comparison { directory, affected, readings: HashMap::new(), restarted: BTreeSet::new(), edges: BTreeMap::new(), has_changed: false }
+        Comparison {
+            directory,
+            affected,
+            readings: HashMap::new(),
+            restarted: BTreeSet::new(),
+            edges: BTreeMap::new(),
+            has_changed: false,
+        }
     }
 
     /// The services and proxies of the mesh.
@@ -187,9 +275,13 @@ impl Comparison {
         &self.affected
     }
 
-    /// Whether a proxy's calls count. They do if it was read twice before the change, and its Envoy was not replaced.
+    /// Whether a proxy's calls count. They do if it was read twice before the change, and its Envoy
+    /// was not replaced.
     pub fn compares(&self, client: usize) -> bool {
-        self.readings.get(&client).is_some_and(|reading| !reading.is_first) && !self.restarted.contains(&client)
+        self.readings
+            .get(&client)
+            .is_some_and(|reading| !reading.is_first)
+            && !self.restarted.contains(&client)
     }
 
     /// Adds a reading of a proxy. Its first one only says where its counters stand.
@@ -200,11 +292,22 @@ impl Comparison {
         }
         let (directory, mut totals) = (&self.directory, BTreeMap::<Edge, CallCounts>::new());
         for (name, cluster) in &stats.clusters {
-            let Some((destination, target)) = directory.destinations(name).first().and_then(|to| Some((to, directory.target(to)?))) else { continue };
+            let Some((destination, target)) = directory
+                .destinations(name)
+                .first()
+                .and_then(|to| Some((to, directory.target(to)?)))
+            else {
+                continue;
+            };
             if self.affected.covers(directory, client, destination, target) {
-                let edge = (directory.proxies[client].node, target.node, self.affected.denial(directory, client, destination, target));
+                let edge = (
+                    directory.proxies[client].node,
+                    target.node,
+                    self.affected.denial(directory, client, destination, target),
+                );
                 add(totals.entry(edge).or_default(), counts(cluster));
-                self.edges.entry(edge).or_default().may_be_rerouted |= self.affected.changes_outbound(client, destination);
+                self.edges.entry(edge).or_default().may_be_rerouted |=
+                    self.affected.changes_outbound(client, destination);
             }
         }
         if let Some(last) = self.readings.get(&client) {
@@ -213,11 +316,22 @@ impl Comparison {
             }
             for (edge, total) in totals.iter().filter(|_| !self.restarted.contains(&client)) {
                 let new = between(last.totals.get(edge).copied().unwrap_or_default(), *total);
-                add(&mut self.edges.entry(*edge).or_default().after, new.unwrap_or_default());
+                add(
+                    &mut self.edges.entry(*edge).or_default().after,
+                    new.unwrap_or_default(),
+                );
             }
         }
         let is_first = !self.readings.contains_key(&client);
-        self.readings.insert(client, Reading { epoch: stats.epoch, uptime_seconds: stats.uptime_seconds, totals, is_first });
+        self.readings.insert(
+            client,
+            Reading {
+                epoch: stats.epoch,
+                uptime_seconds: stats.uptime_seconds,
+                totals,
+                is_first,
+            },
+        );
     }
 
     /// Takes all readings so far as the time before the change.
@@ -226,23 +340,29 @@ impl Comparison {
         for (edge, total) in self.readings.values().flat_map(|reading| &reading.totals) {
             add(&mut self.edges.entry(*edge).or_default().lifetime, *total);
         }
-        self.edges.values_mut().for_each(|periods| periods.before = std::mem::take(&mut periods.after));
+        self.edges
+            .values_mut()
+            .for_each(|periods| periods.before = std::mem::take(&mut periods.after));
     }
 
     /// Forgets the calls since the change, because some of them still met the old configuration.
     pub fn mark_acknowledged(&mut self) {
-        self.edges.values_mut().for_each(|periods| periods.after = CallCounts::default());
+        self.edges
+            .values_mut()
+            .for_each(|periods| periods.after = CallCounts::default());
     }
 
     /// The affected calls that were ever made.
     pub fn calls<'a>(&'a self, mesh: &'a str) -> impl Iterator<Item = WatchedCall> + 'a {
-        self.edges.iter().map(move |((from, to, predicted), periods)| WatchedCall {
-            mesh: mesh.to_owned(),
-            client: self.directory.nodes[*from].name.clone(),
-            service: self.directory.nodes[*to].name.clone(),
-            before: periods.before,
-            after: periods.after,
-            verdict: periods.verdict(*predicted),
-        })
+        self.edges
+            .iter()
+            .map(move |((from, to, predicted), periods)| WatchedCall {
+                mesh: mesh.to_owned(),
+                client: self.directory.nodes[*from].name.clone(),
+                service: self.directory.nodes[*to].name.clone(),
+                before: periods.before,
+                after: periods.after,
+                verdict: periods.verdict(*predicted),
+            })
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the service that a cluster leads to, by the cluster's name in Envoy's statistics.
 //!
-//! Those names cannot be parsed, because Envoy gets them with `_` in place of `.` and `:`. So the name of each known service is computed and
-//! looked up.
+//! Those names cannot be parsed, because Envoy gets them with `_` in place of `.` and `:`. So the
+//! name of each known service is computed and looked up.
 
 use ikada_model::{Kri, Resource};
 use std::collections::HashMap;
@@ -38,17 +38,31 @@ pub struct Destinations {
 
 /// A name as it appears in statistics.
 pub fn stat_name(name: &str) -> String {
-    name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect()
+    name.chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() || c == '-' {
+                c
+            } else {
+                '_'
+            }
+        })
+        .collect()
 }
 
 /// The cluster of a subset or of a gateway ends in a hash of tags.
 fn without_hash(name: &str) -> Option<&str> {
-    name.rsplit_once('-').filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|b| b.is_ascii_hexdigit())).map(|(name, _)| name)
+    name.rsplit_once('-')
+        .filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+        .map(|(name, _)| name)
 }
 
 impl Destinations {
-    /// Takes `kuma.io/service` values, and MeshServices, MeshMultiZoneServices and MeshExternalServices.
-    pub fn new<'s, 'r>(services: impl IntoIterator<Item = &'s str>, resources: impl IntoIterator<Item = &'r Resource>) -> Destinations {
+    /// Takes `kuma.io/service` values, and MeshServices, MeshMultiZoneServices and
+    /// MeshExternalServices.
+    pub fn new<'s, 'r>(
+        services: impl IntoIterator<Item = &'s str>,
+        resources: impl IntoIterator<Item = &'r Resource>,
+    ) -> Destinations {
         let mut all = Destinations::default();
         for service in services {
             all.add(service, Destination::Service(service.to_owned()));
@@ -56,8 +70,18 @@ impl Destinations {
         for resource in resources {
             let kri = Kri::of(resource);
             for (port, section) in ikada_policy::resource::ports(resource) {
-                let destination = Destination::Resource { kri: kri.clone(), port };
-                let legacy = format!("{}_{}_{}_{}_{}_{port}", kri.mesh, kri.name, kri.namespace, kri.zone, kri.kind.descriptor().short);
+                let destination = Destination::Resource {
+                    kri: kri.clone(),
+                    port,
+                };
+                let legacy = format!(
+                    "{}_{}_{}_{}_{}_{port}",
+                    kri.mesh,
+                    kri.name,
+                    kri.namespace,
+                    kri.zone,
+                    kri.kind.descriptor().short
+                );
                 all.add(&legacy, destination.clone());
                 all.add(&kri.clone().with_section(section).to_string(), destination);
             }
@@ -72,10 +96,15 @@ impl Destinations {
         }
     }
 
-    /// What a cluster leads to. Services such as `a.b` and `a_b` share their statistics, so there can be several. There is none for the
-    /// clusters of inbounds, of passthrough and of the proxy itself.
+    /// What a cluster leads to. Services such as `a.b` and `a_b` share their statistics, so there
+    /// can be several. There is none for the clusters of inbounds, of passthrough and of the proxy
+    /// itself.
     pub fn of_cluster(&self, name: &str) -> &[Destination] {
         let name = stat_name(name);
-        self.by_name.get(&name).or_else(|| self.by_name.get(without_hash(&name)?)).map(Vec::as_slice).unwrap_or_default()
+        self.by_name
+            .get(&name)
+            .or_else(|| self.by_name.get(without_hash(&name)?))
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 }

@@ -29,7 +29,8 @@ pub struct Graph {
     pub nodes: Vec<MapNode>,
     /// The edges without their verdicts, each with some of the routes that it stands for.
     pub edges: Vec<(MapEdge, Vec<Route>)>,
-    /// The number of edges beyond the limit. Declared edges are left out first, then the least busy.
+    /// The number of edges beyond the limit. Declared edges are left out first, then the least
+    /// busy.
     pub omitted_edges: usize,
 }
 
@@ -44,9 +45,14 @@ struct Calls {
 impl Calls {
     fn add_route(&mut self, directory: &Directory, client: usize, destination: &Destination) {
         let variant = |index: usize| directory.proxies[index].variant;
-        let is_known = self.routes.iter().any(|route| route.destination == *destination && variant(route.client) == variant(client));
+        let is_known = self.routes.iter().any(|route| {
+            route.destination == *destination && variant(route.client) == variant(client)
+        });
         if !is_known && self.routes.len() < MAX_ROUTES {
-            self.routes.push(Route { client, destination: destination.clone() });
+            self.routes.push(Route {
+                client,
+                destination: destination.clone(),
+            });
         }
     }
 
@@ -61,25 +67,49 @@ impl Calls {
 
 fn is_passthrough(cluster: &str) -> bool {
     let name = stat_name(cluster);
-    ["outbound_passthrough_", "self_transparentproxy_passthrough_outbound_", "meshpassthrough_"].iter().any(|prefix| name.starts_with(prefix))
+    [
+        "outbound_passthrough_",
+        "self_transparentproxy_passthrough_outbound_",
+        "meshpassthrough_",
+    ]
+    .iter()
+    .any(|prefix| name.starts_with(prefix))
 }
 
-/// The position of the inbound for each cluster through which a proxy reaches its application, in both styles of names.
+/// The position of the inbound for each cluster through which a proxy reaches its application, in
+/// both styles of names.
 pub(crate) fn inbound_clusters(proxy: &Proxy) -> BTreeMap<String, usize> {
-    let named = inbounds(&proxy.resource).iter().enumerate().flat_map(|(position, inbound)| {
-        [format!("localhost_{}", inbound.workload_port()), stat_name(&format!("self_inbound_dp_{}", inbound.section()))].map(|name| (name, position))
-    });
+    let named = inbounds(&proxy.resource)
+        .iter()
+        .enumerate()
+        .flat_map(|(position, inbound)| {
+            [
+                format!("localhost_{}", inbound.workload_port()),
+                stat_name(&format!("self_inbound_dp_{}", inbound.section())),
+            ]
+            .map(|name| (name, position))
+        });
     named.collect()
 }
 
 fn nodes_of(proxy: &Proxy) -> BTreeSet<usize> {
-    proxy.inbound_nodes.iter().copied().chain([proxy.node]).collect()
+    proxy
+        .inbound_nodes
+        .iter()
+        .copied()
+        .chain([proxy.node])
+        .collect()
 }
 
 impl Graph {
-    /// `is_online` and `meters` have one entry for each proxy of the directory. The proxies of a service that have rates stand for all its
-    /// connected proxies.
-    pub fn new(directory: &Directory, is_online: &[bool], meters: &[Option<&Meter>], max_edges: usize) -> Graph {
+    /// `is_online` and `meters` have one entry for each proxy of the directory. The proxies of a
+    /// service that have rates stand for all its connected proxies.
+    pub fn new(
+        directory: &Directory,
+        is_online: &[bool],
+        meters: &[Option<&Meter>],
+        max_edges: usize,
+    ) -> Graph {
         let mut nodes = directory.nodes.clone();
         let (mut online, mut measured) = (vec![0.0_f64; nodes.len()], vec![0.0_f64; nodes.len()]);
         for (index, proxy) in directory.proxies.iter().enumerate() {
@@ -90,22 +120,35 @@ impl Graph {
                 counts.read += usize::from(meters[index].is_some());
             }
             online[proxy.node] += f64::from(u8::from(is_online[index]));
-            measured[proxy.node] += f64::from(u8::from(meters[index].is_some_and(Meter::has_rates)));
+            measured[proxy.node] +=
+                f64::from(u8::from(meters[index].is_some_and(Meter::has_rates)));
         }
         let mut sums: Vec<Sum> = nodes.iter().map(|_| Sum::default()).collect();
         let mut all: BTreeMap<(usize, usize), Calls> = BTreeMap::new();
         for (index, proxy) in directory.proxies.iter().enumerate() {
             let Some(meter) = meters[index] else { continue };
-            let (scale, inbounds) = ((online[proxy.node] / measured[proxy.node].max(1.0)).max(1.0), inbound_clusters(proxy));
-            nodes_of(proxy).into_iter().filter(|_| meter.has_rates()).for_each(|node| sums[node].mark_measured());
+            let (scale, inbounds) = (
+                (online[proxy.node] / measured[proxy.node].max(1.0)).max(1.0),
+                inbound_clusters(proxy),
+            );
+            nodes_of(proxy)
+                .into_iter()
+                .filter(|_| meter.has_rates())
+                .for_each(|node| sums[node].mark_measured());
             for (cluster, _) in meter.clusters() {
                 if let Some(position) = inbounds.get(&stat_name(cluster)) {
                     sums[proxy.inbound_nodes[*position]].add(meter, cluster, scale);
                     continue;
                 }
                 let destination = directory.destinations.of_cluster(cluster).first();
-                let called = destination.and_then(|destination| directory.target(destination)).map(|target| target.node);
-                let Some(to) = called.or_else(|| is_passthrough(cluster).then_some(directory.passthrough)) else { continue };
+                let called = destination
+                    .and_then(|destination| directory.target(destination))
+                    .map(|target| target.node);
+                let Some(to) =
+                    called.or_else(|| is_passthrough(cluster).then_some(directory.passthrough))
+                else {
+                    continue;
+                };
                 let calls = all.entry((proxy.node, to)).or_default();
                 calls.is_observed = true;
                 calls.sum.add(meter, cluster, scale);
@@ -121,11 +164,14 @@ impl Graph {
                 }
             }
         }
-        // A thousand services that all list each other declare a million edges, so those beyond the limit are only counted.
+        // A thousand services that all list each other declare a million edges, so those beyond the
+        // limit are only counted.
         let mut unbuilt = BTreeSet::new();
         for (index, proxy) in directory.proxies.iter().enumerate() {
             for destination in &proxy.declared {
-                let Some(target) = directory.target(destination) else { continue };
+                let Some(target) = directory.target(destination) else {
+                    continue;
+                };
                 let pair = (proxy.node, target.node);
                 if all.len() >= max_edges && !all.contains_key(&pair) {
                     unbuilt.insert(pair);
@@ -138,11 +184,21 @@ impl Graph {
                 }
             }
         }
-        nodes.iter_mut().zip(&sums).for_each(|(node, sum)| node.traffic = sum.traffic());
+        nodes
+            .iter_mut()
+            .zip(&sums)
+            .for_each(|(node, sum)| node.traffic = sum.traffic());
         let edge = |((from, to), calls): ((usize, usize), Calls)| {
             let (from, to) = (nodes[from].id.clone(), nodes[to].id.clone());
             (
-                MapEdge { from, to, state: calls.state(), declared: calls.is_declared, traffic: calls.sum.traffic(), ..MapEdge::default() },
+                MapEdge {
+                    from,
+                    to,
+                    state: calls.state(),
+                    declared: calls.is_declared,
+                    traffic: calls.sum.traffic(),
+                    ..MapEdge::default()
+                },
                 calls.routes,
             )
         };
@@ -150,10 +206,18 @@ impl Graph {
         let omitted_edges = edges.len().saturating_sub(max_edges) + unbuilt.len();
         if edges.len() > max_edges {
             // The bits of numbers that are not negative have the order of the numbers.
-            let rate = |edge: &MapEdge| edge.traffic.as_ref().map_or(0.0, |t| t.http.as_ref().map_or(t.connections, |http| http.requests));
+            let rate = |edge: &MapEdge| {
+                edge.traffic.as_ref().map_or(0.0, |t| {
+                    t.http.as_ref().map_or(t.connections, |http| http.requests)
+                })
+            };
             edges.sort_by_key(|(edge, _)| (edge.state, Reverse(rate(edge).to_bits())));
             edges.truncate(max_edges);
         }
-        Graph { nodes, edges, omitted_edges }
+        Graph {
+            nodes,
+            edges,
+            omitted_edges,
+        }
     }
 }

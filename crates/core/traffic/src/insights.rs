@@ -1,4 +1,5 @@
-//! The health of proxies, and the counts of a mesh's `kuma.io/service` services. The API shows them, and a global stores them for its zones.
+//! The health of proxies, and the counts of a mesh's `kuma.io/service` services. The API shows
+//! them, and a global stores them for its zones.
 
 use ikada_api_types::insights::{ProxyCounts, ServiceInsight};
 use ikada_model::{
@@ -26,8 +27,11 @@ pub enum State {
 pub fn state_of(dp: &Dataplane, insight: Option<&DataplaneInsight>) -> State {
     let online = insight.is_some_and(DataplaneInsight::is_online);
     let (inbounds, listeners) = (&dp.networking.inbound, &dp.networking.listeners);
-    let ready =
-        inbounds.iter().filter(|i| i.is_healthy()).count() + listeners.iter().filter(|l| l.state == ikada_model::dataplane::State::Ready).count();
+    let ready = inbounds.iter().filter(|i| i.is_healthy()).count()
+        + listeners
+            .iter()
+            .filter(|l| l.state == ikada_model::dataplane::State::Ready)
+            .count();
     match (online, dp.is_gateway()) {
         (false, _) => State::Offline,
         (true, true) => State::Online,
@@ -62,22 +66,54 @@ pub const TYPES: [&str; 4] = [INTERNAL, EXTERNAL, "gateway_delegated", "gateway_
 impl Service {
     /// An internal service that no proxy offers.
     pub fn unserved() -> Self {
-        Service { kind: INTERNAL, ..Service::default() }
+        Service {
+            kind: INTERNAL,
+            ..Service::default()
+        }
     }
 
     fn of_stored(v: &Value) -> Self {
-        let count = |field: &str| v.pointer(&format!("/dataplanes/{field}")).and_then(Value::as_u64).unwrap_or(0);
-        let kind = v.get("serviceType").and_then(Value::as_str).unwrap_or(INTERNAL);
-        let texts = |field: &str| v.get(field).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
-        let issued = v.get("issuedBackends").and_then(Value::as_object).into_iter().flatten();
+        let count = |field: &str| {
+            v.pointer(&format!("/dataplanes/{field}"))
+                .and_then(Value::as_u64)
+                .unwrap_or(0)
+        };
+        let kind = v
+            .get("serviceType")
+            .and_then(Value::as_str)
+            .unwrap_or(INTERNAL);
+        let texts = |field: &str| {
+            v.get(field)
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+        };
+        let issued = v
+            .get("issuedBackends")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten();
         Service {
             online: count("online"),
             offline: count("offline"),
-            status: Some(v.get("status").and_then(Value::as_str).unwrap_or("none").to_owned()),
+            status: Some(
+                v.get("status")
+                    .and_then(Value::as_str)
+                    .unwrap_or("none")
+                    .to_owned(),
+            ),
             kind: TYPES.into_iter().find(|t| *t == kind).unwrap_or(INTERNAL),
             zones: texts("zones").collect(),
-            issued: issued.filter_map(|(k, n)| Some((k.clone(), n.as_u64()?))).collect(),
-            address: v.get("addressPort").and_then(Value::as_str).unwrap_or_default().to_owned(),
+            issued: issued
+                .filter_map(|(k, n)| Some((k.clone(), n.as_u64()?)))
+                .collect(),
+            address: v
+                .get("addressPort")
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .to_owned(),
         }
     }
 
@@ -93,7 +129,12 @@ impl Service {
     }
 
     /// The insight that the API shows. An internal service answers below `domain` at `port`.
-    pub fn insight(&self, mesh: &Resource, name: &str, (domain, port): (&str, u32)) -> ServiceInsight {
+    pub fn insight(
+        &self,
+        mesh: &Resource,
+        name: &str,
+        (domain, port): (&str, u32),
+    ) -> ServiceInsight {
         ServiceInsight {
             r#type: Kind::ServiceInsight.name().to_owned(),
             mesh: mesh.name().to_owned(),
@@ -105,10 +146,23 @@ impl Service {
                 EXTERNAL => self.address.clone(),
                 _ => String::new(),
             },
-            dataplanes: ProxyCounts { total: self.online + self.offline, online: self.online, offline: self.offline, partially_degraded: 0 },
+            dataplanes: ProxyCounts {
+                total: self.online + self.offline,
+                online: self.online,
+                offline: self.offline,
+                partially_degraded: 0,
+            },
             issued_backends: self.issued.clone(),
-            service_type: if self.kind == INTERNAL { String::new() } else { self.kind.to_owned() },
-            status: if self.status() == "none" { String::new() } else { self.status().to_owned() },
+            service_type: if self.kind == INTERNAL {
+                String::new()
+            } else {
+                self.kind.to_owned()
+            },
+            status: if self.status() == "none" {
+                String::new()
+            } else {
+                self.status().to_owned()
+            },
             zones: self.zones.iter().cloned().collect(),
         }
     }
@@ -116,68 +170,127 @@ impl Service {
 
 /// Whether the mesh has only MeshServices.
 pub fn is_exclusive(mesh: &Resource) -> bool {
-    mesh.view::<Mesh>().is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive)
+    mesh.view::<Mesh>()
+        .is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive)
 }
 
-/// The services of a mesh that are known by tags. Where MeshServices have taken their place, delegated gateways are left: they have none.
+/// The services of a mesh that are known by tags. Where MeshServices have taken their place,
+/// delegated gateways are left: they have none.
 fn count_services(world: &World, mesh: &Resource) -> BTreeMap<String, Service> {
     let exclusive = is_exclusive(mesh);
-    let counts = |dp: &&Dataplane| !exclusive || dp.networking.gateway.as_ref().is_some_and(|g| g.kind == GatewayType::Delegated);
+    let counts = |dp: &&Dataplane| {
+        !exclusive
+            || dp
+                .networking
+                .gateway
+                .as_ref()
+                .is_some_and(|g| g.kind == GatewayType::Delegated)
+    };
     let mut all: BTreeMap<String, Service> = BTreeMap::new();
     for r in world.list_in(Kind::Dataplane, mesh.name()) {
-        let Some(dp) = r.view::<Dataplane>().filter(counts) else { continue };
-        let insight = world.find(Kind::DataplaneInsight, mesh.name(), r.name()).and_then(|i| i.view::<DataplaneInsight>());
+        let Some(dp) = r.view::<Dataplane>().filter(counts) else {
+            continue;
+        };
+        let insight = world
+            .find(Kind::DataplaneInsight, mesh.name(), r.name())
+            .and_then(|i| i.view::<DataplaneInsight>());
         let online = insight.is_some_and(DataplaneInsight::is_online);
         let gateway = dp.networking.gateway.as_ref();
         // As in Kuma, each inbound counts: a Dataplane with two ports of a service counts twice.
-        let inbounds = dp.networking.inbound.iter().map(|i| (&i.tags, i.is_healthy()));
+        let inbounds = dp
+            .networking
+            .inbound
+            .iter()
+            .map(|i| (&i.tags, i.is_healthy()));
         for (tags, is_healthy) in inbounds.chain(gateway.map(|g| (&g.tags, true))) {
-            let Some(service) = tags.get(TAG_SERVICE).filter(|service| !service.is_empty()) else { continue };
+            let Some(service) = tags.get(TAG_SERVICE).filter(|service| !service.is_empty()) else {
+                continue;
+            };
             let s = all.entry(service.clone()).or_default();
-            *if online && is_healthy { &mut s.online } else { &mut s.offline } += 1;
+            *if online && is_healthy {
+                &mut s.online
+            } else {
+                &mut s.offline
+            } += 1;
             s.kind = match gateway.map(|g| g.kind) {
                 None => INTERNAL,
                 Some(GatewayType::Delegated) => "gateway_delegated",
                 Some(GatewayType::Builtin) => "gateway_builtin",
             };
             s.zones.extend(tags.get(ZONE).cloned());
-            if let Some(backend) = insight.and_then(|i| i.mtls.as_ref()).map(|m| &*m.issued_backend).filter(|b| !b.is_empty()) {
+            if let Some(backend) = insight
+                .and_then(|i| i.mtls.as_ref())
+                .map(|m| &*m.issued_backend)
+                .filter(|b| !b.is_empty())
+            {
                 *s.issued.entry(backend.to_owned()).or_default() += 1;
             }
         }
     }
-    for r in world.list_in(Kind::ExternalService, mesh.name()).filter(|_| !exclusive) {
+    for r in world
+        .list_in(Kind::ExternalService, mesh.name())
+        .filter(|_| !exclusive)
+    {
         let spec = r.spec.value();
-        let tag = |name: &str| spec.get("tags").and_then(|t| t.get(name)).and_then(Value::as_str);
-        let Some(service) = tag(TAG_SERVICE) else { continue };
+        let tag = |name: &str| {
+            spec.get("tags")
+                .and_then(|t| t.get(name))
+                .and_then(Value::as_str)
+        };
+        let Some(service) = tag(TAG_SERVICE) else {
+            continue;
+        };
         let s = all.entry(service.to_owned()).or_default();
         s.kind = EXTERNAL;
         // Nobody looks whether it is there.
         s.status = Some("not_available".to_owned());
-        s.address = spec.pointer("/networking/address").and_then(Value::as_str).unwrap_or_default().to_owned();
+        s.address = spec
+            .pointer("/networking/address")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned();
         s.zones.extend(tag(ZONE).map(str::to_owned));
     }
     all
 }
 
-/// The spec of the ServiceInsight of a mesh, as a global sends it to its zones; `None` without services.
+/// The spec of the ServiceInsight of a mesh, as a global sends it to its zones; `None` without
+/// services.
 pub fn service_insight(world: &World, mesh: &Resource) -> Option<Value> {
     let stored = |s: &Service| {
-        json!({"status": s.status(), "dataplanes": {"online": s.online, "offline": s.offline}, "issuedBackends": s.issued,
-            "serviceType": s.kind, "addressPort": s.address, "zones": s.zones})
+        json!({
+            "status": s.status(),
+            "dataplanes": {"online": s.online, "offline": s.offline},
+            "issuedBackends": s.issued,
+            "serviceType": s.kind,
+            "addressPort": s.address,
+            "zones": s.zones,
+        })
     };
     let all = Some(count_services(world, mesh)).filter(|all| !all.is_empty())?;
-    Some(json!({"services": all.iter().map(|(name, service)| (name, stored(service))).collect::<Value>()}))
+    Some(json!({
+        "services": all.iter().map(
+            |(name, service)| (name, stored(service))
+        ).collect::<Value>(),
+    }))
 }
 
-/// The services that are counted here. A mesh without proxies has those of its stored ServiceInsights.
+/// The services that are counted here. A mesh without proxies has those of its stored
+/// ServiceInsights.
 pub fn services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Service>> {
     let all = count_services(world, mesh);
     if !all.is_empty() {
         return Some(all);
     }
-    let mut stored = world.list_in(Kind::ServiceInsight, mesh.name()).filter(|_| !is_exclusive(mesh)).peekable();
+    let mut stored = world
+        .list_in(Kind::ServiceInsight, mesh.name())
+        .filter(|_| !is_exclusive(mesh))
+        .peekable();
     stored.peek()?;
     let each = stored.filter_map(|r| r.spec.value().get("services")?.as_object());
-    Some(each.flatten().map(|(name, v)| (name.clone(), Service::of_stored(v))).collect())
+    Some(
+        each.flatten()
+            .map(|(name, v)| (name.clone(), Service::of_stored(v)))
+            .collect(),
+    )
 }

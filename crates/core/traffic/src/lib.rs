@@ -1,9 +1,11 @@
-//! Works out who calls which service, from Envoy's statistics. It only computes: `ikada-api` fetches the statistics.
+//! Works out who calls which service, from Envoy's statistics. It only computes: `ikada-api`
+//! fetches the statistics.
 //!
-//! [`ProxyStats`] is one reading of one proxy, and a [`Meter`] turns a proxy's readings into rates. [`Destinations`] says which service a
-//! cluster leads to. A [`Directory`] has the services of a mesh, and [`Graph`] adds the calls between them. [`insights`]
-//! counts their instances. [`Observed`] has all calls since the Envoys started, from which [`permissions`] are written, and a
-//! [`Comparison`] says whether a change has made calls fail.
+//! [`ProxyStats`] is one reading of one proxy, and a [`Meter`] turns a proxy's readings into rates.
+//! [`Destinations`] says which service a cluster leads to. A [`Directory`] has the services of a
+//! mesh, and [`Graph`] adds the calls between them. [`insights`] counts their instances.
+//! [`Observed`] has all calls since the Envoys started, from which [`permissions`] are written, and
+//! a [`Comparison`] says whether a change has made calls fail.
 
 mod comparison;
 mod destinations;

@@ -11,9 +11,11 @@ use std::{
     time::Instant,
 };
 
-/// Rates are averages over the latest intervals that fit into this time, or over the last one if it is longer.
+/// Rates are averages over the latest intervals that fit into this time, or over the last one if it
+/// is longer.
 const WINDOW_SECONDS: f64 = 17.0;
-/// After a hot restart, Envoy adds its parent's counters at its next flush. Intervals that begin sooner than this would show that as traffic.
+/// After a hot restart, Envoy adds its parent's counters at its next flush. Intervals that begin
+/// sooner than this would show that as traffic.
 const HOT_RESTART_SECONDS: f64 = 10.0;
 
 /// What happened between two readings.
@@ -27,7 +29,8 @@ struct Interval {
 pub struct Meter {
     last: ProxyStats,
     read_at: Instant,
-    /// The last reading lacks some clusters, so one that is missing there may have been called before.
+    /// The last reading lacks some clusters, so one that is missing there may have been called
+    /// before.
     is_truncated: bool,
     hot_restart_at: Option<Instant>,
     intervals: VecDeque<Interval>,
@@ -48,7 +51,13 @@ impl Meter {
     /// Starts with a first reading. Only the `max_clusters` most called clusters are kept.
     pub fn new(mut stats: ProxyStats, read_at: Instant, max_clusters: usize) -> Meter {
         let is_truncated = truncate(&mut stats, max_clusters);
-        Meter { last: stats, read_at, is_truncated, hot_restart_at: None, intervals: VecDeque::new() }
+        Meter {
+            last: stats,
+            read_at,
+            is_truncated,
+            hot_restart_at: None,
+            intervals: VecDeque::new(),
+        }
     }
 
     /// Adds a later reading.
@@ -57,13 +66,22 @@ impl Meter {
         if stats.epoch > self.last.epoch {
             self.hot_restart_at = Some(read_at);
         }
-        let is_settled = self.hot_restart_at.is_none_or(|at| self.read_at.saturating_duration_since(at).as_secs_f64() >= HOT_RESTART_SECONDS);
-        let seconds = read_at.saturating_duration_since(self.read_at).as_secs_f64();
+        let is_settled = self.hot_restart_at.is_none_or(|at| {
+            self.read_at.saturating_duration_since(at).as_secs_f64() >= HOT_RESTART_SECONDS
+        });
+        let seconds = read_at
+            .saturating_duration_since(self.read_at)
+            .as_secs_f64();
         if is_settled && seconds > 0.0 {
             let has_restarted = stats.uptime_seconds < self.last.uptime_seconds;
             let changes = stats.clusters.iter().filter_map(|(name, now)| {
-                let change = if has_restarted { now.counters } else { self.change(name, &now.counters)? };
-                (change != Counters::default() || now.latency.is_some()).then(|| (name.clone(), (change, now.latency)))
+                let change = if has_restarted {
+                    now.counters
+                } else {
+                    self.change(name, &now.counters)?
+                };
+                (change != Counters::default() || now.latency.is_some())
+                    .then(|| (name.clone(), (change, now.latency)))
             });
             let clusters = changes.collect();
             self.intervals.push_back(Interval { seconds, clusters });
@@ -77,7 +95,10 @@ impl Meter {
     /// A counter that has fallen was reset, and has counted from zero since.
     fn change(&self, cluster: &str, now: &Counters) -> Option<Counters> {
         match self.last.clusters.get(cluster) {
-            Some(before) => Some(now.combine(&before.counters, u64::checked_sub).unwrap_or(*now)),
+            Some(before) => Some(
+                now.combine(&before.counters, u64::checked_sub)
+                    .unwrap_or(*now),
+            ),
             None => (!self.is_truncated).then_some(*now),
         }
     }
@@ -136,24 +157,43 @@ impl Sum {
 
     /// Adds one cluster of a proxy that stands for `scale` proxies.
     pub(crate) fn add(&mut self, meter: &Meter, cluster: &str, scale: f64) {
-        let Some(stats) = meter.last.clusters.get(cluster).filter(|_| meter.has_rates()) else { return };
+        let Some(stats) = meter
+            .last
+            .clusters
+            .get(cluster)
+            .filter(|_| meter.has_rates())
+        else {
+            return;
+        };
         self.is_measured = true;
         self.is_http |= stats.is_http;
         self.open_connections += stats.open_connections as f64 * scale;
         let per_second = scale / meter.seconds();
         let rate = |count: u64| count as f64 * per_second;
-        for (change, latency) in meter.intervals.iter().filter_map(|interval| interval.clusters.get(cluster)) {
+        for (change, latency) in meter
+            .intervals
+            .iter()
+            .filter_map(|interval| interval.clusters.get(cluster))
+        {
             self.requests += rate(change.requests);
             // Envoy counts its own answer to a failed gRPC call in both ways.
-            self.errors += rate(change.server_errors.max(change.grpc_errors).min(change.requests));
+            self.errors += rate(
+                change
+                    .server_errors
+                    .max(change.grpc_errors)
+                    .min(change.requests),
+            );
             self.client_errors += rate(change.client_errors);
             self.forbidden += rate(change.forbidden);
             self.connections += rate(change.connections.saturating_add(change.no_endpoint));
-            self.failed_connections += rate(change.failed_connections.saturating_add(change.no_endpoint));
+            self.failed_connections +=
+                rate(change.failed_connections.saturating_add(change.no_endpoint));
             self.sent_bytes += rate(change.sent_bytes);
             self.received_bytes += rate(change.received_bytes);
-            // The flush interval lags behind the counters, so its requests may have been counted in the reading before.
-            self.latencies.extend(latency.map(|quantiles| (rate(change.requests.max(1)), quantiles)));
+            // The flush interval lags behind the counters, so its requests may have been counted in
+            // the reading before.
+            self.latencies
+                .extend(latency.map(|quantiles| (rate(change.requests.max(1)), quantiles)));
         }
     }
 
@@ -165,7 +205,13 @@ impl Sum {
 
     pub(crate) fn traffic(&self) -> Option<Traffic> {
         let quantile = |percent| latency::combined(&self.latencies, percent).map(rounded);
-        let latency = || Some(Latency { p50: quantile(50.0)?, p95: quantile(95.0)?, p99: quantile(99.0)? });
+        let latency = || {
+            Some(Latency {
+                p50: quantile(50.0)?,
+                p95: quantile(95.0)?,
+                p99: quantile(99.0)?,
+            })
+        };
         self.is_measured.then(|| Traffic {
             http: self.is_http.then(|| HttpTraffic {
                 requests: rounded(self.requests),

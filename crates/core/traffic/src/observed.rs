@@ -11,13 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The calls of the proxies that were read. A proxy is named by its index in the directory.
 #[derive(Default)]
 pub struct Observed {
-    /// For each proxy that was asked, the seconds since its Envoy started, or why it could not be read.
+    /// For each proxy that was asked, the seconds since its Envoy started, or why it could not be
+    /// read.
     pub proxies: BTreeMap<usize, Result<u64, String>>,
     /// The clients of each destination, with the number of their calls.
     pub calls: BTreeMap<Destination, BTreeMap<usize, u64>>,
     /// The inbounds that have passed a call to their application, as a proxy and a position.
     pub served: BTreeSet<(usize, usize)>,
-    /// The proxies that have called an instance by its own address. Their statistics do not name its service.
+    /// The proxies that have called an instance by its own address. Their statistics do not name
+    /// its service.
     pub direct_clients: BTreeSet<usize>,
 }
 
@@ -38,13 +40,20 @@ impl Observed {
             if name.contains("direct_access") {
                 self.direct_clients.insert(proxy);
             }
-            // Services whose names differ only in punctuation share their statistics, so any of them may have been called.
+            // Services whose names differ only in punctuation share their statistics, so any of
+            // them may have been called.
             for destination in directory.destinations(name) {
-                let count = self.calls.entry(destination.clone()).or_default().entry(proxy).or_default();
+                let count = self
+                    .calls
+                    .entry(destination.clone())
+                    .or_default()
+                    .entry(proxy)
+                    .or_default();
                 *count = count.saturating_add(cluster.counters.calls());
             }
         }
-        self.proxies.insert(proxy, stats.map(|stats| stats.uptime_seconds));
+        self.proxies
+            .insert(proxy, stats.map(|stats| stats.uptime_seconds));
     }
 }
 

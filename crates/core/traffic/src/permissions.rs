@@ -1,4 +1,5 @@
-//! Writes MeshTrafficPermissions that allow single clients, and takes out of existing ones what allows every client.
+//! Writes MeshTrafficPermissions that allow single clients, and takes out of existing ones what
+//! allows every client.
 
 use crate::directory::{Directory, inbounds};
 use ikada_model::{
@@ -28,7 +29,8 @@ pub struct Selector {
 /// The selector of each inbound of a mesh.
 pub struct Selectors<'d> {
     directory: &'d Directory,
-    /// For a `kuma.io/service`, a label with that value which exactly its proxies have. These have no other inbound.
+    /// For a `kuma.io/service`, a label with that value which exactly its proxies have. These have
+    /// no other inbound.
     labels: BTreeMap<&'d str, &'static str>,
 }
 
@@ -38,22 +40,38 @@ impl<'d> Selectors<'d> {
         let mut tagged: BTreeMap<&str, BTreeSet<usize>> = BTreeMap::new();
         let mut labelled: BTreeMap<(&str, &str), BTreeSet<usize>> = BTreeMap::new();
         for (index, proxy) in directory.proxies.iter().enumerate() {
-            for service in inbounds(&proxy.resource).iter().filter_map(|inbound| inbound.service()) {
+            for service in inbounds(&proxy.resource)
+                .iter()
+                .filter_map(|inbound| inbound.service())
+            {
                 tagged.entry(service).or_default().insert(index);
             }
-            for pair in SERVICE_LABELS.into_iter().filter_map(|label| Some((label, proxy.resource.label(label)?))) {
+            for pair in SERVICE_LABELS
+                .into_iter()
+                .filter_map(|label| Some((label, proxy.resource.label(label)?)))
+            {
                 labelled.entry(pair).or_default().insert(index);
             }
         }
-        tagged.retain(|_, proxies| proxies.iter().all(|proxy| directory.proxies[*proxy].inbound_nodes.len() == 1));
+        tagged.retain(|_, proxies| {
+            proxies
+                .iter()
+                .all(|proxy| directory.proxies[*proxy].inbound_nodes.len() == 1)
+        });
         let exact = |(service, proxies): (&'d str, BTreeSet<usize>)| {
-            SERVICE_LABELS.into_iter().find(|label| labelled.get(&(*label, service)) == Some(&proxies)).map(|label| (service, label))
+            SERVICE_LABELS
+                .into_iter()
+                .find(|label| labelled.get(&(*label, service)) == Some(&proxies))
+                .map(|label| (service, label))
         };
-        Selectors { directory, labels: tagged.into_iter().filter_map(exact).collect() }
+        Selectors {
+            directory,
+            labels: tagged.into_iter().filter_map(exact).collect(),
+        }
     }
 
-    /// The selector of the inbound at this position of a proxy. It also selects later instances of the service, unless the proxy has neither
-    /// a service tag nor a workload.
+    /// The selector of the inbound at this position of a proxy. It also selects later instances of
+    /// the service, unless the proxy has neither a service tag nor a workload.
     pub fn of(&self, (proxy, position): (usize, usize)) -> Selector {
         let proxy = &*self.directory.proxies[proxy].resource;
         let inbound = &inbounds(proxy)[position];
@@ -62,10 +80,20 @@ impl<'d> Selectors<'d> {
                 Some(label) => json!({"kind": "Dataplane", "labels": {*label: service}}),
                 None => json!({"kind": "MeshSubset", "tags": {TAG_SERVICE: service}}),
             };
-            return Selector { name: service.to_owned(), target };
+            return Selector {
+                name: service.to_owned(),
+                target,
+            };
         }
-        let (label, value) = proxy.label(WORKLOAD).map_or((DISPLAY_NAME, proxy.display_name()), |workload| (WORKLOAD, workload));
-        let mut selector = Selector { name: value.to_owned(), target: json!({"kind": "Dataplane", "labels": {label: value}}) };
+        let (label, value) = proxy
+            .label(WORKLOAD)
+            .map_or((DISPLAY_NAME, proxy.display_name()), |workload| {
+                (WORKLOAD, workload)
+            });
+        let mut selector = Selector {
+            name: value.to_owned(),
+            target: json!({"kind": "Dataplane", "labels": {label: value}}),
+        };
         if !proxy.namespace().is_empty() {
             selector.name = format!("{value}-{}", proxy.namespace());
             selector.target["labels"][NAMESPACE] = proxy.namespace().into();
@@ -78,16 +106,34 @@ impl<'d> Selectors<'d> {
     }
 }
 
-/// Valid names for a policy, the most readable first. They depend only on the arguments, so that a later run finds the policy again.
+/// Valid names for a policy, the most readable first. They depend only on the arguments, so that a
+/// later run finds the policy again.
 pub fn names(wanted: &str, target: &Value) -> impl Iterator<Item = String> {
-    let plain: String = wanted.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
-    let (stem, text) = (plain[..plain.len().min(MAX_NAME - 9)].to_owned(), format!("{wanted}{target}"));
+    let plain: String = wanted
+        .chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() {
+                c.to_ascii_lowercase()
+            } else {
+                '-'
+            }
+        })
+        .collect();
+    let (stem, text) = (
+        plain[..plain.len().min(MAX_NAME - 9)].to_owned(),
+        format!("{wanted}{target}"),
+    );
     let hashed = (0_u32..).map(move |attempt| {
         // This is FNV-1a, because the standard library's hash may change between releases.
-        let hash = text.bytes().fold(0x811c_9dc5 ^ attempt, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        let hash = text.bytes().fold(0x811c_9dc5 ^ attempt, |hash, byte| {
+            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+        });
         format!("{stem}-{hash:08x}")
     });
-    (plain.len() <= MAX_NAME && !plain.ends_with('-')).then_some(plain).into_iter().chain(hashed)
+    (plain.len() <= MAX_NAME && !plain.ends_with('-'))
+        .then_some(plain)
+        .into_iter()
+        .chain(hashed)
 }
 
 /// Appends the items that a list lacks.
@@ -103,14 +149,31 @@ pub fn allow_by_rules(spec: &mut Value, clients: &BTreeSet<String>) {
     if !spec["rules"][0].is_object() {
         spec["rules"] = json!([{}]);
     }
-    extend(&mut spec["rules"][0]["default"]["allow"], clients.iter().map(|id| json!({"spiffeID": {"type": "Exact", "value": id}})));
+    extend(
+        &mut spec["rules"][0]["default"]["allow"],
+        clients
+            .iter()
+            .map(|id| json!({"spiffeID": {"type": "Exact", "value": id}})),
+    );
 }
 
-/// Makes a spec with `from` allow these SPIFFE IDs too. It can name only the services of the mesh's own CA.
+/// Makes a spec with `from` allow these SPIFFE IDs too. It can name only the services of the mesh's
+/// own CA.
 pub fn allow_by_from(spec: &mut Value, mesh: &str, clients: &BTreeSet<String>) {
     let prefix = format!("{SPIFFE}{mesh}/");
-    let item = |service: &str| json!({"targetRef": {"kind": "MeshSubset", "tags": {TAG_SERVICE: service}}, "default": {"action": "Allow"}});
-    extend(&mut spec["from"], clients.iter().filter_map(|id| id.strip_prefix(&prefix)).map(item));
+    let item = |service: &str| {
+        json!({
+            "targetRef": {"kind": "MeshSubset", "tags": {TAG_SERVICE: service}},
+            "default": {"action": "Allow"},
+        })
+    };
+    extend(
+        &mut spec["from"],
+        clients
+            .iter()
+            .filter_map(|id| id.strip_prefix(&prefix))
+            .map(item),
+    );
 }
 
 /// The scheme and trust domain of a SPIFFE ID, with the slash that follows them.
@@ -119,7 +182,10 @@ pub fn trust_domain(id: &str) -> Option<&str> {
 }
 
 fn is_any_tag(tags: &Value) -> bool {
-    tags.as_object().is_none_or(|tags| tags.iter().all(|(tag, value)| tag == TAG_SERVICE && value == "*"))
+    tags.as_object().is_none_or(|tags| {
+        tags.iter()
+            .all(|(tag, value)| tag == TAG_SERVICE && value == "*")
+    })
 }
 
 fn from_allows(item: &Value) -> bool {
@@ -128,16 +194,23 @@ fn from_allows(item: &Value) -> bool {
 
 /// Whether an item of `from` allows some clients, but not all.
 pub fn allows_some_by_from(spec: &Value) -> bool {
-    spec["from"].as_array().into_iter().flatten().any(|item| from_allows(item) && !is_any_client(&item["targetRef"]))
+    spec["from"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|item| from_allows(item) && !is_any_client(&item["targetRef"]))
 }
 
 fn is_any_client(target: &Value) -> bool {
     target["kind"] == "Mesh" || (target["kind"] == "MeshSubset" && is_any_tag(&target["tags"]))
 }
 
-/// Removes the items that `is_unwanted` selects from a list, and the list if that empties it. Returns whether there were any.
+/// Removes the items that `is_unwanted` selects from a list, and the list if that empties it.
+/// Returns whether there were any.
 fn remove(parent: &mut Value, field: &str, is_unwanted: impl Fn(&Value) -> bool) -> bool {
-    let Some(list) = parent.get_mut(field).and_then(Value::as_array_mut) else { return false };
+    let Some(list) = parent.get_mut(field).and_then(Value::as_array_mut) else {
+        return false;
+    };
     let before = list.len();
     list.retain(|item| !is_unwanted(item));
     let after = list.len();
@@ -158,25 +231,55 @@ pub enum Remainder {
     Spec(Value),
 }
 
-/// Takes out what allows every request of every client in one of the mesh's `trust_domains`. The clients of other trust domains have no
-/// proxy here that could be observed, so what allows them stays.
+/// Takes out what allows every request of every client in one of the mesh's `trust_domains`. The
+/// clients of other trust domains have no proxy here that could be observed, so what allows them
+/// stays.
 pub fn without_allow_all(permission: &Resource, trust_domains: &BTreeSet<String>) -> Remainder {
     let mut spec = permission.spec.parsed();
     let is_whole_domain = |item: &Value| {
-        let has_other_condition = item.as_object().is_some_and(|fields| fields.iter().any(|(name, value)| name != "spiffeID" && !value.is_null()));
-        let prefix = item["spiffeID"]["value"].as_str().filter(|prefix| !prefix.is_empty() && item["spiffeID"]["type"] == "Prefix");
-        !has_other_condition && prefix.is_some_and(|prefix| trust_domains.iter().any(|domain| domain.starts_with(prefix)))
+        let has_other_condition = item.as_object().is_some_and(|fields| {
+            fields
+                .iter()
+                .any(|(name, value)| name != "spiffeID" && !value.is_null())
+        });
+        let prefix = item["spiffeID"]["value"]
+            .as_str()
+            .filter(|prefix| !prefix.is_empty() && item["spiffeID"]["type"] == "Prefix");
+        !has_other_condition
+            && prefix.is_some_and(|prefix| {
+                trust_domains
+                    .iter()
+                    .any(|domain| domain.starts_with(prefix))
+            })
     };
     let mut has_changed = match permission.kind() {
-        Kind::TrafficPermission => remove(&mut spec, "sources", |source| is_any_tag(&source["match"])),
-        _ => remove(&mut spec, "from", |item| from_allows(item) && is_any_client(&item["targetRef"])),
+        Kind::TrafficPermission => {
+            remove(&mut spec, "sources", |source| is_any_tag(&source["match"]))
+        }
+        _ => remove(&mut spec, "from", |item| {
+            from_allows(item) && is_any_client(&item["targetRef"])
+        }),
     };
-    let rules = spec.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    let rules = spec
+        .get_mut("rules")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     for conf in rules.filter_map(|rule| rule.get_mut("default")) {
-        has_changed |= remove(conf, "allow", is_whole_domain) | remove(conf, "allowWithShadowDeny", is_whole_domain);
+        has_changed |= remove(conf, "allow", is_whole_domain)
+            | remove(conf, "allowWithShadowDeny", is_whole_domain);
     }
-    remove(&mut spec, "rules", |rule| ["allow", "allowWithShadowDeny", "deny"].iter().all(|list| rule["default"][list][0].is_null()));
-    match (has_changed, ["sources", "from", "rules"].iter().any(|list| !spec[list][0].is_null())) {
+    remove(&mut spec, "rules", |rule| {
+        ["allow", "allowWithShadowDeny", "deny"]
+            .iter()
+            .all(|list| rule["default"][list][0].is_null())
+    });
+    match (
+        has_changed,
+        ["sources", "from", "rules"]
+            .iter()
+            .any(|list| !spec[list][0].is_null()),
+    ) {
         (false, _) => Remainder::Unchanged,
         (true, false) => Remainder::Nothing,
         (true, true) => Remainder::Spec(spec),

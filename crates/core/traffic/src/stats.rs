@@ -3,7 +3,8 @@
 use crate::latency::Quantiles;
 use std::collections::BTreeMap;
 
-/// The value of Envoy's `filter` parameter that leaves what [`ProxyStats::parse`] reads, and what `ikadactl check` reads about rate limit services.
+/// The value of Envoy's `filter` parameter that leaves what [`ProxyStats::parse`] reads, and what
+/// `ikadactl check` reads about rate limit services.
 pub const FILTER: &str = concat!(
     r"^server\.(uptime|hot_restart_epoch|concurrency)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
     r"upstream_cx_(total|active|connect_fail|none_healthy|http[123]_total|[rt]x_bytes_total))$|",
@@ -43,8 +44,13 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Combines each counter with the same one of `other`. The result is `None` if any combination is.
-    pub(crate) fn combine(&self, other: &Counters, with: impl Fn(u64, u64) -> Option<u64>) -> Option<Counters> {
+    /// Combines each counter with the same one of `other`. The result is `None` if any combination
+    /// is.
+    pub(crate) fn combine(
+        &self,
+        other: &Counters,
+        with: impl Fn(u64, u64) -> Option<u64>,
+    ) -> Option<Counters> {
         Some(Counters {
             requests: with(self.requests, other.requests)?,
             server_errors: with(self.server_errors, other.server_errors)?,
@@ -62,7 +68,8 @@ impl Counters {
 
     /// The requests of an HTTP cluster, or else the connections, whether or not they succeeded.
     pub fn calls(&self) -> u64 {
-        self.requests.max(self.connections.saturating_add(self.no_endpoint))
+        self.requests
+            .max(self.connections.saturating_add(self.no_endpoint))
     }
 }
 
@@ -104,7 +111,9 @@ impl ProxyStats {
                 _ => stats.read_cluster(name, value).unwrap_or_default(),
             }
         }
-        stats.clusters.retain(|_, cluster| cluster.counters.calls() > 0 || cluster.open_connections > 0);
+        stats
+            .clusters
+            .retain(|_, cluster| cluster.counters.calls() > 0 || cluster.open_connections > 0);
         stats
     }
 
@@ -116,8 +125,11 @@ impl ProxyStats {
             return Some(());
         }
         let value = value.parse::<u64>().ok().filter(|value| *value > 0)?;
-        // The statuses are UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
-        if let ("2" | "4" | "12" | "13" | "14" | "15", Some(cluster)) = (stat, scope.strip_suffix(".grpc")) {
+        // The statuses are UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and
+        // DATA_LOSS.
+        if let ("2" | "4" | "12" | "13" | "14" | "15", Some(cluster)) =
+            (stat, scope.strip_suffix(".grpc"))
+        {
             let errors = &mut self.cluster(cluster)?.counters.grpc_errors;
             *errors = errors.saturating_add(value);
             return Some(());
@@ -138,18 +150,24 @@ impl ProxyStats {
             "upstream_cx_tx_bytes_total" => |c, n| c.counters.sent_bytes = n,
             "upstream_cx_rx_bytes_total" => |c, n| c.counters.received_bytes = n,
             "upstream_cx_active" => |c, n| c.open_connections = n,
-            "upstream_cx_http1_total" | "upstream_cx_http2_total" | "upstream_cx_http3_total" => |c, _| c.is_http = true,
+            "upstream_cx_http1_total" | "upstream_cx_http2_total" | "upstream_cx_http3_total" => {
+                |c, _| c.is_http = true
+            }
             _ => return None,
         };
         set(self.cluster(scope)?, value);
         Some(())
     }
 
-    /// The cluster of a scope. Envoy repeats a cluster's request counters in scopes below it, which are skipped.
+    /// The cluster of a scope. Envoy repeats a cluster's request counters in scopes below it, which
+    /// are skipped.
     fn cluster(&mut self, scope: &str) -> Option<&mut ClusterStats> {
-        let is_part = [".external", ".internal", ".retry", ".canary", ".grpc"].iter().any(|part| scope.ends_with(part))
+        let is_part = [".external", ".internal", ".retry", ".canary", ".grpc"]
+            .iter()
+            .any(|part| scope.ends_with(part))
             || [".zone.", ".grpc."].iter().any(|part| scope.contains(part));
         let has_room = self.clusters.len() < MAX_CLUSTERS || self.clusters.contains_key(scope);
-        (!is_part && has_room && scope.len() <= MAX_NAME_BYTES).then(|| self.clusters.entry(scope.to_owned()).or_default())
+        (!is_part && has_room && scope.len() <= MAX_NAME_BYTES)
+            .then(|| self.clusters.entry(scope.to_owned()).or_default())
     }
 }

@@ -34,8 +34,14 @@ static NO_LABELS: LazyLock<Labels> = LazyLock::new(Labels::new);
 
 impl<'a> Offer<'a> {
     fn of(resource: Option<&'a Arc<Resource>>) -> Offer<'a> {
-        let nothing = Offer { labels: &NO_LABELS, inbounds: Vec::new() };
-        let Some((resource, dataplane)) = resource.and_then(|r| Some((r, r.view::<Dataplane>()?))) else { return nothing };
+        let nothing = Offer {
+            labels: &NO_LABELS,
+            inbounds: Vec::new(),
+        };
+        let Some((resource, dataplane)) = resource.and_then(|r| Some((r, r.view::<Dataplane>()?)))
+        else {
+            return nothing;
+        };
         let networking = &dataplane.networking;
         let inbounds = networking.inbound.iter().map(|i| Inbound {
             name: &i.name,
@@ -44,21 +50,39 @@ impl<'a> Offer<'a> {
             tags: &i.tags,
             healthy: i.is_healthy(),
         });
-        Offer { labels: &resource.labels, inbounds: inbounds.collect() }
+        Offer {
+            labels: &resource.labels,
+            inbounds: inbounds.collect(),
+        }
     }
     /// What it offers of one service.
     fn of_service(&self, service: &str) -> Option<(&'a Labels, Vec<&Inbound<'a>>)> {
-        let of_it: Vec<_> = self.inbounds.iter().filter(|i| i.tags.get(ikada_model::labels::TAG_SERVICE).is_some_and(|s| s == service)).collect();
+        let of_it: Vec<_> = self
+            .inbounds
+            .iter()
+            .filter(|i| {
+                i.tags
+                    .get(ikada_model::labels::TAG_SERVICE)
+                    .is_some_and(|s| s == service)
+            })
+            .collect();
         (!of_it.is_empty()).then_some((self.labels, of_it))
     }
     fn services(&self) -> impl Iterator<Item = &'a str> {
-        self.inbounds.iter().filter_map(|i| i.tags.get(ikada_model::labels::TAG_SERVICE)).map(String::as_str)
+        self.inbounds
+            .iter()
+            .filter_map(|i| i.tags.get(ikada_model::labels::TAG_SERVICE))
+            .map(String::as_str)
     }
 }
 
 /// Where direct access finds the metrics of a Dataplane: its address, and a port of its own.
 fn scraped_at(resource: Option<&Arc<Resource>>) -> Option<(&str, Option<String>)> {
-    let port = resource?.spec.parsed().pointer("/metrics/conf/port").map(ToString::to_string);
+    let port = resource?
+        .spec
+        .parsed()
+        .pointer("/metrics/conf/port")
+        .map(ToString::to_string);
     Some((&resource?.view::<Dataplane>()?.networking.address, port))
 }
 
@@ -72,21 +96,34 @@ impl Planner {
         if differs {
             wake.slots.extend(self.slots.get(&id));
         }
-        let (before, after) = (Offer::of(change.before.as_ref()), Offer::of(change.after.as_ref()));
+        let (before, after) = (
+            Offer::of(change.before.as_ref()),
+            Offer::of(change.after.as_ref()),
+        );
         if before.inbounds.is_empty() && after.inbounds.is_empty() || before == after {
             if differs && scraped_at(change.before.as_ref()) != scraped_at(change.after.as_ref()) {
-                wake.add(self.index.of(&Fact::Read(key.mesh.clone(), Read::EveryDataplane)));
+                wake.add(
+                    self.index
+                        .of(&Fact::Read(key.mesh.clone(), Read::EveryDataplane)),
+                );
             }
             return;
         }
         let services: BTreeSet<&str> = before.services().chain(after.services()).collect();
-        let changed = services.into_iter().filter(|s| before.of_service(s) != after.of_service(s));
+        let changed = services
+            .into_iter()
+            .filter(|s| before.of_service(s) != after.of_service(s));
         self.reaching(wake, key, changed, [&before, &after]);
         self.using(wake, change);
     }
 
     /// Those whose address is one of these names.
-    pub(crate) fn addresses(&self, wake: &mut Wake<'_>, resource: &Arc<Resource>, names: &BTreeSet<String>) {
+    pub(crate) fn addresses(
+        &self,
+        wake: &mut Wake<'_>,
+        resource: &Arc<Resource>,
+        names: &BTreeSet<String>,
+    ) {
         let offer = Offer::of(Some(resource));
         if offer.inbounds.iter().any(|i| names.contains(i.address)) {
             self.reaching(wake, &resource.key, offer.services(), [&offer, &offer]);
@@ -95,16 +132,41 @@ impl Planner {
     }
 
     /// Adds those that reach the Dataplane, except the proxies that get batches.
-    fn reaching<'s>(&self, wake: &mut Wake<'_>, key: &Key, services: impl Iterator<Item = &'s str>, offers: [&Offer<'_>; 2]) {
+    fn reaching<'s>(
+        &self,
+        wake: &mut Wake<'_>,
+        key: &Key,
+        services: impl Iterator<Item = &'s str>,
+        offers: [&Offer<'_>; 2],
+    ) {
         let batched = self.index.of(&Fact::Batched(key.mesh.clone()));
-        let every = [Read::EveryDataplane, Read::EveryMeshService, Read::EveryAddress, Read::Dataplane(key.name.clone())];
-        for read in services.map(|service| Read::Service(service.into())).chain(every) {
-            wake.add(self.index.of(&Fact::Read(key.mesh.clone(), read)).difference(batched));
+        let every = [
+            Read::EveryDataplane,
+            Read::EveryMeshService,
+            Read::EveryAddress,
+            Read::Dataplane(key.name.clone()),
+        ];
+        for read in services
+            .map(|service| Read::Service(service.into()))
+            .chain(every)
+        {
+            wake.add(
+                self.index
+                    .of(&Fact::Read(key.mesh.clone(), read))
+                    .difference(batched),
+            );
         }
         for offer in offers {
-            let by_tags = offer.inbounds.iter().flat_map(|inbound| self.index.selecting(&key.mesh, About::Tags, inbound.tags));
-            let selecting = self.index.selecting(&key.mesh, About::Labels, offer.labels).chain(by_tags);
-            wake.slots.extend(selecting.filter(|slot| !batched.contains(slot)));
+            let by_tags = offer
+                .inbounds
+                .iter()
+                .flat_map(|inbound| self.index.selecting(&key.mesh, About::Tags, inbound.tags));
+            let selecting = self
+                .index
+                .selecting(&key.mesh, About::Labels, offer.labels)
+                .chain(by_tags);
+            wake.slots
+                .extend(selecting.filter(|slot| !batched.contains(slot)));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! MeshServices, MeshExternalServices and MeshMultiZoneServices: a change concerns those that reach it, or looked for it.
+//! MeshServices, MeshExternalServices and MeshMultiZoneServices: a change concerns those that reach
+//! it, or looked for it.
 
 use crate::{
     Planner, Wake,
@@ -22,12 +23,34 @@ struct Status {
 impl Status {
     fn of(world: &World, resource: &Resource) -> Status {
         let status = world.status_of(resource);
-        let addresses = status.get("addresses").and_then(Value::as_array).into_iter().flatten();
-        let host_names = addresses.filter_map(|a| a.get("hostname")?.as_str()).map(str::to_owned).collect();
-        let tls = status.pointer("/tls/status").and_then(Value::as_str).map(str::to_owned);
-        let vips = status.get("vips").and_then(Value::as_array).into_iter().flatten().chain(status.get("vip"));
-        let vips = vips.filter_map(|vip| vip.get("ip")?.as_str()).map(str::to_owned).collect();
-        Status { vips, host_names, tls }
+        let addresses = status
+            .get("addresses")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let host_names = addresses
+            .filter_map(|a| a.get("hostname")?.as_str())
+            .map(str::to_owned)
+            .collect();
+        let tls = status
+            .pointer("/tls/status")
+            .and_then(Value::as_str)
+            .map(str::to_owned);
+        let vips = status
+            .get("vips")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .chain(status.get("vip"));
+        let vips = vips
+            .filter_map(|vip| vip.get("ip")?.as_str())
+            .map(str::to_owned)
+            .collect();
+        Status {
+            vips,
+            host_names,
+            tls,
+        }
     }
 }
 
@@ -38,8 +61,14 @@ fn differs(before: &Resource, after: &Resource) -> bool {
     }
     match (before.view::<MeshService>(), after.view::<MeshService>()) {
         // Of another zone only the state says whether there are instances.
-        (Some(b), Some(a)) if b.state != a.state && after.label(labels::ORIGIN) == Some("global") => true,
-        (Some(b), Some(a)) => b.selector != a.selector || b.ports != a.ports || b.identities != a.identities,
+        (Some(b), Some(a))
+            if b.state != a.state && after.label(labels::ORIGIN) == Some("global") =>
+        {
+            true
+        }
+        (Some(b), Some(a)) => {
+            b.selector != a.selector || b.ports != a.ports || b.identities != a.identities
+        }
         _ => before.spec != after.spec,
     }
 }
@@ -52,7 +81,9 @@ impl Planner {
             (Some(b), Some(a)) => !Arc::ptr_eq(b, a) && differs(b, a),
             _ => true,
         };
-        let was = before.map(|r| Status::of(wake.before, r)).unwrap_or_default();
+        let was = before
+            .map(|r| Status::of(wake.before, r))
+            .unwrap_or_default();
         let is = after.map(|r| Status::of(wake.after, r)).unwrap_or_default();
         let read = |r: Read| Fact::Read(key.mesh.clone(), r);
         let addresses = was.vips != is.vips || was.host_names != is.host_names;
@@ -76,12 +107,30 @@ impl Planner {
     }
 
     /// Those that reach one of these, or looked for it by a name or labels that it had or has.
-    pub(crate) fn looking_for(&self, key: &Key, sides: [Option<&Arc<Resource>>; 2]) -> BTreeSet<Slot> {
-        let names: BTreeSet<&str> = sides.iter().flatten().map(|r| r.display_name()).chain([&*key.name]).collect();
-        let by_name = |name: &&str| self.index.of(&Fact::Read(key.mesh.clone(), Read::Destination(key.kind, (*name).into())));
+    pub(crate) fn looking_for(
+        &self,
+        key: &Key,
+        sides: [Option<&Arc<Resource>>; 2],
+    ) -> BTreeSet<Slot> {
+        let names: BTreeSet<&str> = sides
+            .iter()
+            .flatten()
+            .map(|r| r.display_name())
+            .chain([&*key.name])
+            .collect();
+        let by_name = |name: &&str| {
+            self.index.of(&Fact::Read(
+                key.mesh.clone(),
+                Read::Destination(key.kind, (*name).into()),
+            ))
+        };
         let mut found: BTreeSet<Slot> = names.iter().flat_map(by_name).copied().collect();
         for side in sides.into_iter().flatten() {
-            found.extend(self.index.selecting(&key.mesh, About::Destination(key.kind), &side.labels));
+            found.extend(self.index.selecting(
+                &key.mesh,
+                About::Destination(key.kind),
+                &side.labels,
+            ));
         }
         found
     }

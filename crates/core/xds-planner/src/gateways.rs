@@ -8,11 +8,15 @@ use ikada_world::{Change, World};
 use std::collections::BTreeSet;
 
 fn has_cross_mesh_gateway(world: &World, mesh: &str) -> bool {
-    world.list_in(Kind::MeshGateway, mesh).any(|gateway| is_offered(gateway))
+    world
+        .list_in(Kind::MeshGateway, mesh)
+        .any(|gateway| is_offered(gateway))
 }
 
 fn is_gateway(resource: &Resource) -> bool {
-    resource.view::<Dataplane>().is_some_and(Dataplane::is_builtin_gateway)
+    resource
+        .view::<Dataplane>()
+        .is_some_and(Dataplane::is_builtin_gateway)
 }
 
 impl Planner {
@@ -20,12 +24,20 @@ impl Planner {
     pub(crate) fn gateways(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
         let mut sides = change.before.iter().chain(&change.after);
         let concerns_other_meshes = match key.kind {
-            Kind::MeshGatewayRoute => return wake.add(self.index.of(&Fact::Gateway(key.mesh.clone()))),
+            Kind::MeshGatewayRoute => {
+                return wake.add(self.index.of(&Fact::Gateway(key.mesh.clone())));
+            }
             Kind::Mesh => true,
-            Kind::MeshGateway => [wake.before, wake.after].iter().any(|world| has_cross_mesh_gateway(world, &key.mesh)),
-            Kind::Dataplane => sides.any(|resource| is_gateway(resource)) && has_cross_mesh_gateway(wake.after, &key.mesh),
+            Kind::MeshGateway => [wake.before, wake.after]
+                .iter()
+                .any(|world| has_cross_mesh_gateway(world, &key.mesh)),
+            Kind::Dataplane => {
+                sides.any(|resource| is_gateway(resource))
+                    && has_cross_mesh_gateway(wake.after, &key.mesh)
+            }
             Kind::ZoneIngress | Kind::ZoneEgress => {
-                moves_zone_proxy(change) || sides.any(|ingress| offers_changed_gateway(ingress, &changed_offers(change)))
+                moves_zone_proxy(change)
+                    || sides.any(|ingress| offers_changed_gateway(ingress, &changed_offers(change)))
             }
             _ => false,
         };
@@ -37,13 +49,22 @@ impl Planner {
     /// Wakes the cross-mesh gateways and their clients.
     pub(crate) fn across_meshes(&self, wake: &mut Wake<'_>) {
         for mesh in wake.after.list(Kind::Mesh) {
-            wake.add(self.index.of(&Fact::Read(mesh.key.name.clone(), Read::OtherMeshes)));
+            wake.add(
+                self.index
+                    .of(&Fact::Read(mesh.key.name.clone(), Read::OtherMeshes)),
+            );
         }
     }
 }
 
 /// Whether an ingress offers one of these services to other meshes.
 fn offers_changed_gateway(ingress: &Resource, changed: &BTreeSet<(&str, &str)>) -> bool {
-    let Some(ingress) = ingress.view::<ikada_model::kinds::zone_ingress::ZoneIngress>() else { return false };
-    changed.iter().any(|(mesh, service)| ingress.offers(mesh, service).any(|offer| offer.tags.contains_key(ikada_model::labels::MESH)))
+    let Some(ingress) = ingress.view::<ikada_model::kinds::zone_ingress::ZoneIngress>() else {
+        return false;
+    };
+    changed.iter().any(|(mesh, service)| {
+        ingress
+            .offers(mesh, service)
+            .any(|offer| offer.tags.contains_key(ikada_model::labels::MESH))
+    })
 }

@@ -74,7 +74,9 @@ pub(crate) struct Index {
 
 fn selector(fact: &Fact) -> Option<(Anchor, &Tags)> {
     static NO_TAGS: Tags = Tags::new();
-    let Fact::Read(mesh, read) = fact else { return None };
+    let Fact::Read(mesh, read) = fact else {
+        return None;
+    };
     let (about, tags) = match read {
         Read::Labelled(kind, tags) => (About::Destination(*kind), tags),
         Read::DataplaneLabels(tags) => (About::Labels, tags),
@@ -87,7 +89,8 @@ fn selector(fact: &Fact) -> Option<(Anchor, &Tags)> {
 }
 
 impl Index {
-    /// Makes exactly these facts true of a proxy. `known`: those that were, and then those that are.
+    /// Makes exactly these facts true of a proxy. `known`: those that were, and then those that
+    /// are.
     pub(crate) fn set(&mut self, slot: Slot, known: &mut Vec<FactId>, facts: BTreeSet<Fact>) {
         let mut ids: Vec<FactId> = facts.into_iter().map(|f| self.id(f)).collect();
         ids.sort_unstable();
@@ -125,13 +128,17 @@ impl Index {
     }
 
     fn remove(&mut self, slot: Slot, id: FactId) {
-        let Some(entry) = self.entries.get_mut(id as usize) else { return };
+        let Some(entry) = self.entries.get_mut(id as usize) else {
+            return;
+        };
         entry.proxies.remove(&slot);
         if !entry.proxies.is_empty() {
             return;
         }
         // Nobody's any more: the index holds what is true now.
-        let Some(fact) = entry.fact.take() else { return };
+        let Some(fact) = entry.fact.take() else {
+            return;
+        };
         if let Some((anchor, _)) = selector(&fact)
             && let Some(same) = self.selectors.get_mut(&anchor)
         {
@@ -147,27 +154,53 @@ impl Index {
     /// Proxies of which a fact is true.
     pub(crate) fn of(&self, fact: &Fact) -> &BTreeSet<Slot> {
         static NOBODY: BTreeSet<Slot> = BTreeSet::new();
-        self.ids.get(fact).and_then(|id| self.entries.get(*id as usize)).map_or(&NOBODY, |e| &e.proxies)
+        self.ids
+            .get(fact)
+            .and_then(|id| self.entries.get(*id as usize))
+            .map_or(&NOBODY, |e| &e.proxies)
     }
 
     /// Proxies with a selector that everything with these labels or tags meets.
-    pub(crate) fn selecting<'a>(&'a self, mesh: &Arc<str>, about: About, tags: &'a Tags) -> impl Iterator<Item = Slot> + 'a {
-        let anchors = tags.iter().map(|(k, v)| Some((k.clone(), v.clone()))).chain([None]);
+    pub(crate) fn selecting<'a>(
+        &'a self,
+        mesh: &Arc<str>,
+        about: About,
+        tags: &'a Tags,
+    ) -> impl Iterator<Item = Slot> + 'a {
+        let anchors = tags
+            .iter()
+            .map(|(k, v)| Some((k.clone(), v.clone())))
+            .chain([None]);
         let mesh = mesh.clone();
         anchors
             .filter_map(move |first| self.selectors.get(&(mesh.clone(), about, first)))
             .flatten()
             .filter_map(|id| self.entries.get(*id as usize))
-            .filter(move |e| e.fact.as_ref().and_then(|f| selector(f)).is_some_and(|(_, s)| s.iter().all(|(k, v)| tags.get(k) == Some(v))))
+            .filter(move |e| {
+                e.fact
+                    .as_ref()
+                    .and_then(|f| selector(f))
+                    .is_some_and(|(_, s)| s.iter().all(|(k, v)| tags.get(k) == Some(v)))
+            })
             .flat_map(|e| e.proxies.iter().copied())
     }
 
-    /// The clients of a mesh whose reachable services are derived from the permissions, each with its proxies.
-    pub(crate) fn permitted<'a>(&'a self, mesh: &Arc<str>) -> impl Iterator<Item = (&'a Client, &'a BTreeSet<Slot>)> + use<'a> {
-        let ids = self.selectors.get(&(mesh.clone(), About::Permissions, None)).into_iter().flatten();
+    /// The clients of a mesh whose reachable services are derived from the permissions, each with
+    /// its proxies.
+    pub(crate) fn permitted<'a>(
+        &'a self,
+        mesh: &Arc<str>,
+    ) -> impl Iterator<Item = (&'a Client, &'a BTreeSet<Slot>)> + use<'a> {
+        let ids = self
+            .selectors
+            .get(&(mesh.clone(), About::Permissions, None))
+            .into_iter()
+            .flatten();
         ids.filter_map(move |id| {
             let entry = self.entries.get(*id as usize)?;
-            let Fact::Read(_, Read::Permitted(client)) = entry.fact.as_deref()? else { return None };
+            let Fact::Read(_, Read::Permitted(client)) = entry.fact.as_deref()? else {
+                return None;
+            };
             Some((&**client, &entry.proxies))
         })
     }
@@ -183,7 +216,10 @@ mod tests {
     use super::*;
 
     fn tags(pairs: &[(&str, &str)]) -> Tags {
-        pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect()
     }
 
     #[test]
@@ -191,18 +227,50 @@ mod tests {
         let mesh: Arc<str> = "m".into();
         let (mut index, mut one, mut two) = (Index::default(), Vec::new(), Vec::new());
         let service = |s: &str| Fact::Read(mesh.clone(), Read::Service(s.into()));
-        let labels = Fact::Read(mesh.clone(), Read::DataplaneLabels(tags(&[("a", "1"), ("b", "2")])));
-        index.set(1, &mut one, BTreeSet::from([service("web"), service("db"), labels]));
-        index.set(2, &mut two, BTreeSet::from([service("web"), Fact::Read(mesh.clone(), Read::DataplaneLabels(tags(&[])))]));
+        let labels = Fact::Read(
+            mesh.clone(),
+            Read::DataplaneLabels(tags(&[("a", "1"), ("b", "2")])),
+        );
+        index.set(
+            1,
+            &mut one,
+            BTreeSet::from([service("web"), service("db"), labels]),
+        );
+        index.set(
+            2,
+            &mut two,
+            BTreeSet::from([
+                service("web"),
+                Fact::Read(mesh.clone(), Read::DataplaneLabels(tags(&[]))),
+            ]),
+        );
         assert_eq!(index.of(&service("web")).len(), 2);
-        let found = |index: &Index, t: &[(&str, &str)]| index.selecting(&mesh, About::Labels, &tags(t)).collect::<Vec<_>>();
+        let found = |index: &Index, t: &[(&str, &str)]| {
+            index
+                .selecting(&mesh, About::Labels, &tags(t))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(found(&index, &[("a", "1"), ("b", "2"), ("c", "3")]), [1, 2]);
         assert_eq!(found(&index, &[("a", "1")]), [2]);
-        assert_eq!(index.selecting(&mesh, About::Tags, &tags(&[("a", "1"), ("b", "2")])).count(), 0);
+        assert_eq!(
+            index
+                .selecting(&mesh, About::Tags, &tags(&[("a", "1"), ("b", "2")]))
+                .count(),
+            0
+        );
         index.set(1, &mut one, BTreeSet::from([service("web")]));
-        assert_eq!((index.of(&service("db")).len(), found(&index, &[("a", "1"), ("b", "2")]).len()), (0, 1));
+        assert_eq!(
+            (
+                index.of(&service("db")).len(),
+                found(&index, &[("a", "1"), ("b", "2")]).len()
+            ),
+            (0, 1)
+        );
         index.set(1, &mut one, BTreeSet::new());
         index.set(2, &mut two, BTreeSet::new());
-        assert_eq!((index.len(), index.selectors.len(), index.free.len()), (0, 0, index.entries.len()));
+        assert_eq!(
+            (index.len(), index.selectors.len(), index.free.len()),
+            (0, 0, index.entries.len())
+        );
     }
 }

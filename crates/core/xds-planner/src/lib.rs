@@ -1,9 +1,11 @@
 //! The planner finds the proxies that a change affects.
 //!
-//! It indexes the connected proxies by their labels and tags, and by the resources that their last generation read. Given a newer `World`, it
-//! returns the proxies to regenerate. Its work grows with the change and the affected proxies, not with the mesh. It does no I/O.
+//! It indexes the connected proxies by their labels and tags, and by the resources that their last
+//! generation read. Given a newer `World`, it returns the proxies to regenerate. Its work grows
+//! with the change and the affected proxies, not with the mesh. It does no I/O.
 //!
-//! It may regenerate a proxy without need, but it never misses one. `tests/planner/equivalence.rs` checks that.
+//! It may regenerate a proxy without need, but it never misses one. `tests/planner/equivalence.rs`
+//! checks that.
 
 mod batches;
 mod dataplane;
@@ -40,7 +42,8 @@ pub struct Planner {
     proxies: Vec<Option<Known>>,
     free: Vec<Slot>,
     index: Index,
-    /// `None` while there are no proxies: reading a hundred thousand policies takes several times the memory of their text.
+    /// `None` while there are no proxies: reading a hundred thousand policies takes several times
+    /// the memory of their text.
     policies: Option<Policies>,
     /// Of the meshes in which some proxy's reachable services are derived from the permissions.
     graphs: HashMap<Arc<str>, Graph>,
@@ -106,10 +109,12 @@ impl Planner {
         self.slots.is_empty()
     }
 
-    /// A proxy was generated from [`Planner::world`]. Gives whether something else is true of it than before. When it was generated from an
-    /// earlier world it then has to be generated again: changes since were not known to concern it.
+    /// A proxy was generated from [`Planner::world`]. Gives whether something else is true of it
+    /// than before. When it was generated from an earlier world it then has to be generated again:
+    /// changes since were not known to concern it.
     pub fn generated(&mut self, id: &ProxyId, outcome: &Outcome) -> bool {
-        self.policies.get_or_insert_with(|| Policies::of(&self.world));
+        self.policies
+            .get_or_insert_with(|| Policies::of(&self.world));
         let slot = match self.slots.get(id) {
             Some(slot) => *slot,
             None => {
@@ -121,13 +126,20 @@ impl Planner {
                 slot
             }
         };
-        let Some(place) = self.proxies.get_mut(slot as usize) else { return true };
-        let known = place.get_or_insert_with(|| Known { id: id.clone(), facts: Vec::new(), basis: Basis::default() });
+        let Some(place) = self.proxies.get_mut(slot as usize) else {
+            return true;
+        };
+        let known = place.get_or_insert_with(|| Known {
+            id: id.clone(),
+            facts: Vec::new(),
+            basis: Basis::default(),
+        });
         let basis = proxy::basis(&self.world, id, outcome);
         // Most generations read what the one before them read.
         let new = known.facts.is_empty() || known.basis != basis;
         if new {
-            self.index.set(slot, &mut known.facts, proxy::facts(&basis, id, outcome));
+            self.index
+                .set(slot, &mut known.facts, proxy::facts(&basis, id, outcome));
             known.basis = basis;
             self.follow_permissions(&id.mesh);
         }
@@ -137,15 +149,18 @@ impl Planner {
     /// A proxy left.
     pub fn forget(&mut self, id: &ProxyId) {
         self.set_in_use(id, None);
-        let Some(slot) = self.slots.remove(id) else { return };
+        let Some(slot) = self.slots.remove(id) else {
+            return;
+        };
         if let Some(mut known) = self.proxies.get_mut(slot as usize).and_then(Option::take) {
             self.index.set(slot, &mut known.facts, BTreeSet::new());
         }
         self.free.push(slot);
     }
 
-    /// Goes on to a later world. Gives the proxies that have to be generated from it, by the resource whose change concerns them.
-    /// What it says of proxies that were to be generated before and have not been is nothing to go by: they have to be anyway.
+    /// Goes on to a later world. Gives the proxies that have to be generated from it, by the
+    /// resource whose change concerns them. What it says of proxies that were to be generated
+    /// before and have not been is nothing to go by: they have to be anyway.
     pub fn advance(&mut self, world: Arc<World>) -> Vec<(Key, Vec<ProxyId>)> {
         let before = std::mem::replace(&mut self.world, world);
         if self.slots.is_empty() {
@@ -164,14 +179,20 @@ impl Planner {
         let mut seen: BTreeSet<&Key> = BTreeSet::new();
         for (i, change) in changes.policy.iter().chain(&changes.status).enumerate() {
             let Some(key) = change.key() else { continue };
-            let mut wake = Wake { before: &before, after: &self.world, slots: permitted.remove(key).unwrap_or_default() };
+            let mut wake = Wake {
+                before: &before,
+                after: &self.world,
+                slots: permitted.remove(key).unwrap_or_default(),
+            };
             if key.kind.descriptor().is_destination() {
                 // It has a part of its status in the other map, and is looked at as a whole.
                 if seen.insert(key) {
                     self.destination(&mut wake, key);
                 }
             // What is laid over other resources is for people: conditions of policies, for one.
-            } else if change.is_material() && (i < changes.policy.len() || key.kind.descriptor().insight) {
+            } else if change.is_material()
+                && (i < changes.policy.len() || key.kind.descriptor().insight)
+            {
                 self.plan(&mut wake, key, change);
             }
             if i < changes.policy.len() {
@@ -183,7 +204,16 @@ impl Planner {
                 woken.push((key.clone(), self.ids(&wake)));
             }
         }
-        woken.extend(permitted.into_iter().map(|(key, slots)| (key, self.ids(&Wake { before: &before, after: &self.world, slots }))));
+        woken.extend(permitted.into_iter().map(|(key, slots)| {
+            (
+                key,
+                self.ids(&Wake {
+                    before: &before,
+                    after: &self.world,
+                    slots,
+                }),
+            )
+        }));
         for change in &changes.policy {
             self.policies.iter_mut().for_each(|p| p.remove(change));
         }
@@ -191,7 +221,11 @@ impl Planner {
     }
 
     fn ids(&self, wake: &Wake<'_>) -> Vec<ProxyId> {
-        wake.slots.iter().filter_map(|s| self.proxies.get(*s as usize)?.as_ref()).map(|k| k.id.clone()).collect()
+        wake.slots
+            .iter()
+            .filter_map(|s| self.proxies.get(*s as usize)?.as_ref())
+            .map(|k| k.id.clone())
+            .collect()
     }
 
     fn plan(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
@@ -207,7 +241,9 @@ impl Planner {
             // Where logs and traces go.
             Kind::MeshOpenTelemetryBackend => self.mesh(wake, &key.mesh),
             Kind::ServiceInsight => self.service_insight(wake, key, change),
-            kind if ikada_envoy::legacy_kinds().any(|legacy| legacy == kind) => self.legacy_policy(wake, key, change),
+            kind if ikada_envoy::legacy_kinds().any(|legacy| legacy == kind) => {
+                self.legacy_policy(wake, key, change)
+            }
             kind => {
                 if let Some(policy) = Policy::of(kind) {
                     self.policy(wake, policy, key, change);
@@ -216,9 +252,14 @@ impl Planner {
         }
     }
 
-    /// The proxies that have one of these DNS names for an address, or reach somebody who has. Nothing but their addresses is new.
+    /// The proxies that have one of these DNS names for an address, or reach somebody who has.
+    /// Nothing but their addresses is new.
     pub fn resolved(&self, names: &BTreeSet<String>) -> Vec<ProxyId> {
-        let mut wake = Wake { before: &self.world, after: &self.world, slots: BTreeSet::new() };
+        let mut wake = Wake {
+            before: &self.world,
+            after: &self.world,
+            slots: BTreeSet::new(),
+        };
         for name in names {
             wake.add(self.index.of(&Fact::Host(name.as_str().into())));
         }

@@ -1,4 +1,5 @@
-//! Zone proxies that are Dataplanes: who dials them, and the Secrets with which they call external services.
+//! Zone proxies that are Dataplanes: who dials them, and the Secrets with which they call external
+//! services.
 
 use crate::{Planner, Wake, index::Fact};
 use ikada_envoy::Read;
@@ -8,7 +9,15 @@ use ikada_world::Change;
 impl Planner {
     pub(crate) fn mesh_gates(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
         let read = match key.kind {
-            Kind::Dataplane if change.before.iter().chain(&change.after).any(|r| r.label(LISTENER_ZONE_EGRESS).is_some()) => Read::MeshGates,
+            Kind::Dataplane
+                if change
+                    .before
+                    .iter()
+                    .chain(&change.after)
+                    .any(|r| r.label(LISTENER_ZONE_EGRESS).is_some()) =>
+            {
+                Read::MeshGates
+            }
             Kind::MeshZoneAddress | Kind::MeshIdentity => Read::MeshGates,
             Kind::Secret => Read::Secret(key.name.clone()),
             _ => return,
@@ -18,9 +27,15 @@ impl Planner {
 
     /// One of their addresses may be among the DNS names that have other addresses now.
     pub(crate) fn mesh_gates_resolved(&self, wake: &mut Wake<'_>) {
-        let egresses = wake.after.list(Kind::Dataplane).filter(|r| r.label(LISTENER_ZONE_EGRESS).is_some());
+        let egresses = wake
+            .after
+            .list(Kind::Dataplane)
+            .filter(|r| r.label(LISTENER_ZONE_EGRESS).is_some());
         for gate in egresses.chain(wake.after.list(Kind::MeshZoneAddress)) {
-            wake.add(self.index.of(&Fact::Read(gate.key.mesh.clone(), Read::MeshGates)));
+            wake.add(
+                self.index
+                    .of(&Fact::Read(gate.key.mesh.clone(), Read::MeshGates)),
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Policies: a change concerns those that the policy selects, before or after; of those, where it speaks about destinations only, the ones that
-//! reach them.
+//! Policies: a change concerns those that the policy selects, before or after; of those, where it
+//! speaks about destinations only, the ones that reach them.
 
 use crate::{
     Planner, Wake,
@@ -20,7 +20,8 @@ use std::{
     sync::Arc,
 };
 
-/// How many MeshHTTPRoutes may refer to one another before candidates are not narrowed down any more.
+/// How many MeshHTTPRoutes may refer to one another before candidates are not narrowed down any
+/// more.
 const MAX_CHAIN: usize = 8;
 
 /// What has to be known of all policies of a mesh to judge the change of one.
@@ -28,7 +29,8 @@ const MAX_CHAIN: usize = 8;
 pub(crate) struct Policies {
     /// By mesh and display name of a MeshHTTPRoute: the policies on it.
     on_route: HashMap<(Arc<str>, String), BTreeSet<Key>>,
-    /// By mesh and kind: policies whose items for destinations have tags beside the service's. Rules for one service may depend on them all.
+    /// By mesh and kind: policies whose items for destinations have tags beside the service's.
+    /// Rules for one service may depend on them all.
     by_tags: HashMap<(Arc<str>, Kind), BTreeSet<Key>>,
 }
 
@@ -36,14 +38,20 @@ fn route_of(spec: &PolicySpec) -> Option<&str> {
     (spec.target_ref.kind == TargetRefKind::MeshHTTPRoute).then_some(spec.target_ref.name.as_str())
 }
 
-/// Whether [`route_of`] or [`has_tags`] may be true of a policy. Most are plain: reading them all would take many times the memory of their text.
+/// Whether [`route_of`] or [`has_tags`] may be true of a policy. Most are plain: reading them all
+/// would take many times the memory of their text.
 fn is_special(policy: &Resource) -> bool {
     let text = policy.spec.text();
     text.contains("MeshHTTPRoute") || text.contains("\"tags\"")
 }
 
 fn has_tags(spec: &PolicySpec) -> bool {
-    let by_tags = |t: &TargetRef| matches!(t.kind, TargetRefKind::MeshSubset | TargetRefKind::MeshServiceSubset) && !t.tags.is_empty();
+    let by_tags = |t: &TargetRef| {
+        matches!(
+            t.kind,
+            TargetRefKind::MeshSubset | TargetRefKind::MeshServiceSubset
+        ) && !t.tags.is_empty()
+    };
     route_of(spec).is_some() || spec.to.iter().any(|i| by_tags(&i.target_ref))
 }
 
@@ -57,30 +65,58 @@ impl Policies {
     }
     /// Takes in what a change brings.
     pub(crate) fn add(&mut self, change: &Change) {
-        change.after.iter().filter(|p| Policy::of(p.kind()).is_some()).for_each(|p| self.insert(p));
+        change
+            .after
+            .iter()
+            .filter(|p| Policy::of(p.kind()).is_some())
+            .for_each(|p| self.insert(p));
     }
     /// Forgets what a change took away.
     pub(crate) fn remove(&mut self, change: &Change) {
-        let Some(before) = change.before.as_ref().filter(|p| Policy::of(p.kind()).is_some() && is_special(p)) else { return };
-        let Some(spec) = before.view::<PolicySpec>() else { return };
+        let Some(before) = change
+            .before
+            .as_ref()
+            .filter(|p| Policy::of(p.kind()).is_some() && is_special(p))
+        else {
+            return;
+        };
+        let Some(spec) = before.view::<PolicySpec>() else {
+            return;
+        };
         let after = change.after.as_ref().and_then(|r| r.view::<PolicySpec>());
         if let Some(name) = route_of(spec).filter(|n| after.and_then(route_of) != Some(n)) {
-            forget(&mut self.on_route, (before.key.mesh.clone(), name.to_owned()), &before.key);
+            forget(
+                &mut self.on_route,
+                (before.key.mesh.clone(), name.to_owned()),
+                &before.key,
+            );
         }
         if has_tags(spec) && !after.is_some_and(has_tags) {
-            forget(&mut self.by_tags, (before.key.mesh.clone(), before.kind()), &before.key);
+            forget(
+                &mut self.by_tags,
+                (before.key.mesh.clone(), before.kind()),
+                &before.key,
+            );
         }
     }
     fn insert(&mut self, policy: &Arc<Resource>) {
         if !is_special(policy) {
             return;
         }
-        let Some(spec) = policy.view::<PolicySpec>() else { return };
+        let Some(spec) = policy.view::<PolicySpec>() else {
+            return;
+        };
         if let Some(name) = route_of(spec) {
-            self.on_route.entry((policy.key.mesh.clone(), name.to_owned())).or_default().insert(policy.key.clone());
+            self.on_route
+                .entry((policy.key.mesh.clone(), name.to_owned()))
+                .or_default()
+                .insert(policy.key.clone());
         }
         if has_tags(spec) {
-            self.by_tags.entry((policy.key.mesh.clone(), policy.kind())).or_default().insert(policy.key.clone());
+            self.by_tags
+                .entry((policy.key.mesh.clone(), policy.kind()))
+                .or_default()
+                .insert(policy.key.clone());
         }
     }
 }
@@ -98,7 +134,9 @@ fn forget<K: std::hash::Hash + Eq>(map: &mut HashMap<K, BTreeSet<Key>>, at: K, k
 type Side<'a> = Option<(&'a Arc<Resource>, &'a PolicySpec)>;
 
 fn side(policy: Option<&Arc<Resource>>) -> Side<'_> {
-    policy.filter(|p| !is_shadow(p)).and_then(|p| Some((p, p.view::<PolicySpec>()?)))
+    policy
+        .filter(|p| !is_shadow(p))
+        .and_then(|p| Some((p, p.view::<PolicySpec>()?)))
 }
 
 /// Its rules for inbounds, old and new form.
@@ -110,29 +148,41 @@ fn inbound_rules(policy: Option<&Arc<Resource>>) -> [Vec<Value>; 2] {
     })
 }
 
-/// Items of `to` that are not the same on both sides; all when anything else is different that decides about their weight.
+/// Items of `to` that are not the same on both sides; all when anything else is different that
+/// decides about their weight.
 fn changed_items<'a>(before: Side<'a>, after: Side<'a>) -> (Vec<&'a Item>, Vec<&'a Item>) {
-    let all = |s: Side<'a>| s.into_iter().flat_map(|(_, spec)| &spec.to).collect::<Vec<_>>();
+    let all = |s: Side<'a>| {
+        s.into_iter()
+            .flat_map(|(_, spec)| &spec.to)
+            .collect::<Vec<_>>()
+    };
     let (b, a) = (all(before), all(after));
     match (before, after) {
-        (Some((bp, bs)), Some((ap, as_))) if bp.labels == ap.labels && bs.target_ref == as_.target_ref && b.len() == a.len() => {
+        (Some((bp, bs)), Some((ap, as_)))
+            if bp.labels == ap.labels && bs.target_ref == as_.target_ref && b.len() == a.len() =>
+        {
             b.into_iter().zip(a).filter(|(x, y)| x != y).unzip()
         }
         _ => (b, a),
     }
 }
 
-/// Every name of a service or a destination by which the planner looks up the proxies that these changes of policies affect. For such changes
-/// it need not be told what else a proxy has read by name.
+/// Every name of a service or a destination by which the planner looks up the proxies that these
+/// changes of policies affect. For such changes it need not be told what else a proxy has read by
+/// name.
 pub fn targeted_names(worlds: [&World; 2], changes: &[Change]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for change in changes {
         for (world, policy) in worlds.into_iter().zip([&change.before, &change.after]) {
-            let Some((policy, spec)) = side(policy.as_ref()) else { continue };
+            let Some((policy, spec)) = side(policy.as_ref()) else {
+                continue;
+            };
             for target in spec.to.iter().map(|item| &item.target_ref) {
                 names.insert(target.name.clone());
                 for found in resolve_target_ref(world, policy, target) {
-                    names.extend([found.resource.name(), found.resource.display_name()].map(str::to_owned));
+                    names.extend(
+                        [found.resource.name(), found.resource.display_name()].map(str::to_owned),
+                    );
                 }
             }
         }
@@ -157,7 +207,10 @@ impl Planner {
             return;
         }
         // One that cannot be read stops the whole mesh: it may close what the others open.
-        let unreadable = |p: &Option<Arc<Resource>>| p.as_ref().is_some_and(|p| !is_shadow(p) && p.view::<PolicySpec>().is_none());
+        let unreadable = |p: &Option<Arc<Resource>>| {
+            p.as_ref()
+                .is_some_and(|p| !is_shadow(p) && p.view::<PolicySpec>().is_none())
+        };
         if kind.guards && (unreadable(&change.before) || unreadable(&change.after)) {
             wake.add(self.index.of(&Fact::Mesh(mesh.clone())));
             return;
@@ -170,11 +223,19 @@ impl Planner {
     }
 
     /// Wakes whom a policy selects in a world, as far as they are among these.
-    fn selected(&self, wake: &mut Wake<'_>, world: &World, side: Side<'_>, among: Option<&BTreeSet<Slot>>) {
+    fn selected(
+        &self,
+        wake: &mut Wake<'_>,
+        world: &World,
+        side: Side<'_>,
+        among: Option<&BTreeSet<Slot>>,
+    ) {
         let Some((policy, spec)) = side else { return };
         let candidates = self.candidates(world, policy, &spec.target_ref, 0);
         let few = match among {
-            Some(among) if among.len() < candidates.len() => among.intersection(&candidates).copied().collect::<Vec<_>>(),
+            Some(among) if among.len() < candidates.len() => {
+                among.intersection(&candidates).copied().collect::<Vec<_>>()
+            }
             Some(among) => candidates.intersection(among).copied().collect(),
             None => candidates.iter().copied().collect(),
         };
@@ -182,7 +243,9 @@ impl Planner {
             if wake.slots.contains(&slot) {
                 continue;
             }
-            let proxy = self.dataplane_of(world, slot).and_then(|r| Proxy::new(world, r));
+            let proxy = self
+                .dataplane_of(world, slot)
+                .and_then(|r| Proxy::new(world, r));
             if proxy.is_some_and(|p| p.select(world, policy, spec).is_ok_and(|s| !s.is_empty())) {
                 wake.slots.insert(slot);
             }
@@ -190,26 +253,48 @@ impl Planner {
     }
 
     /// Everybody whom a top-level targetRef may select; it is asked afterwards.
-    fn candidates(&self, world: &World, policy: &Resource, target: &TargetRef, depth: usize) -> Cow<'_, BTreeSet<Slot>> {
+    fn candidates(
+        &self,
+        world: &World,
+        policy: &Resource,
+        target: &TargetRef,
+        depth: usize,
+    ) -> Cow<'_, BTreeSet<Slot>> {
         let mesh = &policy.key.mesh;
         let all = || Cow::Borrowed(self.index.of(&Fact::Mesh(mesh.clone())));
-        let tag = |k: &str, v: &str| self.with_gateways(mesh, Fact::Tag(mesh.clone(), k.into(), v.into()));
+        let tag = |k: &str, v: &str| {
+            self.with_gateways(mesh, Fact::Tag(mesh.clone(), k.into(), v.into()))
+        };
         match target.kind {
-            TargetRefKind::MeshService | TargetRefKind::MeshServiceSubset => tag(TAG_SERVICE, &target.name),
+            TargetRefKind::MeshService | TargetRefKind::MeshServiceSubset => {
+                tag(TAG_SERVICE, &target.name)
+            }
             TargetRefKind::MeshSubset => match target.tags.iter().find(|(_, v)| *v != "*") {
                 Some((k, v)) => tag(k, v),
                 None => all(),
             },
             TargetRefKind::Dataplane => match target.labels.iter().next() {
-                Some((k, v)) => Cow::Borrowed(self.index.of(&Fact::Label(mesh.clone(), k.as_str().into(), v.as_str().into()))),
-                None if !target.name.is_empty() => Cow::Borrowed(self.index.of(&Fact::Name(mesh.clone(), target.name.as_str().into()))),
+                Some((k, v)) => Cow::Borrowed(self.index.of(&Fact::Label(
+                    mesh.clone(),
+                    k.as_str().into(),
+                    v.as_str().into(),
+                ))),
+                None if !target.name.is_empty() => Cow::Borrowed(
+                    self.index
+                        .of(&Fact::Name(mesh.clone(), target.name.as_str().into())),
+                ),
                 None => all(),
             },
-            TargetRefKind::MeshGateway => Cow::Borrowed(self.index.of(&Fact::Gateway(mesh.clone()))),
+            TargetRefKind::MeshGateway => {
+                Cow::Borrowed(self.index.of(&Fact::Gateway(mesh.clone())))
+            }
             TargetRefKind::MeshHTTPRoute if depth < MAX_CHAIN => {
-                let route = ikada_policy::select::route_by_display_name(world, policy.mesh(), &target.name);
+                let route =
+                    ikada_policy::select::route_by_display_name(world, policy.mesh(), &target.name);
                 match route.and_then(|r| Some((r, r.view::<PolicySpec>()?))) {
-                    Some((route, spec)) => self.candidates(world, route, &spec.target_ref, depth + 1),
+                    Some((route, spec)) => {
+                        self.candidates(world, route, &spec.target_ref, depth + 1)
+                    }
                     None => Cow::Owned(BTreeSet::new()),
                 }
             }
@@ -219,18 +304,31 @@ impl Planner {
 
     /// Tags of a gateway's listeners are not among the facts.
     fn with_gateways(&self, mesh: &Arc<str>, fact: Fact) -> Cow<'_, BTreeSet<Slot>> {
-        let (tagged, gateways) = (self.index.of(&fact), self.index.of(&Fact::Gateway(mesh.clone())));
-        if gateways.is_empty() { Cow::Borrowed(tagged) } else { Cow::Owned(tagged.union(gateways).copied().collect()) }
+        let (tagged, gateways) = (
+            self.index.of(&fact),
+            self.index.of(&Fact::Gateway(mesh.clone())),
+        );
+        if gateways.is_empty() {
+            Cow::Borrowed(tagged)
+        } else {
+            Cow::Owned(tagged.union(gateways).copied().collect())
+        }
     }
 
-    /// A route also decides whom the policies on it select, and what they say; so do routes on it in their turn.
+    /// A route also decides whom the policies on it select, and what they say; so do routes on it
+    /// in their turn.
     fn on_route(&self, wake: &mut Wake<'_>, change: &Change) {
         let mut seen: BTreeSet<&Key> = change.key().into_iter().collect();
         let mut todo: Vec<&Arc<Resource>> = change.before.iter().chain(&change.after).collect();
         let (before, after) = (wake.before, wake.after);
         while let Some(route) = todo.pop() {
             let at = (route.key.mesh.clone(), route.display_name().to_owned());
-            for key in self.policies.iter().filter_map(|p| p.on_route.get(&at)).flatten() {
+            for key in self
+                .policies
+                .iter()
+                .filter_map(|p| p.on_route.get(&at))
+                .flatten()
+            {
                 if !seen.insert(key) {
                     continue;
                 }
@@ -243,23 +341,44 @@ impl Planner {
         }
     }
 
-    /// Those that reach what the changed items of `to` are about; `None` when it may concern others as well.
-    fn reaching_targets(&self, wake: &Wake<'_>, key: &Key, before: Side<'_>, after: Side<'_>) -> Option<BTreeSet<Slot>> {
+    /// Those that reach what the changed items of `to` are about; `None` when it may concern others
+    /// as well.
+    fn reaching_targets(
+        &self,
+        wake: &Wake<'_>,
+        key: &Key,
+        before: Side<'_>,
+        after: Side<'_>,
+    ) -> Option<BTreeSet<Slot>> {
         let info = key.kind.descriptor().policy.filter(|p| p.to)?;
-        // A proxy's first route takes its other outbounds from the TrafficRoutes too, and its last one gives them back.
+        // A proxy's first route takes its other outbounds from the TrafficRoutes too, and its last
+        // one gives them back.
         let is_route = matches!(key.kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute);
-        if is_route && wake.after.list_in(Kind::TrafficRoute, &key.mesh).next().is_some() {
+        if is_route
+            && wake
+                .after
+                .list_in(Kind::TrafficRoute, &key.mesh)
+                .next()
+                .is_some()
+        {
             return None;
         }
         let adds = Policy::of(key.kind).is_some_and(Policy::adds);
-        if adds || self.policies.iter().any(|p| p.by_tags.contains_key(&(key.mesh.clone(), key.kind))) {
+        if adds
+            || self
+                .policies
+                .iter()
+                .any(|p| p.by_tags.contains_key(&(key.mesh.clone(), key.kind)))
+        {
             return None;
         }
         // Rules for inbounds: the same on both sides, and of the same weight.
         if info.from || info.rules {
             let [b, a] = [before, after].map(|side| inbound_rules(side.map(|(p, _)| p)));
             let same = match (before, after) {
-                (Some((bp, bs)), Some((ap, as_))) => bp.labels == ap.labels && bs.target_ref == as_.target_ref && b == a,
+                (Some((bp, bs)), Some((ap, as_))) => {
+                    bp.labels == ap.labels && bs.target_ref == as_.target_ref && b == a
+                }
                 _ => false,
             };
             let neither = b.iter().chain(&a).all(Vec::is_empty);
@@ -281,9 +400,14 @@ impl Planner {
                     | TargetRefKind::MeshMultiZoneService => {}
                     _ => return None,
                 }
-                slots.extend(self.index.of(&Fact::Read(mesh.clone(), Read::Service(target.name.as_str().into()))));
+                slots.extend(self.index.of(&Fact::Read(
+                    mesh.clone(),
+                    Read::Service(target.name.as_str().into()),
+                )));
                 for found in resolve_target_ref(world, policy, target) {
-                    slots.extend(self.looking_for(&found.resource.key, [Some(&found.resource), None]));
+                    slots.extend(
+                        self.looking_for(&found.resource.key, [Some(&found.resource), None]),
+                    );
                 }
             }
         }

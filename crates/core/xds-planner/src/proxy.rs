@@ -11,7 +11,8 @@ use std::{
     net::IpAddr,
 };
 
-/// Whether a change of this resource can be no more to the proxy than other endpoints: the Dataplane of another one.
+/// Whether a change of this resource can be no more to the proxy than other endpoints: the
+/// Dataplane of another one.
 pub fn has_only_endpoints(changed: &Key, id: &ProxyId) -> bool {
     id.kind == ProxyKind::Dataplane && changed.kind == Kind::Dataplane && changed.name != id.name
 }
@@ -28,17 +29,35 @@ pub struct Outcome {
 impl Outcome {
     /// Nothing was generated, for a reason that may be anywhere in the mesh.
     pub fn failed(admin: bool) -> Outcome {
-        Outcome { reach: Reach { reads: BTreeSet::from([Read::EveryDataplane]).into(), unknown: true }, admin }
+        Outcome {
+            reach: Reach {
+                reads: BTreeSet::from([Read::EveryDataplane]).into(),
+                unknown: true,
+            },
+            admin,
+        }
     }
 }
 
 /// What the facts about a proxy are made from.
 pub(crate) fn basis(world: &World, id: &ProxyId, outcome: &Outcome) -> Basis {
     let dataplane = world.get(&id.key()).cloned();
-    let gateway = dataplane.as_ref().and_then(|r| selected_gateway(world, r, r.view::<Dataplane>()?)).is_some();
+    let gateway = dataplane
+        .as_ref()
+        .and_then(|r| selected_gateway(world, r, r.view::<Dataplane>()?))
+        .is_some();
     let mut hasher = DefaultHasher::new();
-    (outcome.admin, outcome.reach.unknown, outcome.reach.reads.print()).hash(&mut hasher);
-    Basis { dataplane, gateway, outcome: hasher.finish() }
+    (
+        outcome.admin,
+        outcome.reach.unknown,
+        outcome.reach.reads.print(),
+    )
+        .hash(&mut hasher);
+    Basis {
+        dataplane,
+        gateway,
+        outcome: hasher.finish(),
+    }
 }
 
 /// What is true of a proxy.
@@ -51,21 +70,56 @@ pub(crate) fn facts(basis: &Basis, id: &ProxyId, outcome: &Outcome) -> BTreeSet<
         return facts;
     }
     facts.extend(outcome.reach.unknown.then(|| Fact::Unknown(mesh.clone())));
-    facts.extend(outcome.reach.reads.all().into_iter().map(|r| Fact::Read(mesh.clone(), r)));
-    let Some(resource) = &basis.dataplane else { return facts };
+    facts.extend(
+        outcome
+            .reach
+            .reads
+            .all()
+            .into_iter()
+            .map(|r| Fact::Read(mesh.clone(), r)),
+    );
+    let Some(resource) = &basis.dataplane else {
+        return facts;
+    };
     let pair = |k: &String, v: &String| (mesh.clone(), k.as_str().into(), v.as_str().into());
     facts.insert(Fact::Name(mesh.clone(), resource.display_name().into()));
-    facts.extend(resource.labels.iter().map(|(k, v)| pair(k, v)).map(|(m, k, v)| Fact::Label(m, k, v)));
-    let Some(dataplane) = resource.view::<Dataplane>() else { return facts };
+    facts.extend(
+        resource
+            .labels
+            .iter()
+            .map(|(k, v)| pair(k, v))
+            .map(|(m, k, v)| Fact::Label(m, k, v)),
+    );
+    let Some(dataplane) = resource.view::<Dataplane>() else {
+        return facts;
+    };
     let networking = &dataplane.networking;
-    let tags = networking.inbound.iter().map(|i| &i.tags).chain(networking.gateway.iter().map(|g| &g.tags)).flatten();
-    facts.extend(tags.map(|(k, v)| pair(k, v)).map(|(m, k, v)| Fact::Tag(m, k, v)));
+    let tags = networking
+        .inbound
+        .iter()
+        .map(|i| &i.tags)
+        .chain(networking.gateway.iter().map(|g| &g.tags))
+        .flatten();
+    facts.extend(
+        tags.map(|(k, v)| pair(k, v))
+            .map(|(m, k, v)| Fact::Tag(m, k, v)),
+    );
     if basis.gateway {
         facts.insert(Fact::Gateway(mesh.clone()));
     }
-    let inbound = networking.inbound.iter().flat_map(|i| [&i.address, &i.service_address]);
+    let inbound = networking
+        .inbound
+        .iter()
+        .flat_map(|i| [&i.address, &i.service_address]);
     let outbound = networking.outbound.iter().map(|o| &o.address);
-    let addresses = [&networking.address, &networking.advertised_address].into_iter().chain(inbound).chain(outbound);
-    facts.extend(addresses.filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err()).map(|a| Fact::Host(a.as_str().into())));
+    let addresses = [&networking.address, &networking.advertised_address]
+        .into_iter()
+        .chain(inbound)
+        .chain(outbound);
+    facts.extend(
+        addresses
+            .filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err())
+            .map(|a| Fact::Host(a.as_str().into())),
+    );
     facts
 }

@@ -1,25 +1,41 @@
 //! Zone proxies: what concerns them, and whom they concern.
 //!
-//! They are few and serve everything in all meshes, so they are woken by the kind of a change. What it leaves as it was is not made again.
+//! They are few and serve everything in all meshes, so they are woken by the kind of a change. What
+//! it leaves as it was is not made again.
 
 use crate::{Planner, Wake, index::Fact};
-use ikada_envoy::{Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses};
+use ikada_envoy::{
+    Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses,
+};
 use ikada_model::{Key, Kind, Mesh, ProxyId, ProxyKind};
 use ikada_world::Change;
 use std::collections::BTreeSet;
 
 fn concerns_both(kind: Kind) -> bool {
-    matches!(kind, Kind::Mesh | Kind::ExternalService | Kind::VirtualOutbound) || ROUTE_KINDS.contains(&kind)
+    matches!(
+        kind,
+        Kind::Mesh | Kind::ExternalService | Kind::VirtualOutbound
+    ) || ROUTE_KINDS.contains(&kind)
 }
 
 fn concerns_ingress(kind: Kind) -> bool {
-    matches!(kind, Kind::Dataplane | Kind::MeshService | Kind::MeshMultiZoneService | Kind::MeshExternalService)
+    matches!(
+        kind,
+        Kind::Dataplane
+            | Kind::MeshService
+            | Kind::MeshMultiZoneService
+            | Kind::MeshExternalService
+    )
 }
 
 fn concerns_egress(kind: Kind) -> bool {
-    matches!(kind, Kind::MeshExternalService | Kind::Secret | Kind::MeshTrust | Kind::MeshIdentity)
-        || matches!(kind, Kind::TrafficPermission | Kind::FaultInjection | Kind::RateLimit)
-        || kind.on_egress().is_some()
+    matches!(
+        kind,
+        Kind::MeshExternalService | Kind::Secret | Kind::MeshTrust | Kind::MeshIdentity
+    ) || matches!(
+        kind,
+        Kind::TrafficPermission | Kind::FaultInjection | Kind::RateLimit
+    ) || kind.on_egress().is_some()
         || Policy::of(kind).is_some_and(|policy| policy.guards)
 }
 
@@ -27,14 +43,29 @@ impl Planner {
     /// Of a change of policy state.
     pub(crate) fn zones(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
         let (moved, offers) = (moves_zone_proxy(change), changed_offers(change));
-        let by_egress = || wake.after.mesh(&key.mesh).and_then(|m| m.view::<Mesh>()).is_some_and(|m| m.routing.zone_egress);
-        let both = moved || key.kind == Kind::Dataplane && by_egress() || !offers.is_empty() || concerns_both(key.kind);
-        for (kind, concerned) in [(ProxyKind::Ingress, concerns_ingress(key.kind)), (ProxyKind::Egress, concerns_egress(key.kind))] {
+        let by_egress = || {
+            wake.after
+                .mesh(&key.mesh)
+                .and_then(|m| m.view::<Mesh>())
+                .is_some_and(|m| m.routing.zone_egress)
+        };
+        let both = moved
+            || key.kind == Kind::Dataplane && by_egress()
+            || !offers.is_empty()
+            || concerns_both(key.kind);
+        for (kind, concerned) in [
+            (ProxyKind::Ingress, concerns_ingress(key.kind)),
+            (ProxyKind::Egress, concerns_egress(key.kind)),
+        ] {
             if both || concerned {
                 wake.add(self.index.of(&Fact::ZoneProxy(kind)));
             }
         }
-        wake.add(ProxyId::of(key).filter(|id| id.kind != ProxyKind::Dataplane).and_then(|id| self.slots.get(&id)));
+        wake.add(
+            ProxyId::of(key)
+                .filter(|id| id.kind != ProxyKind::Dataplane)
+                .and_then(|id| self.slots.get(&id)),
+        );
         if moved {
             self.dialling_zone_proxies(wake);
         }
@@ -44,8 +75,14 @@ impl Planner {
             }
         }
         // Without a CA, other zones are reached while the mesh has an identity.
-        if key.kind == Kind::MeshIdentity && change.before.is_some() != change.after.is_some() && !crate::mesh::has_ca(wake.after, &key.mesh) {
-            wake.add(self.index.of(&Fact::Read(key.mesh.clone(), Read::ZoneProxies)));
+        if key.kind == Kind::MeshIdentity
+            && change.before.is_some() != change.after.is_some()
+            && !crate::mesh::has_ca(wake.after, &key.mesh)
+        {
+            wake.add(
+                self.index
+                    .of(&Fact::Read(key.mesh.clone(), Read::ZoneProxies)),
+            );
         }
     }
 
@@ -53,7 +90,12 @@ impl Planner {
     pub(crate) fn zones_resolved(&self, wake: &mut Wake<'_>, names: &BTreeSet<String>) {
         for kind in [ProxyKind::Ingress, ProxyKind::Egress] {
             wake.add(self.index.of(&Fact::ZoneProxy(kind)));
-            if wake.after.list(kind.resource()).flat_map(|r| zone_proxy_addresses(r)).any(|address| names.contains(address)) {
+            if wake
+                .after
+                .list(kind.resource())
+                .flat_map(|r| zone_proxy_addresses(r))
+                .any(|address| names.contains(address))
+            {
                 self.dialling_zone_proxies(wake);
             }
         }
@@ -61,7 +103,10 @@ impl Planner {
 
     fn dialling_zone_proxies(&self, wake: &mut Wake<'_>) {
         for mesh in wake.after.list(Kind::Mesh) {
-            wake.add(self.index.of(&Fact::Read(mesh.key.name.clone(), Read::ZoneProxies)));
+            wake.add(
+                self.index
+                    .of(&Fact::Read(mesh.key.name.clone(), Read::ZoneProxies)),
+            );
         }
     }
 }

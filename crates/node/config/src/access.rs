@@ -54,12 +54,20 @@ struct BackendRotation {
 
 impl Default for BackendRotation {
     fn default() -> Self {
-        BackendRotation { enabled: false, max_retained_files: 10, max_size_mb: 100, max_age_days: 30 }
+        BackendRotation {
+            enabled: false,
+            max_retained_files: 10,
+            max_size_mb: 100,
+            max_age_days: 30,
+        }
     }
 }
 
 fn backend(item: &serde_json::Value) -> Result<FileBackend> {
-    let Backend { kind, file: BackendFile { path, rotation } } = Backend::deserialize(item)?;
+    let Backend {
+        kind,
+        file: BackendFile { path, rotation },
+    } = Backend::deserialize(item)?;
     if kind != "file" {
         bail!("the type {kind:?} is not supported, use \"file\"");
     }
@@ -69,7 +77,10 @@ fn backend(item: &serde_json::Value) -> Result<FileBackend> {
     let rotation = rotation.enabled.then(|| Rotation {
         max_bytes: u64::from(rotation.max_size_mb) << 20,
         max_files: Some(rotation.max_retained_files).filter(|count| *count > 0),
-        max_age: Some(Duration::from_secs(u64::from(rotation.max_age_days) * 86_400)).filter(|age| !age.is_zero()),
+        max_age: Some(Duration::from_secs(
+            u64::from(rotation.max_age_days) * 86_400,
+        ))
+        .filter(|age| !age.is_zero()),
     });
     Ok(FileBackend { path, rotation })
 }
@@ -80,18 +91,35 @@ fn audit(v: &Values) -> Result<AuditOptions> {
     for (i, item) in v.items(KEY).iter().enumerate() {
         let next = backend(item).with_context(|| format!("{KEY}[{i}]{}", v.origin(KEY)))?;
         if backends.iter().any(|earlier| earlier.path == next.path) {
-            bail!("{KEY}{}: {} is listed twice", v.origin(KEY), next.path.display());
+            bail!(
+                "{KEY}{}: {} is listed twice",
+                v.origin(KEY),
+                next.path.display()
+            );
         }
         backends.push(next);
     }
-    let insights = || Kind::all().filter(|kind| kind.descriptor().insight).map(|kind| kind.name().to_owned()).collect();
-    Ok(AuditOptions { skip_default_types: v.list("access.audit.skipDefaultTypes").unwrap_or_else(insights), backends })
+    let insights = || {
+        Kind::all()
+            .filter(|kind| kind.descriptor().insight)
+            .map(|kind| kind.name().to_owned())
+            .collect()
+    };
+    Ok(AuditOptions {
+        skip_default_types: v
+            .list("access.audit.skipDefaultTypes")
+            .unwrap_or_else(insights),
+        backends,
+    })
 }
 
 fn limit(v: &Values, key: &str) -> Result<Limit> {
     let limit = v.duration(key)?;
     if !limit.is_zero() && limit < Duration::from_secs(1) {
-        bail!("{key}{} must be at least 1s, or 0s for no limit", v.origin(key));
+        bail!(
+            "{key}{} must be at least 1s, or 0s for no limit",
+            v.origin(key)
+        );
     }
     Ok(Limit(limit))
 }
@@ -99,13 +127,20 @@ fn limit(v: &Values, key: &str) -> Result<Limit> {
 fn rbac(v: &Values) -> Result<Rbac> {
     let rbac = Rbac {
         restrict_reads: v.flag("access.rbac.restrictReads"),
-        default_users: v.list("access.rbac.defaultAdminRoleUsers").unwrap_or_default(),
-        default_groups: v.list("access.rbac.defaultAdminRoleGroups").unwrap_or_else(|| Rbac::default().default_groups),
+        default_users: v
+            .list("access.rbac.defaultAdminRoleUsers")
+            .unwrap_or_default(),
+        default_groups: v
+            .list("access.rbac.defaultAdminRoleGroups")
+            .unwrap_or_else(|| Rbac::default().default_groups),
         skip_defaults: v.flag("access.rbac.skipDefaultAdminRoleCreation"),
         ..Rbac::default()
     };
     if rbac.default_users.is_empty() && rbac.default_groups.is_empty() {
-        bail!("access.rbac.defaultAdminRoleGroups and access.rbac.defaultAdminRoleUsers are both empty: nobody could create the first role");
+        bail!(
+            "access.rbac.defaultAdminRoleGroups and access.rbac.defaultAdminRoleUsers are both \
+             empty: nobody could create the first role"
+        );
     }
     Ok(rbac)
 }
@@ -115,13 +150,22 @@ fn oidc(v: &Values) -> Result<Option<Arc<Provider>>> {
     let (issuer, client_id) = match (v.optional(&key("issuer")), v.optional(&key("clientId"))) {
         (None, None) => return Ok(None),
         (Some(issuer), Some(client_id)) => (issuer, client_id),
-        _ => bail!("{} and {} must be set together", key("issuer"), key("clientId")),
+        _ => bail!(
+            "{} and {} must be set together",
+            key("issuer"),
+            key("clientId")
+        ),
     };
     let file = |name: &str| {
-        let read = |path: String| ikada_model::text::read(path.as_ref()).with_context(|| format!("{}: cannot read {path}", key(name)));
+        let read = |path: String| {
+            ikada_model::text::read(path.as_ref())
+                .with_context(|| format!("{}: cannot read {path}", key(name)))
+        };
         v.optional(&key(name)).map(read).transpose()
     };
-    let mut scopes = v.list(&key("scopes")).unwrap_or_else(|| vec!["email".to_owned(), "profile".to_owned()]);
+    let mut scopes = v
+        .list(&key("scopes"))
+        .unwrap_or_else(|| vec!["email".to_owned(), "profile".to_owned()]);
     if !scopes.iter().any(|scope| scope == "openid") {
         scopes.insert(0, "openid".to_owned());
     }
@@ -129,14 +173,27 @@ fn oidc(v: &Values) -> Result<Option<Arc<Provider>>> {
         "" => None,
         "client_secret_basic" => Some(ClientAuth::Basic),
         "client_secret_post" => Some(ClientAuth::Post),
-        other => bail!("{}: {other:?} is not supported, use \"client_secret_basic\" or \"client_secret_post\"", key("clientAuthMethod")),
+        other => bail!(
+            "{}: {other:?} is not supported, use \"client_secret_basic\" or \"client_secret_post\"",
+            key("clientAuthMethod")
+        ),
     };
     let mut required_claims = BTreeMap::<String, Vec<String>>::new();
     for item in v.list(&key("requiredClaims")).unwrap_or_default() {
-        let Some((claim, value)) = item.split_once('=').filter(|(claim, value)| !claim.is_empty() && !value.is_empty()) else {
-            bail!("{}{}: {item:?} must have the form CLAIM=VALUE", key("requiredClaims"), v.origin(&key("requiredClaims")));
+        let Some((claim, value)) = item
+            .split_once('=')
+            .filter(|(claim, value)| !claim.is_empty() && !value.is_empty())
+        else {
+            bail!(
+                "{}{}: {item:?} must have the form CLAIM=VALUE",
+                key("requiredClaims"),
+                v.origin(&key("requiredClaims"))
+            );
         };
-        required_claims.entry(claim.to_owned()).or_default().push(value.to_owned());
+        required_claims
+            .entry(claim.to_owned())
+            .or_default()
+            .push(value.to_owned());
     }
     let options = OidcOptions {
         issuer,
@@ -156,13 +213,27 @@ fn oidc(v: &Values) -> Result<Option<Arc<Provider>>> {
         groups_prefix: v.text(&key("groupsPrefix")),
         session_lifetime: v.duration(&key("sessionLifetime"))?,
     };
-    if let Some(group) = options.required_groups.iter().find(|group| !group.starts_with(&options.groups_prefix)) {
-        bail!("{}: {group:?} must begin with the groupsPrefix {:?}, as it does in a binding", key("requiredGroups"), options.groups_prefix);
+    if let Some(group) = options
+        .required_groups
+        .iter()
+        .find(|group| !group.starts_with(&options.groups_prefix))
+    {
+        bail!(
+            "{}: {group:?} must begin with the groupsPrefix {:?}, as it does in a binding",
+            key("requiredGroups"),
+            options.groups_prefix
+        );
     }
     if options.session_lifetime < Duration::from_secs(1) {
-        bail!("{}{} must be at least 1s", key("sessionLifetime"), v.origin(&key("sessionLifetime")));
+        bail!(
+            "{}{} must be at least 1s",
+            key("sessionLifetime"),
+            v.origin(&key("sessionLifetime"))
+        );
     }
-    Ok(Some(Arc::new(Provider::new(options).with_context(|| format!("{}{}", key("issuer"), v.origin(&key("issuer"))))?)))
+    Ok(Some(Arc::new(Provider::new(options).with_context(
+        || format!("{}{}", key("issuer"), v.origin(&key("issuer"))),
+    )?)))
 }
 
 impl AccessControl {
@@ -170,15 +241,31 @@ impl AccessControl {
         let uses_rbac = match v.text("access.type").as_str() {
             "static" => false,
             "rbac" => true,
-            other => bail!("access.type{}: {other:?} is not supported, use \"static\" or \"rbac\"", v.origin("access.type")),
+            other => bail!(
+                "access.type{}: {other:?} is not supported, use \"static\" or \"rbac\"",
+                v.origin("access.type")
+            ),
         };
-        let token_lifetimes = Lifetimes { valid_for: limit(v, "access.tokens.maxValidFor")?, renew_for: limit(v, "access.tokens.maxRenewFor")? };
-        let access = AccessControl { uses_rbac, rbac: rbac(v)?, audit: audit(v)?, token_lifetimes, oidc: oidc(v)? };
+        let token_lifetimes = Lifetimes {
+            valid_for: limit(v, "access.tokens.maxValidFor")?,
+            renew_for: limit(v, "access.tokens.maxRenewFor")?,
+        };
+        let access = AccessControl {
+            uses_rbac,
+            rbac: rbac(v)?,
+            audit: audit(v)?,
+            token_lifetimes,
+            oidc: oidc(v)?,
+        };
         if !uses_rbac && access.rbac.restrict_reads {
-            v.warnings.push("access.rbac.restrictReads has no effect, because access.type is \"static\"".to_owned());
+            v.warnings.push(
+                "access.rbac.restrictReads has no effect, because access.type is \"static\""
+                    .to_owned(),
+            );
         }
         if !uses_rbac && access.oidc.is_some() {
-            let warning = "access.type is \"static\", so every user of the OIDC provider may change policies: set it to \"rbac\" to use roles";
+            let warning = "access.type is \"static\", so every user of the OIDC provider may \
+                           change policies: set it to \"rbac\" to use roles";
             v.warnings.push(warning.to_owned());
         }
         Ok(access)
@@ -193,23 +280,38 @@ mod tests {
     fn load(yaml: &str, env: &[(&str, &str)]) -> Result<Config> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), yaml).unwrap();
-        Ok(Config::load(Some(file.path()), env.iter().map(|(name, value)| (name.to_string(), value.to_string())), &Flags::default())?.0)
+        Ok(Config::load(
+            Some(file.path()),
+            env.iter()
+                .map(|(name, value)| (name.to_string(), value.to_string())),
+            &Flags::default(),
+        )?
+        .0)
     }
 
     #[test]
     fn the_access_settings_of_kong_mesh_are_read() {
-        let yaml = "access: {type: rbac}\n\
-                    kmesh: {access: {audit: {backends: [{type: file, file: {path: a.log, rotation: {enabled: true, maxSizeMb: 2, maxAgeDays: 0}}}]}}}";
-        let access = load(yaml, &[("KMESH_ACCESS_RBAC_DEFAULT_ADMIN_ROLE_GROUPS", "ops,sre")]).unwrap().access_control;
+        let yaml = "access: {type: rbac}\nkmesh: {access: {audit: {backends: [{type: file, file: \
+                    {path: a.log, rotation: {enabled: true, maxSizeMb: 2, maxAgeDays: 0}}}]}}}";
+        let access = load(
+            yaml,
+            &[("KMESH_ACCESS_RBAC_DEFAULT_ADMIN_ROLE_GROUPS", "ops,sre")],
+        )
+        .unwrap()
+        .access_control;
         assert!(access.uses_rbac && access.rbac.default_groups == ["ops", "sre"]);
         let rotation = access.audit.backends[0].rotation.unwrap();
-        assert_eq!((rotation.max_bytes, rotation.max_files, rotation.max_age), (2 << 20, Some(10), None));
+        assert_eq!(
+            (rotation.max_bytes, rotation.max_files, rotation.max_age),
+            (2 << 20, Some(10), None)
+        );
         assert_eq!(access.audit.skip_default_types.len(), 6);
     }
 
     #[test]
     fn a_required_claim_may_have_several_values() {
-        let yaml = "apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, bearerTokens: false, requiredClaims: [hd=x, hd=y=z]}}}";
+        let yaml = "apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, \
+                    bearerTokens: false, requiredClaims: [hd=x, hd=y=z]}}}";
         let provider = load(yaml, &[]).unwrap().access_control.oidc.unwrap();
         assert_eq!(provider.options().required_claims["hd"], ["x", "y=z"]);
         assert!(!provider.options().bearer_tokens);
@@ -218,14 +320,38 @@ mod tests {
     #[test]
     fn unusable_access_settings_stop_the_start() {
         for (yaml, said) in [
-            ("access: {audit: {backends: [{type: s3, file: {path: a}}]}}", "use \"file\""),
-            ("access: {audit: {backends: [{type: file, file: {path: a, rotate: {}}}]}}", "unknown field `rotate`"),
+            (
+                "access: {audit: {backends: [{type: s3, file: {path: a}}]}}",
+                "use \"file\"",
+            ),
+            (
+                "access: {audit: {backends: [{type: file, file: {path: a, rotate: {}}}]}}",
+                "unknown field `rotate`",
+            ),
             ("access: {rbac: {defaultAdminRoleGroups: []}}", "both empty"),
-            ("apiServer: {authn: {oidc: {issuer: 'https://id.example.com'}}}", "must be set together"),
-            ("apiServer: {authn: {oidc: {issuer: 'http://id.example.com', clientId: a}}}", "must begin with https://"),
-            ("apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, requiredClaims: [hd]}}}", "CLAIM=VALUE"),
-            ("apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, clientAuthMethod: post}}}", "client_secret_post"),
-            ("apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, requiredGroups: [a], groupsPrefix: b}}}", "groupsPrefix"),
+            (
+                "apiServer: {authn: {oidc: {issuer: 'https://id.example.com'}}}",
+                "must be set together",
+            ),
+            (
+                "apiServer: {authn: {oidc: {issuer: 'http://id.example.com', clientId: a}}}",
+                "must begin with https://",
+            ),
+            (
+                "apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, \
+                 requiredClaims: [hd]}}}",
+                "CLAIM=VALUE",
+            ),
+            (
+                "apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, \
+                 clientAuthMethod: post}}}",
+                "client_secret_post",
+            ),
+            (
+                "apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, \
+                 requiredGroups: [a], groupsPrefix: b}}}",
+                "groupsPrefix",
+            ),
         ] {
             let error = format!("{:#}", load(yaml, &[]).unwrap_err());
             assert!(error.contains(said), "{yaml}: {error}");
@@ -235,7 +361,10 @@ mod tests {
     #[test]
     fn access_is_by_rbac_on_all_nodes_if_one_has_it() {
         let strict = load("access: {type: rbac, rbac: {restrictReads: true}}", &[]).unwrap();
-        let merged = load("mode: zone", &[]).unwrap().strictest(&[&strict.shared_values()]).access_control;
+        let merged = load("mode: zone", &[])
+            .unwrap()
+            .strictest(&[&strict.shared_values()])
+            .access_control;
         assert!(merged.uses_rbac && merged.rbac.restrict_reads);
     }
 }

@@ -20,11 +20,19 @@ impl Backup {
     pub(super) fn read(v: &Values) -> Result<Option<Backup>> {
         let (interval, keep) = (v.duration("backup.interval")?, v.number("backup.keep")?);
         if interval < Duration::from_secs(1) {
-            bail!("backup.interval{}: must be at least 1s; to turn backups off, leave backup.directory empty", v.origin("backup.interval"));
+            bail!(
+                "backup.interval{}: must be at least 1s; to turn backups off, leave \
+                 backup.directory empty",
+                v.origin("backup.interval")
+            );
         }
         if keep == 0 {
             bail!("backup.keep{}: must be at least 1", v.origin("backup.keep"));
         }
-        Ok(v.optional("backup.directory").map(|directory| Backup { directory: directory.into(), interval, keep }))
+        Ok(v.optional("backup.directory").map(|directory| Backup {
+            directory: directory.into(),
+            interval,
+            keep,
+        }))
     }
 }

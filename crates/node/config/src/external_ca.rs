@@ -18,10 +18,19 @@ impl ExternalCa {
     pub(super) fn read(v: &Values) -> Result<ExternalCa> {
         const ADDRESSES: &str = "externalCa.allowedAddresses";
         let allowed_addresses = v.list(ADDRESSES).unwrap_or_default();
-        let is_url = |address: &String| RequestUri::parse(address).is_some_and(|url| ["http", "https"].contains(&url.scheme) && !url.host.is_empty());
+        let is_url = |address: &String| {
+            RequestUri::parse(address)
+                .is_some_and(|url| ["http", "https"].contains(&url.scheme) && !url.host.is_empty())
+        };
         if !allowed_addresses.iter().all(is_url) {
-            bail!("{ADDRESSES}{}: each must be a URL such as https://vault.example.com:8200", v.origin(ADDRESSES));
+            bail!(
+                "{ADDRESSES}{}: each must be a URL such as https://vault.example.com:8200",
+                v.origin(ADDRESSES)
+            );
         }
-        Ok(ExternalCa { allowed_addresses, credentials_dir: v.optional("externalCa.credentialsDir").map(PathBuf::from) })
+        Ok(ExternalCa {
+            allowed_addresses,
+            credentials_dir: v.optional("externalCa.credentialsDir").map(PathBuf::from),
+        })
     }
 }

@@ -12,25 +12,45 @@ use std::{collections::BTreeMap, path::Path};
 
 /// The shared values of a node that `ikada-cp init` has set up, and that has no other settings.
 fn usual(is_global: bool) -> Result<SharedValues> {
-    let mut variables = vec![("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"), ("KUMA_API_SERVER_AUTHN_LOCALHOST_IS_ADMIN", "false")];
+    let mut variables = vec![
+        ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
+        ("KUMA_API_SERVER_AUTHN_LOCALHOST_IS_ADMIN", "false"),
+    ];
     if is_global {
-        variables.extend([("KUMA_MODE", "global"), ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "zoneToken")]);
+        variables.extend([
+            ("KUMA_MODE", "global"),
+            ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "zoneToken"),
+        ]);
     }
-    let variables = variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let mut values = Config::load(None, variables, &Flags::default())?.0.shared_values();
+    let variables = variables
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let mut values = Config::load(None, variables, &Flags::default())?
+        .0
+        .shared_values();
     // A node without an address takes that of the others, with their CA and token.
     values.remove(GLOBAL_ADDRESS);
     Ok(values)
 }
 
 fn is_file(key: &str) -> bool {
-    SETTINGS.iter().any(|setting| setting.key == key && setting.sharing == Sharing::File)
+    SETTINGS
+        .iter()
+        .any(|setting| setting.key == key && setting.sharing == Sharing::File)
 }
 
-/// A shared value as a configuration file has it. It is `None` for files and keys, of which the shared value only tells that they exist.
+/// A shared value as a configuration file has it. It is `None` for files and keys, of which the
+/// shared value only tells that they exist.
 pub fn as_written(key: &str, value: &Value) -> Option<Value> {
-    let item = |item: &Value| item.as_str().and_then(|text| serde_json::from_str(text).ok()).filter(Value::is_object).unwrap_or_else(|| item.clone());
-    let written = value.as_array().map_or_else(|| value.clone(), |items| items.iter().map(item).collect());
+    let item = |item: &Value| {
+        item.as_str()
+            .and_then(|text| serde_json::from_str(text).ok())
+            .filter(Value::is_object)
+            .unwrap_or_else(|| item.clone())
+    };
+    let written = value
+        .as_array()
+        .map_or_else(|| value.clone(), |items| items.iter().map(item).collect());
     (!is_file(key) && !key.ends_with(".publicKeys")).then_some(written)
 }
 
@@ -38,9 +58,19 @@ pub fn as_written(key: &str, value: &Value) -> Option<Value> {
 fn trusted_part(path: &Path) -> Result<String> {
     let chain = ikada_pki::parse_chain(&ikada_model::text::read(path)?).unwrap_or_default();
     // A server can show certificates that this parser rejects.
-    let Some(certificate) = chain.first() else { return Ok("of an unknown form".to_owned()) };
-    let key: String = ikada_pki::sha256(&certificate.public_key).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    Ok(if certificate.is_self_issued { format!("self-signed with the key {key}") } else { format!("issued by {}", certificate.issuer) })
+    let Some(certificate) = chain.first() else {
+        return Ok("of an unknown form".to_owned());
+    };
+    let key: String = ikada_pki::sha256(&certificate.public_key)
+        .iter()
+        .take(8)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    Ok(if certificate.is_self_issued {
+        format!("self-signed with the key {key}")
+    } else {
+        format!("issued by {}", certificate.issuer)
+    })
 }
 
 impl Config {
@@ -56,10 +86,23 @@ impl Config {
 
     /// The absolute paths in the settings with [`Sharing::File`].
     pub fn shared_files(&self) -> BTreeMap<String, String> {
-        let applies = |key: &&str| self.mode == Mode::Global || !key.starts_with("multizone.global.");
-        let path = |key: &str| std::path::absolute(key.split('.').fold(&self.settings, |section, name| &section[name]).as_str()?).ok();
-        let keys = SETTINGS.iter().filter(|setting| setting.sharing == Sharing::File).map(|setting| setting.key).filter(applies);
-        keys.filter_map(|key| Some((key.to_owned(), path(key)?.display().to_string()))).collect()
+        let applies =
+            |key: &&str| self.mode == Mode::Global || !key.starts_with("multizone.global.");
+        let path = |key: &str| {
+            std::path::absolute(
+                key.split('.')
+                    .fold(&self.settings, |section, name| &section[name])
+                    .as_str()?,
+            )
+            .ok()
+        };
+        let keys = SETTINGS
+            .iter()
+            .filter(|setting| setting.sharing == Sharing::File)
+            .map(|setting| setting.key)
+            .filter(applies);
+        keys.filter_map(|key| Some((key.to_owned(), path(key)?.display().to_string())))
+            .collect()
     }
 
     /// What clients trust in each server certificate of [`Config::shared_files`].
@@ -68,27 +111,46 @@ impl Config {
     /// A certificate cannot be read.
     pub fn shared_certificates(&self) -> Result<BTreeMap<String, String>> {
         let read = |(key, path): (String, String)| {
-            let trusted = trusted_part(path.as_ref()).with_context(|| format!("{key}: cannot read {path}"))?;
+            let trusted = trusted_part(path.as_ref())
+                .with_context(|| format!("{key}: cannot read {path}"))?;
             Ok((key, trusted))
         };
-        self.shared_files().into_iter().filter(|(key, _)| key.ends_with(".tlsCertFile")).map(read).collect()
+        self.shared_files()
+            .into_iter()
+            .filter(|(key, _)| key.ends_with(".tlsCertFile"))
+            .map(read)
+            .collect()
     }
 
-    /// Describes each setting in which this node differs from a cluster that has these [`Config::unusual_values`] and
-    /// [`Config::shared_certificates`].
+    /// Describes each setting in which this node differs from a cluster that has these
+    /// [`Config::unusual_values`] and [`Config::shared_certificates`].
     ///
     /// # Errors
     /// The defaults cannot be loaded, or a certificate cannot be read.
-    pub fn disagreements(&self, unusual: &SharedValues, certificates: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+    pub fn disagreements(
+        &self,
+        unusual: &SharedValues,
+        certificates: &BTreeMap<String, String>,
+    ) -> Result<BTreeMap<String, String>> {
         let (usual, mut found) = (usual(self.mode == Mode::Global)?, BTreeMap::new());
         for (key, own) in self.shared_values() {
-            if let Some(theirs) = unusual.get(&key).or(usual.get(&key)).filter(|theirs| **theirs != own) {
-                found.insert(key, format!("it is {theirs} in the cluster, and {own} here"));
+            if let Some(theirs) = unusual
+                .get(&key)
+                .or(usual.get(&key))
+                .filter(|theirs| **theirs != own)
+            {
+                found.insert(
+                    key,
+                    format!("it is {theirs} in the cluster, and {own} here"),
+                );
             }
         }
         for (key, own) in self.shared_certificates()? {
             if let Some(theirs) = certificates.get(&key).filter(|theirs| **theirs != own) {
-                found.insert(key, format!("the cluster's certificate is {theirs}, and this node's is {own}"));
+                found.insert(
+                    key,
+                    format!("the cluster's certificate is {theirs}, and this node's is {own}"),
+                );
             }
         }
         Ok(found)

@@ -1,4 +1,5 @@
-//! The Kubernetes cluster that a zone serves: `environment`, `runtime.kubernetes` and `store.kubernetes`.
+//! The Kubernetes cluster that a zone serves: `environment`, `runtime.kubernetes` and
+//! `store.kubernetes`.
 
 use super::{TlsRules, load::Values};
 use anyhow::{Context, Result, bail, ensure};
@@ -20,7 +21,8 @@ pub struct Kubernetes {
     pub admission_address: SocketAddr,
     /// The TLS versions, the cipher suites and the accepted clients of the webhooks.
     pub admission_tls: TlsRules,
-    /// The URL at which the API server reaches the webhooks. With it, the control plane registers them itself.
+    /// The URL at which the API server reaches the webhooks. With it, the control plane registers
+    /// them itself.
     pub admission_url: Option<String>,
     /// The name of the MutatingWebhookConfiguration and of the ValidatingWebhookConfiguration.
     pub webhook_configuration: String,
@@ -36,57 +38,105 @@ pub struct Kubernetes {
 
 fn name(v: &Values, key: &str) -> Result<String> {
     let name = v.text(key);
-    ensure!(name.len() <= 63 && !name.contains('.') && is_rfc1123_subdomain(&name), "{key}{}: {name:?} is not an RFC 1123 label", v.origin(key));
+    ensure!(
+        name.len() <= 63 && !name.contains('.') && is_rfc1123_subdomain(&name),
+        "{key}{}: {name:?} is not an RFC 1123 label",
+        v.origin(key)
+    );
     Ok(name)
 }
 
 fn https_url(v: &Values, key: &str) -> Result<Option<String>> {
-    let Some(text) = v.optional(key) else { return Ok(None) };
+    let Some(text) = v.optional(key) else {
+        return Ok(None);
+    };
     let text = text.trim_end_matches('/');
-    let is_plain =
-        |url: RequestUri<'_>| url.scheme == "https" && !url.host.is_empty() && url.user.is_none() && url.path.is_empty() && url.query.is_empty();
-    ensure!(RequestUri::parse(text).is_some_and(is_plain), "{key}{}: must be like https://HOST:PORT", v.origin(key));
+    let is_plain = |url: RequestUri<'_>| {
+        url.scheme == "https"
+            && !url.host.is_empty()
+            && url.user.is_none()
+            && url.path.is_empty()
+            && url.query.is_empty()
+    };
+    ensure!(
+        RequestUri::parse(text).is_some_and(is_plain),
+        "{key}{}: must be like https://HOST:PORT",
+        v.origin(key)
+    );
     Ok(Some(text.to_owned()))
 }
 
 impl Kubernetes {
-    /// Returns `None` on Universal and on a global, which needs nothing of the cluster that it runs in.
+    /// Returns `None` on Universal and on a global, which needs nothing of the cluster that it runs
+    /// in.
     pub(super) fn read(v: &mut Values, mode: Mode, dp_port: u16) -> Result<Option<Kubernetes>> {
         const SERVER: &str = "runtime.kubernetes.admissionServer";
         match v.text("environment").as_str() {
             "universal" => return Ok(None),
             "kubernetes" if mode == Mode::Global => return Ok(None),
             "kubernetes" => {}
-            other => bail!("environment{}: {other:?} is not supported, use \"universal\" or \"kubernetes\"", v.origin("environment")),
+            other => bail!(
+                "environment{}: {other:?} is not supported, use \"universal\" or \"kubernetes\"",
+                v.origin("environment")
+            ),
         }
         let unknown = std::mem::take(&mut v.unknown_kubernetes);
-        v.warnings.extend(unknown.into_iter().map(|key| format!("{key} is accepted but has no effect in this version")));
+        v.warnings.extend(
+            unknown
+                .into_iter()
+                .map(|key| format!("{key} is accepted but has no effect in this version")),
+        );
 
         let system_namespace = name(v, "store.kubernetes.systemNamespace")?;
         let service_name = name(v, "runtime.kubernetes.controlPlaneServiceName")?;
-        let (address_key, port) = (format!("{SERVER}.address"), v.number(&format!("{SERVER}.port"))?);
+        let (address_key, port) = (
+            format!("{SERVER}.address"),
+            v.number(&format!("{SERVER}.port"))?,
+        );
         let admission_address = match v.optional(&address_key) {
-            Some(ip) => {
-                SocketAddr::new(ip.parse().ok().with_context(|| format!("{address_key}{}: must be an IP address", v.origin(&address_key)))?, port)
-            }
+            Some(ip) => SocketAddr::new(
+                ip.parse().ok().with_context(|| {
+                    format!(
+                        "{address_key}{}: must be an IP address",
+                        v.origin(&address_key)
+                    )
+                })?,
+                port,
+            ),
             None => crate::everywhere(port),
         };
-        let (admission_url, control_plane_url) = (https_url(v, &format!("{SERVER}.url"))?, https_url(v, "runtime.kubernetes.controlPlaneUrl")?);
+        let (admission_url, control_plane_url) = (
+            https_url(v, &format!("{SERVER}.url"))?,
+            https_url(v, "runtime.kubernetes.controlPlaneUrl")?,
+        );
         ensure!(
             admission_url.is_none() || control_plane_url.is_some(),
-            "{SERVER}.url needs runtime.kubernetes.controlPlaneUrl, the URL at which Pods reach the DP server"
+            "{SERVER}.url needs runtime.kubernetes.controlPlaneUrl, the URL at which Pods reach \
+             the DP server"
         );
         let mirror_rate = v.number("runtime.kubernetes.clientConfig.qps")?;
-        ensure!(mirror_rate > 0, "runtime.kubernetes.clientConfig.qps{}: must be at least 1", v.origin("runtime.kubernetes.clientConfig.qps"));
+        ensure!(
+            mirror_rate > 0,
+            "runtime.kubernetes.clientConfig.qps{}: must be at least 1",
+            v.origin("runtime.kubernetes.clientConfig.qps")
+        );
         Ok(Some(Kubernetes {
-            kubeconfig: v.optional("runtime.kubernetes.kubeconfig").map(PathBuf::from),
-            control_plane_url: control_plane_url.unwrap_or_else(|| format!("https://{service_name}.{system_namespace}:{dp_port}")),
+            kubeconfig: v
+                .optional("runtime.kubernetes.kubeconfig")
+                .map(PathBuf::from),
+            control_plane_url: control_plane_url
+                .unwrap_or_else(|| format!("https://{service_name}.{system_namespace}:{dp_port}")),
             admission_address,
-            admission_tls: TlsRules::read(v, SERVER)?.with_client_ca(v, &format!("{SERVER}.clientCaFile"))?,
+            admission_tls: TlsRules::read(v, SERVER)?
+                .with_client_ca(v, &format!("{SERVER}.clientCaFile"))?,
             admission_url,
             webhook_configuration: name(v, &format!("{SERVER}.configurationName"))?,
-            allowed_users: v.list("runtime.kubernetes.allowedUsers").unwrap_or_default(),
-            workload_labels: v.list("runtime.kubernetes.workloadLabels").unwrap_or_default(),
+            allowed_users: v
+                .list("runtime.kubernetes.allowedUsers")
+                .unwrap_or_default(),
+            workload_labels: v
+                .list("runtime.kubernetes.workloadLabels")
+                .unwrap_or_default(),
             one_mesh_per_namespace: v.flag("runtime.kubernetes.disallowMultipleMeshesPerNamespace"),
             mirror_rate,
             system_namespace,
@@ -97,7 +147,8 @@ impl Kubernetes {
     /// The names by which the API server and Pods know the control plane.
     pub fn server_names(&self) -> Vec<String> {
         let (service, namespace) = (&self.service_name, &self.system_namespace);
-        let of_service = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{service}.{namespace}{suffix}"));
+        let of_service = ["", ".svc", ".svc.cluster.local"]
+            .map(|suffix| format!("{service}.{namespace}{suffix}"));
         let urls = self.admission_url.iter().chain([&self.control_plane_url]);
         let hosts = urls.filter_map(|url| Some(RequestUri::parse(url)?.host.to_owned()));
         of_service.into_iter().chain(hosts).collect()
@@ -116,27 +167,56 @@ mod tests {
 
     #[test]
     fn kumas_file_is_read_and_what_has_no_effect_is_named_on_kubernetes_only() {
-        let rest = "store: {kubernetes: {systemNamespace: mesh}}, runtime: {kubernetes: {leaderElection: {leaseDuration: 15s}}}";
+        let rest = "store: {kubernetes: {systemNamespace: mesh}}, runtime: {kubernetes: \
+                    {leaderElection: {leaseDuration: 15s}}}";
         let (config, warnings) = load(&format!("{{environment: kubernetes, {rest}}}")).unwrap();
-        assert_eq!(config.kubernetes.unwrap().control_plane_url, "https://kuma-control-plane.mesh:5678");
-        assert!(matches!(&warnings[..], [only] if only.starts_with("runtime.kubernetes.leaderElection in ")), "{warnings:?}");
-        for other in ["environment: universal", "environment: kubernetes, mode: global"] {
+        assert_eq!(
+            config.kubernetes.unwrap().control_plane_url,
+            "https://kuma-control-plane.mesh:5678"
+        );
+        assert!(
+            matches!(
+                &warnings[..],
+                [only] if only.starts_with("runtime.kubernetes.leaderElection in ")
+            ),
+            "{warnings:?}"
+        );
+        for other in [
+            "environment: universal",
+            "environment: kubernetes, mode: global",
+        ] {
             let (config, warnings) = load(&format!("{{{other}, {rest}}}")).unwrap();
-            assert!(config.kubernetes.is_none() && warnings.is_empty(), "{warnings:?}");
+            assert!(
+                config.kubernetes.is_none() && warnings.is_empty(),
+                "{warnings:?}"
+            );
         }
     }
 
     #[test]
     fn wrong_values_are_refused_by_their_key() {
         for (settings, key) in [
-            ("admissionServer: {url: 'http://cp:5443'}", "admissionServer.url"),
-            ("admissionServer: {url: 'https://cp:5443'}", "controlPlaneUrl"),
+            (
+                "admissionServer: {url: 'http://cp:5443'}",
+                "admissionServer.url",
+            ),
+            (
+                "admissionServer: {url: 'https://cp:5443'}",
+                "controlPlaneUrl",
+            ),
             ("admissionServer: {address: cp}", "admissionServer.address"),
-            ("admissionServer: {clientCaFile: /nonexistent/ca.crt}", "admissionServer.clientCaFile"),
+            (
+                "admissionServer: {clientCaFile: /nonexistent/ca.crt}",
+                "admissionServer.clientCaFile",
+            ),
             ("controlPlaneServiceName: a/b", "controlPlaneServiceName"),
             ("clientConfig: {qps: 0}", "qps"),
         ] {
-            let error = load(&format!("{{environment: kubernetes, runtime: {{kubernetes: {{{settings}}}}}}}")).unwrap_err().to_string();
+            let error = load(&format!(
+                "{{environment: kubernetes, runtime: {{kubernetes: {{{settings}}}}}}}"
+            ))
+            .unwrap_err()
+            .to_string();
             assert!(error.contains(key), "{error}");
         }
     }

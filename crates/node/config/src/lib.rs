@@ -1,7 +1,8 @@
 //! Reads and validates the configuration of `ikada-cp`.
 //!
-//! Settings have Kuma's keys. They come from a YAML file, then `KUMA_` variables, then `IKADA_` variables, then flags; the later one wins.
-//! [`Config::load`] returns the typed result and the warnings to log.
+//! Settings have Kuma's keys. They come from a YAML file, then `KUMA_` variables, then `IKADA_`
+//! variables, then flags; the later one wins. [`Config::load`] returns the typed result and the
+//! warnings to log.
 
 mod access;
 mod backup;
@@ -60,7 +61,11 @@ use std::{
 pub fn everywhere(port: u16) -> SocketAddr {
     let v6 = SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, port));
     let works = std::net::TcpListener::bind((std::net::Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-    if works { v6 } else { SocketAddr::from((std::net::Ipv4Addr::UNSPECIFIED, port)) }
+    if works {
+        v6
+    } else {
+        SocketAddr::from((std::net::Ipv4Addr::UNSPECIFIED, port))
+    }
 }
 
 /// A file with a certificate chain and one with its key, both PEM.
@@ -274,10 +279,13 @@ fn bootstrap_params(v: &mut Values, dp_port: u16) -> Result<BootstrapParams> {
     let corefile_template = match v.optional(COREFILE) {
         None => None,
         Some(path) => {
-            let bytes = std::fs::read(&path).with_context(|| format!("{COREFILE}: cannot read {path}"))?;
+            let bytes =
+                std::fs::read(&path).with_context(|| format!("{COREFILE}: cannot read {path}"))?;
             let text = ikada_model::text::decode(bytes.clone()).map(String::into_bytes);
             Some(text.unwrap_or_else(|reason| {
-                v.warnings.push(format!("{COREFILE}: {path} goes to proxies as it is: {reason}"));
+                v.warnings.push(format!(
+                    "{COREFILE}: {path} goes to proxies as it is: {reason}"
+                ));
                 bytes
             }))
         }
@@ -294,13 +302,16 @@ fn bootstrap_params(v: &mut Values, dp_port: u16) -> Result<BootstrapParams> {
         xds_host: v.text("bootstrapServer.params.xdsHost"),
         xds_port,
         xds_connect_timeout: v.duration("bootstrapServer.params.xdsConnectTimeout")?,
-        xds_grpc_max_receive_message_bytes: v.number("bootstrapServer.params.xdsGrpcMaxReceiveMessageBytes")?,
+        xds_grpc_max_receive_message_bytes: v
+            .number("bootstrapServer.params.xdsGrpcMaxReceiveMessageBytes")?,
         corefile_template,
         hds_enabled: v.flag("dpServer.hds.enabled"),
         enable_reloadable_tokens: v.flag("dpServer.authn.enableReloadableTokens"),
         dp_token_required: auth(v, "dpServer.authn.dpProxy.type", "dpToken")? == ProxyAuth::Token,
-        zone_token_required: auth(v, "dpServer.authn.zoneProxy.type", "zoneToken")? == ProxyAuth::Token,
-        gateway_global_downstream_max_connections: v.number("proxy.gateway.globalDownstreamMaxConnections")?,
+        zone_token_required: auth(v, "dpServer.authn.zoneProxy.type", "zoneToken")?
+            == ProxyAuth::Token,
+        gateway_global_downstream_max_connections: v
+            .number("proxy.gateway.globalDownstreamMaxConnections")?,
         inbound_tags_disabled: v.flag("experimental.inboundTagsDisabled"),
     })
 }
@@ -335,13 +346,23 @@ fn access(v: &Values) -> StaticAccess {
 impl Config {
     /// Where the generated certificate of the servers is.
     pub fn certificate_dir(&self) -> PathBuf {
-        let dir = self.work_dir.clone().unwrap_or_else(|| self.data_dir.join("tls"));
+        let dir = self
+            .work_dir
+            .clone()
+            .unwrap_or_else(|| self.data_dir.join("tls"));
         std::path::absolute(&dir).unwrap_or(dir)
     }
     /// Reads file and environment; flags win. Errors are one line and name the setting.
-    pub fn load(file: Option<&Path>, env: impl IntoIterator<Item = (String, String)>, flags: &Flags) -> Result<(Config, Vec<String>)> {
+    pub fn load(
+        file: Option<&Path>,
+        env: impl IntoIterator<Item = (String, String)>,
+        flags: &Flags,
+    ) -> Result<(Config, Vec<String>)> {
         let env: Vec<_> = env.into_iter().collect();
-        let credentials = env.iter().find(|(name, _)| name == "CREDENTIALS_DIRECTORY").map(|(_, value)| OsStr::new(value).to_owned());
+        let credentials = env
+            .iter()
+            .find(|(name, _)| name == "CREDENTIALS_DIRECTORY")
+            .map(|(_, value)| OsStr::new(value).to_owned());
         let otel_variables = OtelVariables::of(&env);
         let mut v = Values::load(file, env)?;
         flags.set(&mut v)?;
@@ -350,35 +371,53 @@ impl Config {
         let mode = match v.text("mode").as_str() {
             "zone" | "standalone" => Mode::Zone { federated },
             "global" => Mode::Global,
-            other => bail!("mode{}: {other:?} is not supported, use \"zone\" or \"global\"", v.origin("mode")),
+            other => bail!(
+                "mode{}: {other:?} is not supported, use \"zone\" or \"global\"",
+                v.origin("mode")
+            ),
         };
         match v.text("store.type").as_str() {
             "memory" | "raft" => {}
             "kubernetes" if v.text("environment") == "kubernetes" => {}
             "postgres" => v.warnings.push(format!(
-                "store.type{}: \"postgres\" has no effect: the state is kept in raft.dataDir, and nothing is read from the database",
+                "store.type{}: \"postgres\" has no effect: the state is kept in raft.dataDir, and \
+                 nothing is read from the database",
                 v.origin("store.type")
             )),
-            other => bail!("store.type{}: {other:?} is not supported, leave it out: state is always in raft.dataDir", v.origin("store.type")),
+            other => bail!(
+                "store.type{}: {other:?} is not supported, leave it out: state is always in \
+                 raft.dataDir",
+                v.origin("store.type")
+            ),
         }
         let zone = v.text("multizone.zone.name");
         if let Some(reason) = ikada_model::ident::zone_error(&zone) {
-            bail!("multizone.zone.name{}: {zone:?} {reason}", v.origin("multizone.zone.name"));
+            bail!(
+                "multizone.zone.name{}: {zone:?} {reason}",
+                v.origin("multizone.zone.name")
+            );
         }
         if !ikada_model::ident::is_rfc1123_subdomain(&zone) {
             v.warnings.push(format!(
-                "multizone.zone.name{}: {zone:?} is not an RFC 1123 name; it cannot be part of a generated host name, \
-                 and Kuma versions after 2.14 reject it",
+                "multizone.zone.name{}: {zone:?} is not an RFC 1123 name; it cannot be part of a \
+                 generated host name, and Kuma versions after 2.14 reject it",
                 v.origin("multizone.zone.name")
             ));
         }
         match v.text("apiServer.authn.type").as_str() {
             "tokens" => {}
-            other => bail!("apiServer.authn.type{}: {other:?} is not supported in this version, use \"tokens\"", v.origin("apiServer.authn.type")),
+            other => bail!(
+                "apiServer.authn.type{}: {other:?} is not supported in this version, use \
+                 \"tokens\"",
+                v.origin("apiServer.authn.type")
+            ),
         }
         let api = ApiServer::read(&mut v, mode)?;
         if api.http.is_none() && api.https.is_none() {
-            bail!("apiServer.http.enabled and apiServer.https.enabled are both false: the control plane could not be reached");
+            bail!(
+                "apiServer.http.enabled and apiServer.https.enabled are both false: the control \
+                 plane could not be reached"
+            );
         }
         let dp_port: u16 = v.number("dpServer.port")?;
         let dp = match mode {
@@ -457,45 +496,109 @@ impl Config {
         Ok((config, v.warnings))
     }
 
-    /// The whole effective configuration in Kuma's structure, for `GET /config`. What was left to the control plane is shown as it decided.
-    /// There is nothing secret to mask: settings of Postgres, which hold its password, are not kept.
+    /// The whole effective configuration in Kuma's structure, for `GET /config`. What was left to
+    /// the control plane is shown as it decided. There is nothing secret to mask: settings of
+    /// Postgres, which hold its password, are not kept.
     pub fn effective(&self) -> serde_json::Value {
         let mut all = self.settings.clone();
         let mut set = |key: &str, value: serde_json::Value| load::insert(&mut all, key, value);
-        for (key, value) in self.raft.effective().into_iter().chain(self.multizone.masked()) {
+        for (key, value) in self
+            .raft
+            .effective()
+            .into_iter()
+            .chain(self.multizone.masked())
+        {
             set(key, value);
         }
-        set("bootstrapServer.params.xdsPort", self.bootstrap.xds_port.into());
-        let auth = |required, kind: &str| if required { kind.to_owned() } else { "none".to_owned() };
+        set(
+            "bootstrapServer.params.xdsPort",
+            self.bootstrap.xds_port.into(),
+        );
+        let auth = |required, kind: &str| {
+            if required {
+                kind.to_owned()
+            } else {
+                "none".to_owned()
+            }
+        };
         set(
             "dpServer.authn.dpProxy.type",
-            auth(self.bootstrap.dp_token_required, if self.cloud.aws_dataplanes { cloud::AWS_IAM } else { "dpToken" }).into(),
+            auth(
+                self.bootstrap.dp_token_required,
+                if self.cloud.aws_dataplanes {
+                    cloud::AWS_IAM
+                } else {
+                    "dpToken"
+                },
+            )
+            .into(),
         );
         set(
             "dpServer.authn.zoneProxy.type",
-            auth(self.bootstrap.zone_token_required, if self.cloud.aws_zone_proxies { cloud::AWS_IAM } else { "zoneToken" }).into(),
+            auth(
+                self.bootstrap.zone_token_required,
+                if self.cloud.aws_zone_proxies {
+                    cloud::AWS_IAM
+                } else {
+                    "zoneToken"
+                },
+            )
+            .into(),
         );
-        let cidrs = self.known_internal_cidrs.clone().unwrap_or_else(|| KNOWN_INTERNAL_CIDRS.map(str::to_owned).to_vec());
+        let cidrs = self
+            .known_internal_cidrs
+            .clone()
+            .unwrap_or_else(|| KNOWN_INTERNAL_CIDRS.map(str::to_owned).to_vec());
         set("ipam.knownInternalCIDRs", cidrs.into());
         let general = self.tls.as_ref();
         let dp = self.dp.as_ref().and_then(|d| d.tls.as_ref()).or(general);
-        for (section, files) in [("apiServer.https", self.api.tls.as_ref().or(general)), ("dpServer", dp)] {
+        for (section, files) in [
+            ("apiServer.https", self.api.tls.as_ref().or(general)),
+            ("dpServer", dp),
+        ] {
             if let Some(files) = files {
-                set(&format!("{section}.tlsCertFile"), files.cert.display().to_string().into());
-                set(&format!("{section}.tlsKeyFile"), files.key.display().to_string().into());
+                set(
+                    &format!("{section}.tlsCertFile"),
+                    files.cert.display().to_string().into(),
+                );
+                set(
+                    &format!("{section}.tlsKeyFile"),
+                    files.key.display().to_string().into(),
+                );
             }
         }
-        set("dpServer.authn.zoneProxy.zoneToken.validator.publicKeys", self.zone_proxies.token_keys.shown());
-        set("apiServer.authn.tokens.validator.publicKeys", self.api.token_keys.shown());
+        set(
+            "dpServer.authn.zoneProxy.zoneToken.validator.publicKeys",
+            self.zone_proxies.token_keys.shown(),
+        );
+        set(
+            "apiServer.authn.tokens.validator.publicKeys",
+            self.api.token_keys.shown(),
+        );
         if let Some(dp) = &self.dp {
-            set("dpServer.authn.dpProxy.dpToken.validator.publicKeys", dp.token_keys.shown());
+            set(
+                "dpServer.authn.dpProxy.dpToken.validator.publicKeys",
+                dp.token_keys.shown(),
+            );
         }
-        set("access.rbac.defaultAdminRoleGroups", self.access_control.rbac.default_groups.clone().into());
-        set("access.audit.skipDefaultTypes", self.access_control.audit.skip_default_types.clone().into());
+        set(
+            "access.rbac.defaultAdminRoleGroups",
+            self.access_control.rbac.default_groups.clone().into(),
+        );
+        set(
+            "access.audit.skipDefaultTypes",
+            self.access_control.audit.skip_default_types.clone().into(),
+        );
         let mut access = self.access.clone();
         for (name, allowed) in access_rows(&mut access) {
-            set(&format!("access.static.{name}.users"), std::mem::take(&mut allowed.users).into());
-            set(&format!("access.static.{name}.groups"), std::mem::take(&mut allowed.groups).into());
+            set(
+                &format!("access.static.{name}.users"),
+                std::mem::take(&mut allowed.users).into(),
+            );
+            set(
+                &format!("access.static.{name}.groups"),
+                std::mem::take(&mut allowed.groups).into(),
+            );
         }
         all
     }

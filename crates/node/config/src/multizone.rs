@@ -57,13 +57,28 @@ pub struct Multizone {
 
 fn exemptions(v: &mut Values, requires_token: bool) -> Result<Vec<Exemption>> {
     const KEY: &str = "multizone.global.kds.auth.exemptZones";
-    let parsed: Result<Vec<Exemption>, _> = v.list(KEY).unwrap_or_default().iter().map(|text| text.parse()).collect();
+    let parsed: Result<Vec<Exemption>, _> = v
+        .list(KEY)
+        .unwrap_or_default()
+        .iter()
+        .map(|text| text.parse())
+        .collect();
     let exemptions = parsed.map_err(|why| anyhow::anyhow!("{KEY}{}: {why}", v.origin(KEY)))?;
     if !requires_token && !exemptions.is_empty() {
-        v.warnings.push(format!("{KEY}{} has no effect: no zone needs a token until multizone.global.kds.auth.type is \"zoneToken\"", v.origin(KEY)));
+        v.warnings.push(format!(
+            "{KEY}{} has no effect: no zone needs a token until multizone.global.kds.auth.type is \
+             \"zoneToken\"",
+            v.origin(KEY)
+        ));
     }
-    for Exemption { zone, .. } in exemptions.iter().filter(|exemption| exemption.sources.prefix_len() == 0) {
-        v.warnings.push(format!("{KEY}{}: whoever calls itself {zone:?} gets the keys of all meshes, from any address", v.origin(KEY)));
+    for Exemption { zone, .. } in exemptions
+        .iter()
+        .filter(|exemption| exemption.sources.prefix_len() == 0)
+    {
+        v.warnings.push(format!(
+            "{KEY}{}: whoever calls itself {zone:?} gets the keys of all meshes, from any address",
+            v.origin(KEY)
+        ));
     }
     Ok(exemptions)
 }
@@ -77,12 +92,22 @@ fn server(v: &mut Values) -> Result<Option<KdsServer>> {
     let requires_token = match v.text(AUTH).as_str() {
         "" | "none" => false,
         "zoneToken" | "cpToken" => true,
-        other => bail!("{AUTH}{}: {other:?} is not supported, use \"zoneToken\" or \"none\"", v.origin(AUTH)),
+        other => bail!(
+            "{AUTH}{}: {other:?} is not supported, use \"zoneToken\" or \"none\"",
+            v.origin(AUTH)
+        ),
     };
     Ok(Some(KdsServer {
         address: crate::everywhere(port),
-        tls_rules: v.flag("multizone.global.kds.tlsEnabled").then(|| TlsRules::read(v, "multizone.global.kds")).transpose()?,
-        tls: tls_files(v, "multizone.global.kds.tlsCertFile", "multizone.global.kds.tlsKeyFile")?,
+        tls_rules: v
+            .flag("multizone.global.kds.tlsEnabled")
+            .then(|| TlsRules::read(v, "multizone.global.kds"))
+            .transpose()?,
+        tls: tls_files(
+            v,
+            "multizone.global.kds.tlsCertFile",
+            "multizone.global.kds.tlsKeyFile",
+        )?,
         requires_token,
         exemptions: exemptions(v, requires_token)?,
         token_keys: TokenKeys::read(v, "multizone.global.kds.auth.zoneToken", false)?,
@@ -90,17 +115,43 @@ fn server(v: &mut Values) -> Result<Option<KdsServer>> {
 }
 
 fn dialing(v: &mut Values) -> Result<Dialing> {
-    let addresses: Vec<String> = v.text(ADDRESS).split(',').map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned).collect();
+    let addresses: Vec<String> = v
+        .text(ADDRESS)
+        .split(',')
+        .map(str::trim)
+        .filter(|a| !a.is_empty())
+        .map(str::to_owned)
+        .collect();
     // No reason not to start: proxies need their zone more than it needs its global.
-    for error in addresses.iter().filter_map(|address| parse_address(address).err()) {
-        v.warnings.push(format!("{ADDRESS}{}: {error}", v.origin(ADDRESS)));
+    for error in addresses
+        .iter()
+        .filter_map(|address| parse_address(address).err())
+    {
+        v.warnings
+            .push(format!("{ADDRESS}{}: {error}", v.origin(ADDRESS)));
     }
-    let (token, token_file) = (v.optional(TOKEN_INLINE), v.optional(TOKEN_PATH).map(PathBuf::from));
+    let (token, token_file) = (
+        v.optional(TOKEN_INLINE),
+        v.optional(TOKEN_PATH).map(PathBuf::from),
+    );
     if token.is_some() && token_file.is_some() {
-        bail!("{TOKEN_INLINE}{} and {TOKEN_PATH}{}: set only one of them", v.origin(TOKEN_INLINE), v.origin(TOKEN_PATH));
+        bail!(
+            "{TOKEN_INLINE}{} and {TOKEN_PATH}{}: set only one of them",
+            v.origin(TOKEN_INLINE),
+            v.origin(TOKEN_PATH)
+        );
     }
-    let ca_file = v.optional("multizone.zone.kds.rootCaFile").map(PathBuf::from);
-    Ok(Dialing { addresses, ca_file, skip_verify: v.flag("multizone.zone.kds.tlsSkipVerify"), token_file, token, ..Dialing::default() })
+    let ca_file = v
+        .optional("multizone.zone.kds.rootCaFile")
+        .map(PathBuf::from);
+    Ok(Dialing {
+        addresses,
+        ca_file,
+        skip_verify: v.flag("multizone.zone.kds.tlsSkipVerify"),
+        token_file,
+        token,
+        ..Dialing::default()
+    })
 }
 
 impl Multizone {
@@ -109,13 +160,20 @@ impl Multizone {
         let (size, timeout) = (key("maxMsgSize"), key("msgSendTimeout"));
         let (max_message, send_timeout) = (v.number(&size)?, v.duration(&timeout)?);
         if max_message < LEAST_MESSAGE {
-            bail!("{size}{}: must be at least {LEAST_MESSAGE}", v.origin(&size));
+            bail!(
+                "{size}{}: must be at least {LEAST_MESSAGE}",
+                v.origin(&size)
+            );
         }
         if send_timeout < Duration::from_secs(1) {
             bail!("{timeout}{}: must be at least 1s", v.origin(&timeout));
         }
         Ok(Multizone {
-            server: if mode == Mode::Global { server(v)? } else { None },
+            server: if mode == Mode::Global {
+                server(v)?
+            } else {
+                None
+            },
             dialing: dialing(v)?,
             max_message,
             max_stored: v.number("multizone.global.kds.maxStoredBytes")?,
@@ -131,9 +189,23 @@ impl Multizone {
 
     /// What `GET /config` shows in place of the token and the keys.
     pub(super) fn masked(&self) -> [(&'static str, Value); 2] {
-        let keys = self.server.as_ref().map(|server| server.token_keys.clone()).unwrap_or_default();
-        let token = if self.dialing.token.is_some() { "*****" } else { "" };
-        [(TOKEN_INLINE, token.into()), ("multizone.global.kds.auth.zoneToken.validator.publicKeys", keys.shown())]
+        let keys = self
+            .server
+            .as_ref()
+            .map(|server| server.token_keys.clone())
+            .unwrap_or_default();
+        let token = if self.dialing.token.is_some() {
+            "*****"
+        } else {
+            ""
+        };
+        [
+            (TOKEN_INLINE, token.into()),
+            (
+                "multizone.global.kds.auth.zoneToken.validator.publicKeys",
+                keys.shown(),
+            ),
+        ]
     }
 }
 
@@ -144,24 +216,55 @@ mod tests {
     fn load(yaml: &str, env: &[(&str, &str)]) -> Config {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, yaml).unwrap();
-        Config::load(Some(file.path()), env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())), &Flags::default()).unwrap().0
+        Config::load(
+            Some(file.path()),
+            env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())),
+            &Flags::default(),
+        )
+        .unwrap()
+        .0
     }
 
     #[test]
     fn tokens_are_required_under_the_names_of_kuma_and_of_kong_mesh() {
-        let requires = |yaml: &str, env| load(&format!("mode: global\n{yaml}"), env).multizone.server.unwrap().requires_token;
+        let requires = |yaml: &str, env| {
+            load(&format!("mode: global\n{yaml}"), env)
+                .multizone
+                .server
+                .unwrap()
+                .requires_token
+        };
         assert!(!requires("", &[]));
-        assert!(requires("multizone: {global: {kds: {auth: {type: zoneToken}}}}", &[]));
-        assert!(requires("kmesh: {multizone: {global: {kds: {auth: {type: cpToken, cpToken: {enableIssuer: true}}}}}}", &[]));
-        assert!(requires("", &[("KMESH_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "cpToken")]));
+        assert!(requires(
+            "multizone: {global: {kds: {auth: {type: zoneToken}}}}",
+            &[]
+        ));
+        assert!(requires(
+            "kmesh: {multizone: {global: {kds: {auth: {type: cpToken, cpToken: {enableIssuer: \
+             true}}}}}}",
+            &[]
+        ));
+        assert!(requires(
+            "",
+            &[("KMESH_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "cpToken")]
+        ));
     }
 
     #[test]
     fn a_zone_has_several_addresses_and_does_not_show_its_token() {
-        for addresses in ["'grpcs://a:1, grpcs://b:1'", "['grpcs://a:1', 'grpcs://b:1']"] {
+        for addresses in [
+            "'grpcs://a:1, grpcs://b:1'",
+            "['grpcs://a:1', 'grpcs://b:1']",
+        ] {
             let yaml = format!("multizone: {{zone: {{globalAddress: {addresses}}}}}");
-            let config = load(&yaml, &[("KMESH_MULTIZONE_ZONE_KDS_AUTH_CP_TOKEN_INLINE", "hunter2")]);
-            assert_eq!(config.multizone.dialing.addresses, ["grpcs://a:1", "grpcs://b:1"]);
+            let config = load(
+                &yaml,
+                &[("KMESH_MULTIZONE_ZONE_KDS_AUTH_CP_TOKEN_INLINE", "hunter2")],
+            );
+            assert_eq!(
+                config.multizone.dialing.addresses,
+                ["grpcs://a:1", "grpcs://b:1"]
+            );
             assert_eq!(config.multizone.dialing.token.as_deref(), Some("hunter2"));
             assert!(!config.effective().to_string().contains("hunter2"));
         }

@@ -1,4 +1,5 @@
-//! The section `raft:`: times of replication, where peers find this node, how it joins. It takes the place of `store.postgres:`.
+//! The section `raft:`: times of replication, where peers find this node, how it joins. It takes
+//! the place of `store.postgres:`.
 
 use super::load::{Values, go_text};
 use anyhow::{Context, Result, bail};
@@ -11,7 +12,8 @@ use std::{
 
 /// Longest token in a file, in bytes.
 const MAX_TOKEN: u64 = 4096;
-/// Keys that belong to the network between the nodes. Own values of these need `custom`, so that the name of a profile says what is in force.
+/// Keys that belong to the network between the nodes. Own values of these need `custom`, so that
+/// the name of a profile says what is in force.
 const TIMES: [&str; 3] = ["raft.heartbeat", "raft.electionMin", "raft.electionMax"];
 
 /// How to get into a cluster, and where to look for its members when they have moved.
@@ -19,7 +21,8 @@ const TIMES: [&str; 3] = ["raft.heartbeat", "raft.electionMin", "raft.electionMa
 pub struct Join {
     /// `host:port` of members.
     pub addresses: Vec<String>,
-    /// Where the token is, or why a node whose data directory is new cannot join. A member needs none.
+    /// Where the token is, or why a node whose data directory is new cannot join. A member needs
+    /// none.
     pub token: Result<TokenSource, String>,
 }
 
@@ -48,11 +51,17 @@ impl TokenSource {
         let text = match self {
             TokenSource::Text(text) => text.clone(),
             TokenSource::File(path) => {
-                let length = std::fs::metadata(path).with_context(|| format!("cannot read the join token in {}", path.display()))?.len();
+                let length = std::fs::metadata(path)
+                    .with_context(|| format!("cannot read the join token in {}", path.display()))?
+                    .len();
                 if length > MAX_TOKEN {
-                    bail!("{} has {length} bytes, so it is not a join token", path.display());
+                    bail!(
+                        "{} has {length} bytes, so it is not a join token",
+                        path.display()
+                    );
                 }
-                ikada_model::text::read(path).with_context(|| format!("cannot read the join token in {}", path.display()))?
+                ikada_model::text::read(path)
+                    .with_context(|| format!("cannot read the join token in {}", path.display()))?
             }
         };
         Ok(text.trim().to_owned())
@@ -78,7 +87,8 @@ pub struct Replication {
     pub stateful_set: Option<(String, String)>,
     /// Never votes.
     pub learner: bool,
-    /// With an empty data directory, create a cluster at once instead of first listening for members of an older one.
+    /// With an empty data directory, create a cluster at once instead of first listening for
+    /// members of an older one.
     pub new_cluster: bool,
 }
 
@@ -87,10 +97,12 @@ fn host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let bracketed = host.starts_with('[') && host.ends_with(']');
     let port = port.parse().ok().filter(|p| *p != 0)?;
-    (!host.is_empty() && (bracketed || !host.contains(':')) && host.len() <= 255).then_some((host, port))
+    (!host.is_empty() && (bracketed || !host.contains(':')) && host.len() <= 255)
+        .then_some((host, port))
 }
 
-/// The address of this machine that others most likely reach it by: the one it would use towards a far network. Nothing is sent.
+/// The address of this machine that others most likely reach it by: the one it would use towards a
+/// far network. Nothing is sent.
 fn own_address() -> IpAddr {
     let towards = |bind: &str, far: &str| {
         let socket = UdpSocket::bind(bind).ok()?;
@@ -98,7 +110,9 @@ fn own_address() -> IpAddr {
         Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
     };
     // TEST-NET-1 and the documentation prefix: never hosts, and routed like any other far address.
-    towards("0.0.0.0:0", "192.0.2.1:9").or_else(|| towards("[::]:0", "[2001:db8::1]:9")).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    towards("0.0.0.0:0", "192.0.2.1:9")
+        .or_else(|| towards("[::]:0", "[2001:db8::1]:9"))
+        .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 fn settings(v: &Values) -> Result<(String, Settings)> {
@@ -106,12 +120,18 @@ fn settings(v: &Values) -> Result<(String, Settings)> {
     let base = match profile.as_str() {
         "lan" | "custom" => Profile::Lan,
         "wan" => Profile::Wan,
-        other => bail!("raft.profile{}: {other:?} is not a profile, use \"lan\", \"wan\" or \"custom\"", v.origin("raft.profile")),
+        other => bail!(
+            "raft.profile{}: {other:?} is not a profile, use \"lan\", \"wan\" or \"custom\"",
+            v.origin("raft.profile")
+        ),
     };
     if profile != "custom"
         && let Some(key) = TIMES.into_iter().find(|key| !v.text(key).is_empty())
     {
-        bail!("{key}{}: custom timings need raft.profile \"custom\"; {profile:?} has its own", v.origin(key));
+        bail!(
+            "{key}{}: custom timings need raft.profile \"custom\"; {profile:?} has its own",
+            v.origin(key)
+        );
     }
     let mut s = Settings::of(&base);
     let d = |key, to: &mut Duration| v.optional_duration(key).map(|own| *to = own.unwrap_or(*to));
@@ -136,22 +156,30 @@ fn join(v: &Values) -> Result<Option<Join>> {
     let addresses = v.list("raft.join.addresses").unwrap_or_default();
     if let Some(bad) = addresses.iter().find(|a| host_port(a).is_none()) {
         bail!(
-            "raft.join.addresses{}: {bad:?} must be HOST:PORT of a member's peer port, e.g. \"cp-1.example.org:5690\"",
+            "raft.join.addresses{}: {bad:?} must be HOST:PORT of a member's peer port, e.g. \
+             \"cp-1.example.org:5690\"",
             v.origin("raft.join.addresses")
         );
     }
-    let (text, file) = (v.optional("raft.join.token"), v.optional("raft.join.tokenFile"));
+    let (text, file) = (
+        v.optional("raft.join.token"),
+        v.optional("raft.join.tokenFile"),
+    );
     let token = match (text, file) {
         (None, None) if addresses.is_empty() => return Ok(None),
-        _ if addresses.is_empty() => Err("a join token is given, but no address of a member (--join or raft.join.addresses)".to_owned()),
+        _ if addresses.is_empty() => Err("a join token is given, but no address of a member \
+                                          (--join or raft.join.addresses)"
+            .to_owned()),
         (None, None) => Err(format!(
-            "raft.join.addresses{}: a join token is missing (--join-token, raft.join.token or raft.join.tokenFile); \
-             `ikadactl cluster join-token create` on a member makes one",
+            "raft.join.addresses{}: a join token is missing (--join-token, raft.join.token or \
+             raft.join.tokenFile); `ikadactl cluster join-token create` on a member makes one",
             v.origin("raft.join.addresses")
         )),
         (Some(_), Some(_)) => {
             let (text, file) = (v.origin("raft.join.token"), v.origin("raft.join.tokenFile"));
-            Err(format!("raft.join.token{text} and raft.join.tokenFile{file}: give one of them"))
+            Err(format!(
+                "raft.join.token{text} and raft.join.tokenFile{file}: give one of them"
+            ))
         }
         (Some(text), None) => Ok(TokenSource::Text(text)),
         (None, Some(path)) => Ok(TokenSource::File(path.into())),
@@ -160,11 +188,23 @@ fn join(v: &Values) -> Result<Option<Join>> {
 }
 
 fn stateful_set(v: &Values) -> Result<Option<(String, String)>> {
-    let Some(text) = v.optional("raft.join.statefulSet") else { return Ok(None) };
-    let is_name = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+    let Some(text) = v.optional("raft.join.statefulSet") else {
+        return Ok(None);
+    };
+    let is_name = |part: &str| {
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+    };
     match text.split_once('/') {
-        Some((namespace, name)) if is_name(namespace) && is_name(name) => Ok(Some((namespace.to_owned(), name.to_owned()))),
-        _ => bail!("raft.join.statefulSet{}: {text:?} must be NAMESPACE/NAME", v.origin("raft.join.statefulSet")),
+        Some((namespace, name)) if is_name(namespace) && is_name(name) => {
+            Ok(Some((namespace.to_owned(), name.to_owned())))
+        }
+        _ => bail!(
+            "raft.join.statefulSet{}: {text:?} must be NAMESPACE/NAME",
+            v.origin("raft.join.statefulSet")
+        ),
     }
 }
 
@@ -173,21 +213,35 @@ pub fn replication(v: &Values) -> Result<Replication> {
     let (profile, settings) = settings(v)?;
     let listen = v.text("raft.listen");
     let Ok(listen) = listen.parse::<SocketAddr>() else {
-        bail!("raft.listen{}: {listen:?} must be IP:PORT, e.g. \"0.0.0.0:5690\" or \"[::]:5690\"", v.origin("raft.listen"));
+        bail!(
+            "raft.listen{}: {listen:?} must be IP:PORT, e.g. \"0.0.0.0:5690\" or \"[::]:5690\"",
+            v.origin("raft.listen")
+        );
     };
     let advertise = match v.text("raft.advertise") {
         text if text.is_empty() => {
-            let ip = if listen.ip().is_unspecified() { own_address() } else { listen.ip() };
+            let ip = if listen.ip().is_unspecified() {
+                own_address()
+            } else {
+                listen.ip()
+            };
             SocketAddr::new(ip, listen.port()).to_string()
         }
         text if host_port(&text).is_some() => text,
         // A host alone: the port is the one that is listened on.
         text if host_port(&format!("{text}:1")).is_some() => format!("{text}:{}", listen.port()),
-        text => bail!("raft.advertise{}: {text:?} must be HOST or HOST:PORT as other members reach this node", v.origin("raft.advertise")),
+        text => bail!(
+            "raft.advertise{}: {text:?} must be HOST or HOST:PORT as other members reach this node",
+            v.origin("raft.advertise")
+        ),
     };
     let name = v.text("raft.name");
     if name.len() > MAX_MEMBER_TEXT {
-        bail!("raft.name{}: longer than {} bytes", v.origin("raft.name"), MAX_MEMBER_TEXT);
+        bail!(
+            "raft.name{}: longer than {} bytes",
+            v.origin("raft.name"),
+            MAX_MEMBER_TEXT
+        );
     }
     Ok(Replication {
         profile,
@@ -203,7 +257,8 @@ pub fn replication(v: &Values) -> Result<Replication> {
 }
 
 impl Replication {
-    /// The settings that its profile stands for; `None` for `custom`, which means the values that are given.
+    /// The settings that its profile stands for; `None` for `custom`, which means the values that
+    /// are given.
     pub fn profile_settings(&self) -> Option<Settings> {
         match self.profile.as_str() {
             "lan" => Some(Settings::lan()),
@@ -240,7 +295,13 @@ impl Replication {
             ("raft.segmentBytes", s.segment_bytes.into()),
             ("raft.advertise", self.advertise.clone().into()),
         ];
-        if matches!(self.join, Some(Join { token: Ok(TokenSource::Text(_)), .. })) {
+        if matches!(
+            self.join,
+            Some(Join {
+                token: Ok(TokenSource::Text(_)),
+                ..
+            })
+        ) {
             all.push(("raft.join.token", "*****".into()));
         }
         all
@@ -252,7 +313,9 @@ mod tests {
     use super::*;
 
     fn load(pairs: &[(&str, &str)]) -> Result<Replication> {
-        let env = pairs.iter().map(|(k, v)| (format!("IKADA_RAFT_{k}"), (*v).to_owned()));
+        let env = pairs
+            .iter()
+            .map(|(k, v)| (format!("IKADA_RAFT_{k}"), (*v).to_owned()));
         replication(&Values::load(None, env)?)
     }
     fn error(pairs: &[(&str, &str)]) -> String {
@@ -262,23 +325,70 @@ mod tests {
     #[test]
     fn profiles_and_own_values() {
         let lan = load(&[]).unwrap();
-        assert_eq!((lan.profile.as_str(), lan.raft_profile(), lan.listen.port(), lan.learner), ("lan", Profile::Lan, 5690, false));
-        assert_eq!(load(&[("PROFILE", "wan")]).unwrap().raft_profile(), Profile::Wan);
-        let own = load(&[("PROFILE", "custom"), ("HEARTBEAT", "250ms"), ("ELECTION_MIN", "1s"), ("ELECTION_MAX", "2s")]).unwrap();
-        assert_eq!((own.settings.heartbeat, own.settings.election.1), (Duration::from_millis(250), Duration::from_secs(2)));
-        assert_eq!(own.settings.keep_entries, Settings::lan().keep_entries, "what is not given is as in lan");
+        assert_eq!(
+            (
+                lan.profile.as_str(),
+                lan.raft_profile(),
+                lan.listen.port(),
+                lan.learner
+            ),
+            ("lan", Profile::Lan, 5690, false)
+        );
+        assert_eq!(
+            load(&[("PROFILE", "wan")]).unwrap().raft_profile(),
+            Profile::Wan
+        );
+        let own = load(&[
+            ("PROFILE", "custom"),
+            ("HEARTBEAT", "250ms"),
+            ("ELECTION_MIN", "1s"),
+            ("ELECTION_MAX", "2s"),
+        ])
+        .unwrap();
+        assert_eq!(
+            (own.settings.heartbeat, own.settings.election.1),
+            (Duration::from_millis(250), Duration::from_secs(2))
+        );
+        assert_eq!(
+            own.settings.keep_entries,
+            Settings::lan().keep_entries,
+            "what is not given is as in lan"
+        );
         assert!(matches!(own.raft_profile(), Profile::Custom(s) if s == own.settings));
         // What does not depend on the network goes with any profile.
-        let wan = load(&[("PROFILE", "wan"), ("SNAPSHOT_EVERY", "500"), ("PROPOSAL_DEADLINE", "20s")]).unwrap();
-        assert_eq!((wan.settings.snapshot_every, wan.settings.election.0), (500, Settings::wan().election.0));
+        let wan = load(&[
+            ("PROFILE", "wan"),
+            ("SNAPSHOT_EVERY", "500"),
+            ("PROPOSAL_DEADLINE", "20s"),
+        ])
+        .unwrap();
+        assert_eq!(
+            (wan.settings.snapshot_every, wan.settings.election.0),
+            (500, Settings::wan().election.0)
+        );
         // A variable that nobody filled.
-        assert_eq!(load(&[("HEARTBEAT", ""), ("SNAPSHOT_EVERY", "")]).unwrap().settings, Settings::lan());
+        assert_eq!(
+            load(&[("HEARTBEAT", ""), ("SNAPSHOT_EVERY", "")])
+                .unwrap()
+                .settings,
+            Settings::lan()
+        );
         assert!(error(&[("PROFILE", "moon")]).contains("use \"lan\", \"wan\" or \"custom\""));
         let e = error(&[("HEARTBEAT", "50ms")]);
-        assert!(e.contains("raft.heartbeat (from IKADA_RAFT_HEARTBEAT)") && e.contains("custom"), "{e}");
-        let e = error(&[("PROFILE", "custom"), ("ELECTION_MIN", "150ms"), ("ELECTION_MAX", "100ms"), ("KEEP_ENTRIES", "99999999999")]);
         assert!(
-            e.starts_with("raft: electionMin 150 ms must be at least two heartbeats") && e.contains("electionMax") && e.contains("keepEntries"),
+            e.contains("raft.heartbeat (from IKADA_RAFT_HEARTBEAT)") && e.contains("custom"),
+            "{e}"
+        );
+        let e = error(&[
+            ("PROFILE", "custom"),
+            ("ELECTION_MIN", "150ms"),
+            ("ELECTION_MAX", "100ms"),
+            ("KEEP_ENTRIES", "99999999999"),
+        ]);
+        assert!(
+            e.starts_with("raft: electionMin 150 ms must be at least two heartbeats")
+                && e.contains("electionMax")
+                && e.contains("keepEntries"),
             "{e}"
         );
         assert!(error(&[("SNAPSHOT_EVERY", "-1")]).contains("IKADA_RAFT_SNAPSHOT_EVERY"));
@@ -288,43 +398,106 @@ mod tests {
     fn where_peers_find_this_node() {
         let r = load(&[("LISTEN", "192.0.2.7:6000")]).unwrap();
         assert_eq!(r.advertise, "192.0.2.7:6000");
-        assert_eq!(load(&[("LISTEN", "[2001:db8::7]:6000")]).unwrap().advertise, "[2001:db8::7]:6000");
-        assert_eq!(load(&[("LISTEN", "0.0.0.0:6000"), ("ADVERTISE", "cp-1.example.org")]).unwrap().advertise, "cp-1.example.org:6000");
-        assert_eq!(load(&[("ADVERTISE", "[2001:db8::1]:7")]).unwrap().advertise, "[2001:db8::1]:7");
+        assert_eq!(
+            load(&[("LISTEN", "[2001:db8::7]:6000")]).unwrap().advertise,
+            "[2001:db8::7]:6000"
+        );
+        assert_eq!(
+            load(&[
+                ("LISTEN", "0.0.0.0:6000"),
+                ("ADVERTISE", "cp-1.example.org")
+            ])
+            .unwrap()
+            .advertise,
+            "cp-1.example.org:6000"
+        );
+        assert_eq!(
+            load(&[("ADVERTISE", "[2001:db8::1]:7")]).unwrap().advertise,
+            "[2001:db8::1]:7"
+        );
         let found = load(&[]).unwrap().advertise;
-        assert!(found.ends_with(":5690") && !found.starts_with("0.0.0.0") && host_port(&found).is_some(), "{found}");
+        assert!(
+            found.ends_with(":5690")
+                && !found.starts_with("0.0.0.0")
+                && host_port(&found).is_some(),
+            "{found}"
+        );
         assert!(error(&[("LISTEN", "everywhere")]).contains("must be IP:PORT"));
         for bad in ["cp-1:0", "cp-1:x", ":1", "a:b:c", "2001:db8::1"] {
-            assert!(error(&[("ADVERTISE", bad)]).contains("must be HOST or HOST:PORT"), "{bad}");
+            assert!(
+                error(&[("ADVERTISE", bad)]).contains("must be HOST or HOST:PORT"),
+                "{bad}"
+            );
         }
     }
 
     #[test]
     fn joining_needs_an_address_and_a_token_and_shows_no_token() {
-        let r = load(&[("JOIN_ADDRESSES", "a:5690, b:5690"), ("JOIN_TOKEN", "ikada-join-x"), ("LEARNER", "true")]).unwrap();
+        let r = load(&[
+            ("JOIN_ADDRESSES", "a:5690, b:5690"),
+            ("JOIN_TOKEN", "ikada-join-x"),
+            ("LEARNER", "true"),
+        ])
+        .unwrap();
         assert!(r.learner);
         let shown = serde_json::json!(r.effective());
-        assert!(!shown.to_string().contains("ikada-join-x") && !format!("{r:?}").contains("ikada-join-x"), "{shown}");
+        assert!(
+            !shown.to_string().contains("ikada-join-x")
+                && !format!("{r:?}").contains("ikada-join-x"),
+            "{shown}"
+        );
         let join = r.join.unwrap();
         assert_eq!(
-            (join.addresses.as_slice(), join.token.unwrap().read().unwrap().as_str()),
-            (["a:5690".to_owned(), "b:5690".to_owned()].as_slice(), "ikada-join-x")
+            (
+                join.addresses.as_slice(),
+                join.token.unwrap().read().unwrap().as_str()
+            ),
+            (
+                ["a:5690".to_owned(), "b:5690".to_owned()].as_slice(),
+                "ikada-join-x"
+            )
         );
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "ikada-join-y\n").unwrap();
         let path = file.path().display().to_string();
         let r = load(&[("JOIN_ADDRESSES", "a:5690"), ("JOIN_TOKEN_FILE", &path)]).unwrap();
-        assert_eq!(r.join.unwrap().token.unwrap().read().unwrap(), "ikada-join-y");
+        assert_eq!(
+            r.join.unwrap().token.unwrap().read().unwrap(),
+            "ikada-join-y"
+        );
         std::fs::write(file.path(), "x".repeat(5000)).unwrap();
-        assert!(TokenSource::File(path.into()).read().unwrap_err().to_string().contains("not a join token"));
+        assert!(
+            TokenSource::File(path.into())
+                .read()
+                .unwrap_err()
+                .to_string()
+                .contains("not a join token")
+        );
         // A file that is gone harms nobody who does not join.
-        assert!(load(&[("JOIN_ADDRESSES", "a:5690"), ("JOIN_TOKEN_FILE", "/nonexistent")]).is_ok());
+        assert!(
+            load(&[
+                ("JOIN_ADDRESSES", "a:5690"),
+                ("JOIN_TOKEN_FILE", "/nonexistent")
+            ])
+            .is_ok()
+        );
 
-        assert!(error(&[("JOIN_ADDRESSES", "a"), ("JOIN_TOKEN", "t")]).contains("must be HOST:PORT"));
+        assert!(
+            error(&[("JOIN_ADDRESSES", "a"), ("JOIN_TOKEN", "t")]).contains("must be HOST:PORT")
+        );
         // Whether a token is needed depends on the data directory.
         let why = |pairs: &[(&str, &str)]| load(pairs).unwrap().join.unwrap().token.unwrap_err();
-        assert!(why(&[("JOIN_ADDRESSES", "a:5690")]).contains("ikadactl cluster join-token create"));
+        assert!(
+            why(&[("JOIN_ADDRESSES", "a:5690")]).contains("ikadactl cluster join-token create")
+        );
         assert!(why(&[("JOIN_TOKEN", "t")]).contains("no address"));
-        assert!(why(&[("JOIN_ADDRESSES", "a:1"), ("JOIN_TOKEN", "t"), ("JOIN_TOKEN_FILE", "f")]).contains("give one of them"));
+        assert!(
+            why(&[
+                ("JOIN_ADDRESSES", "a:1"),
+                ("JOIN_TOKEN", "t"),
+                ("JOIN_TOKEN_FILE", "f")
+            ])
+            .contains("give one of them")
+        );
     }
 }

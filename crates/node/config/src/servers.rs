@@ -107,19 +107,40 @@ fn gui_path(v: &Values) -> Result<String> {
     let key = "apiServer.gui.basePath";
     let path = v.text(key);
     let path = path.trim_end_matches('/');
-    if path.len() < 2 || !path.starts_with('/') || !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-_.~".contains(&b)) {
-        bail!("{key}{}: {path:?} must be a path below / such as \"/gui\"", v.origin(key));
+    if path.len() < 2
+        || !path.starts_with('/')
+        || !path
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"/-_.~".contains(&b))
+    {
+        bail!(
+            "{key}{}: {path:?} must be a path below / such as \"/gui\"",
+            v.origin(key)
+        );
     }
     Ok(path.to_owned())
 }
 
-/// A URL or a path, without the `/` at its end. It goes into HTML and headers, so it may only have plain characters.
+/// A URL or a path, without the `/` at its end. It goes into HTML and headers, so it may only have
+/// plain characters.
 fn root_url(v: &Values, key: &str) -> Result<Option<String>> {
-    let Some(url) = v.optional(key) else { return Ok(None) };
-    let is_url = ["http://", "https://"].iter().any(|scheme| url.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/')));
+    let Some(url) = v.optional(key) else {
+        return Ok(None);
+    };
+    let is_url = ["http://", "https://"].iter().any(|scheme| {
+        url.strip_prefix(scheme)
+            .is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'))
+    });
     let is_path = url.starts_with('/') && !url.starts_with("//");
-    if !(is_url || is_path) || !url.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-_.~:%[]".contains(&b)) {
-        bail!("{key}{}: {url:?} must be a URL without a query, such as \"https://mesh.example.com/api\"", v.origin(key));
+    if !(is_url || is_path)
+        || !url
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"/-_.~:%[]".contains(&b))
+    {
+        bail!(
+            "{key}{}: {url:?} must be a URL without a query, such as \"https://mesh.example.com/api\"",
+            v.origin(key)
+        );
     }
     Ok(Some(url.trim_end_matches('/').to_owned()))
 }
@@ -128,54 +149,95 @@ fn root_url(v: &Values, key: &str) -> Result<Option<String>> {
 fn service_links(v: &Values) -> Result<Vec<String>> {
     const KEY: &str = "apiServer.gui.serviceLinks";
     let is_link = |item: &String| {
-        let Some((title, url)) = item.split_once('=') else { return false };
-        let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+        let Some((title, url)) = item.split_once('=') else {
+            return false;
+        };
+        let rest = url
+            .strip_prefix("https://")
+            .or_else(|| url.strip_prefix("http://"));
         let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
         !title.trim().is_empty() && host.is_some_and(|host| !host.is_empty() && !host.contains('@'))
     };
     let items = v.list(KEY).unwrap_or_default();
     if let Some(index) = items.iter().position(|item| !is_link(item)) {
         let example = "Traces=https://jaeger.example.com/search?service={service}";
-        bail!("{KEY}{}: item {} must be a title and an HTTP or HTTPS URL without a password, such as {example:?}", v.origin(KEY), index + 1);
+        bail!(
+            "{KEY}{}: item {} must be a title and an HTTP or HTTPS URL without a password, such \
+             as {example:?}",
+            v.origin(KEY),
+            index + 1
+        );
     }
     Ok(items)
 }
 
 fn allowed_origins(v: &Values) -> Result<AllowedOrigins> {
     const KEY: &str = "apiServer.corsAllowedDomains";
-    AllowedOrigins::parse(&v.list(KEY).unwrap_or_default()).with_context(|| format!("{KEY}{}", v.origin(KEY)))
+    AllowedOrigins::parse(&v.list(KEY).unwrap_or_default())
+        .with_context(|| format!("{KEY}{}", v.origin(KEY)))
 }
 
 /// A timeout for which zero means no limit, as in Kuma.
 fn timeout(v: &Values, key: &str) -> Result<Duration> {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-    Ok(Some(v.duration(key)?).filter(|limit| !limit.is_zero()).map_or(YEAR, |limit| limit.min(YEAR)))
+    Ok(Some(v.duration(key)?)
+        .filter(|limit| !limit.is_zero())
+        .map_or(YEAR, |limit| limit.min(YEAR)))
 }
 
 impl ApiServer {
     /// The host names of `apiServer.rootUrl` and `apiServer.gui.rootUrl`.
     pub fn public_names(&self) -> impl Iterator<Item = String> {
-        let host = |url: &String| Some(url.split_once("://")?.1.split(['/', ':']).next()?.to_owned());
-        self.root_url.iter().chain(&self.gui.root_url).filter_map(host)
+        let host = |url: &String| {
+            Some(
+                url.split_once("://")?
+                    .1
+                    .split(['/', ':'])
+                    .next()?
+                    .to_owned(),
+            )
+        };
+        self.root_url
+            .iter()
+            .chain(&self.gui.root_url)
+            .filter_map(host)
     }
 }
 
 pub(super) fn tls_files(v: &Values, cert_key: &str, key_key: &str) -> Result<Option<TlsFiles>> {
     match (v.optional(cert_key), v.optional(key_key)) {
         (None, None) => Ok(None),
-        (Some(cert), Some(key)) => Ok(Some(TlsFiles { cert: cert.into(), key: key.into() })),
+        (Some(cert), Some(key)) => Ok(Some(TlsFiles {
+            cert: cert.into(),
+            key: key.into(),
+        })),
         _ => bail!("{cert_key} and {key_key} must be set together"),
     }
 }
 
-/// Names under which proxies may reach this node: DNS names, `*.` before them allowed, and addresses.
+/// Names under which proxies may reach this node: DNS names, `*.` before them allowed, and
+/// addresses.
 pub(super) fn tls_names(v: &Values) -> Result<Vec<String>> {
     const KEY: &str = "general.tlsNames";
-    let label = |l: &str| (1..=63).contains(&l.len()) && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+    let label = |l: &str| {
+        (1..=63).contains(&l.len())
+            && l.bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
+    };
     let names = v.list(KEY).unwrap_or_default();
     for name in &names {
-        if name.parse::<IpAddr>().is_err() && (name.len() > 253 || !name.strip_prefix("*.").unwrap_or(name).split('.').all(label)) {
-            bail!("{KEY}{}: {name:?} is neither a DNS name nor an address", v.origin(KEY));
+        if name.parse::<IpAddr>().is_err()
+            && (name.len() > 253
+                || !name
+                    .strip_prefix("*.")
+                    .unwrap_or(name)
+                    .split('.')
+                    .all(label))
+        {
+            bail!(
+                "{KEY}{}: {name:?} is neither a DNS name nor an address",
+                v.origin(KEY)
+            );
         }
     }
     Ok(names)
@@ -185,7 +247,10 @@ fn anonymous_access(v: &Values) -> Result<AnonymousAccess> {
     const KEY: &str = "apiServer.authn.anonymousAccess";
     let text = v.text(KEY);
     let Some(access) = AnonymousAccess::parse(&text) else {
-        bail!("{KEY}{}: {text:?} is not supported, use \"write\", \"read\" or \"none\"", v.origin(KEY))
+        bail!(
+            "{KEY}{}: {text:?} is not supported, use \"write\", \"read\" or \"none\"",
+            v.origin(KEY)
+        )
     };
     Ok(access)
 }
@@ -201,7 +266,10 @@ pub(crate) fn silence_timeout(v: &Values) -> Result<Duration> {
     let key = "xdsServer.dataplaneSilenceTimeout";
     let timeout = v.duration(key)?;
     if !timeout.is_zero() && !(5..=300).contains(&timeout.as_secs()) {
-        bail!("{key}{}: must be between 5s and 5m, or 0s to turn the detection off", v.origin(key));
+        bail!(
+            "{key}{}: must be between 5s and 5m, or 0s to turn the detection off",
+            v.origin(key)
+        );
     }
     Ok(timeout)
 }
@@ -210,14 +278,22 @@ fn rebalance_interval(v: &Values) -> Result<Duration> {
     let key = "dpServer.rebalanceInterval";
     let interval = v.duration(key)?;
     if !interval.is_zero() && interval < Duration::from_secs(1) {
-        bail!("{key}{}: must be at least 1s, or 0s to turn rebalancing off", v.origin(key));
+        bail!(
+            "{key}{}: must be at least 1s, or 0s to turn rebalancing off",
+            v.origin(key)
+        );
     }
     Ok(interval)
 }
 
 fn address(v: &Values, interface: &str, port: &str) -> Result<SocketAddr> {
     let text = v.text(interface);
-    let Ok(ip) = text.parse::<IpAddr>() else { bail!("{interface}{}: {text:?} is not an IP address", v.origin(interface)) };
+    let Ok(ip) = text.parse::<IpAddr>() else {
+        bail!(
+            "{interface}{}: {text:?} is not an IP address",
+            v.origin(interface)
+        )
+    };
     Ok(SocketAddr::new(ip, v.number(port)?))
 }
 
@@ -227,16 +303,39 @@ pub(super) fn auth(v: &Values, key: &str, token: &str) -> Result<ProxyAuth> {
         t if t == token => Ok(ProxyAuth::Token),
         "serviceAccountToken" if v.text("environment") == "kubernetes" => Ok(ProxyAuth::Token),
         "none" => Ok(ProxyAuth::None),
-        other => bail!("{key}{}: {other:?} is not supported, use {token:?}, \"aws-iam\" or \"none\"", v.origin(key)),
+        other => bail!(
+            "{key}{}: {other:?} is not supported, use {token:?}, \"aws-iam\" or \"none\"",
+            v.origin(key)
+        ),
     }
 }
 
 impl ApiServer {
     pub(super) fn read(v: &mut Values, mode: Mode) -> Result<ApiServer> {
         Ok(ApiServer {
-            http: if v.flag("apiServer.http.enabled") { Some(address(v, "apiServer.http.interface", "apiServer.http.port")?) } else { None },
-            https: if v.flag("apiServer.https.enabled") { Some(address(v, "apiServer.https.interface", "apiServer.https.port")?) } else { None },
-            tls: tls_files(v, "apiServer.https.tlsCertFile", "apiServer.https.tlsKeyFile")?,
+            http: if v.flag("apiServer.http.enabled") {
+                Some(address(
+                    v,
+                    "apiServer.http.interface",
+                    "apiServer.http.port",
+                )?)
+            } else {
+                None
+            },
+            https: if v.flag("apiServer.https.enabled") {
+                Some(address(
+                    v,
+                    "apiServer.https.interface",
+                    "apiServer.https.port",
+                )?)
+            } else {
+                None
+            },
+            tls: tls_files(
+                v,
+                "apiServer.https.tlsCertFile",
+                "apiServer.https.tlsKeyFile",
+            )?,
             tls_rules: TlsRules::read(v, "apiServer.https")?.with_clients(v)?,
             token_keys: TokenKeys::read(v, "apiServer.authn.tokens", false)?,
             socket: v.optional("apiServer.unixSocket").map(PathBuf::from),
@@ -289,6 +388,9 @@ impl DiagnosticsTls {
             return Ok(None);
         }
         let files = tls_files(v, "diagnostics.tlsCertFile", "diagnostics.tlsKeyFile")?;
-        Ok(Some(DiagnosticsTls { files, rules: TlsRules::read(v, "diagnostics")? }))
+        Ok(Some(DiagnosticsTls {
+            files,
+            rules: TlsRules::read(v, "diagnostics")?,
+        }))
     }
 }

@@ -1,7 +1,8 @@
-//! Every setting that the control plane knows: its key in the configuration file, its environment variable, its default.
+//! Every setting that the control plane knows: its key in the configuration file, its environment
+//! variable, its default.
 //!
-//! Keys, names and defaults are those of Kuma 2.14.3 so that existing files and units keep working; `raft.*` is ours and takes the
-//! place of the Postgres settings.
+//! Keys, names and defaults are those of Kuma 2.14.3 so that existing files and units keep working;
+//! `raft.*` is ours and takes the place of the Postgres settings.
 
 /// Type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +17,8 @@ pub enum ValueKind {
     Text,
     /// List; comma separated in the environment.
     List,
-    /// Mapping of strings; `KEY:VALUE` pairs, comma separated, in the environment. A file adds to the default, and a variable replaces it.
+    /// Mapping of strings; `KEY:VALUE` pairs, comma separated, in the environment. A file adds to
+    /// the default, and a variable replaces it.
     Map,
 }
 
@@ -27,7 +29,8 @@ pub enum Sharing {
     Local,
     /// All nodes need the same value. They compare it, and `ikada-cp join` carries it.
     Value,
-    /// It names a file with keys or certificates. All nodes need such a file or none, and the paths may differ. No token carries the file.
+    /// It names a file with keys or certificates. All nodes need such a file or none, and the paths
+    /// may differ. No token carries the file.
     File,
 }
 
@@ -40,35 +43,84 @@ pub struct Setting {
     pub env: &'static str,
     /// Type.
     pub kind: ValueKind,
-    /// Default in the form of a variable. Empty for a number or a duration: another setting decides (`raft.profile`).
+    /// Default in the form of a variable. Empty for a number or a duration: another setting decides
+    /// (`raft.profile`).
     pub default: &'static str,
     /// False when the key is accepted for compatibility but nothing reads it yet.
     pub effective: bool,
     /// Whether the nodes must agree on it.
     pub sharing: Sharing,
-    /// What the setting does, as the manual's reference page shows it. Empty when the setting has no effect.
+    /// What the setting does, as the manual's reference page shows it. Empty when the setting has
+    /// no effect.
     pub description: &'static str,
 }
 
-/// A setting with [`Sharing::Local`]. Choose it only if no proxy, zone or user can tell by it which node they have reached, if it describes this
-/// machine, or if the nodes take it from each other at run time.
-const fn local(key: &'static str, env: &'static str, kind: ValueKind, default: &'static str, description: &'static str) -> Setting {
-    Setting { key, env, kind, default, effective: true, sharing: Sharing::Local, description }
+/// A setting with [`Sharing::Local`]. Choose it only if no proxy, zone or user can tell by it which
+/// node they have reached, if it describes this machine, or if the nodes take it from each other at
+/// run time.
+const fn local(
+    key: &'static str,
+    env: &'static str,
+    kind: ValueKind,
+    default: &'static str,
+    description: &'static str,
+) -> Setting {
+    Setting {
+        key,
+        env,
+        kind,
+        default,
+        effective: true,
+        sharing: Sharing::Local,
+        description,
+    }
 }
 
-/// A setting with [`Sharing::Value`]. Its value is published to the other nodes, so it must not be secret.
-const fn shared(key: &'static str, env: &'static str, kind: ValueKind, default: &'static str, description: &'static str) -> Setting {
-    Setting { sharing: Sharing::Value, ..local(key, env, kind, default, description) }
+/// A setting with [`Sharing::Value`]. Its value is published to the other nodes, so it must not be
+/// secret.
+const fn shared(
+    key: &'static str,
+    env: &'static str,
+    kind: ValueKind,
+    default: &'static str,
+    description: &'static str,
+) -> Setting {
+    Setting {
+        sharing: Sharing::Value,
+        ..local(key, env, kind, default, description)
+    }
 }
 
 /// A setting with [`Sharing::File`].
-const fn shared_file(key: &'static str, env: &'static str, kind: ValueKind, default: &'static str, description: &'static str) -> Setting {
-    Setting { sharing: Sharing::File, ..local(key, env, kind, default, description) }
+const fn shared_file(
+    key: &'static str,
+    env: &'static str,
+    kind: ValueKind,
+    default: &'static str,
+    description: &'static str,
+) -> Setting {
+    Setting {
+        sharing: Sharing::File,
+        ..local(key, env, kind, default, description)
+    }
 }
 
 /// A Kuma setting that is accepted and has no effect.
-const fn ignored(key: &'static str, env: &'static str, kind: ValueKind, default: &'static str) -> Setting {
-    Setting { key, env, kind, default, effective: false, sharing: Sharing::Local, description: "" }
+const fn ignored(
+    key: &'static str,
+    env: &'static str,
+    kind: ValueKind,
+    default: &'static str,
+) -> Setting {
+    Setting {
+        key,
+        env,
+        kind,
+        default,
+        effective: false,
+        sharing: Sharing::Local,
+        description: "",
+    }
 }
 
 use ValueKind::{Bool, Duration, Int, List, Map, Text};

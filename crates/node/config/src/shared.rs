@@ -1,7 +1,7 @@
 //! Settings that must agree across the nodes of a cluster.
 //!
-//! Each row of [`SETTINGS`] says whether the nodes compare it. A setting with a row in [`STRICTEST`] also
-//! takes its strictest value on every node, while the node runs.
+//! Each row of [`SETTINGS`] says whether the nodes compare it. A setting with a row in
+//! [`STRICTEST`] also takes its strictest value on every node, while the node runs.
 
 use super::{
     Config, ProxyAuth, access_rows,
@@ -84,7 +84,8 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
         dp(c, |dp| dp.zone_token_issuer = v == true);
     }),
     ("dpServer.authn.zoneProxy.zoneToken.validator.useSecrets", Merge::Off, |c, v| c.zone_proxies.token_keys.secrets = v == true),
-    // A proxy must not gain and lose services as it moves between nodes, and having all of them is the safe side.
+    // A proxy must not gain and lose services as it moves between nodes, and having all of them is
+    // the safe side.
     ("experimental.autoReachableServices", Merge::Off, |c, v| c.auto_reachable_services = v == true),
     (KDS_AUTH, Merge::FirstOf(&["zoneToken"]), |c, _| kds(c, |kds| kds.requires_token = true)),
     (EXEMPT_ZONES, Merge::Exemptions, |c, v| kds(c, |kds| kds.exemptions = exemptions(v))),
@@ -97,12 +98,17 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
 ];
 
 fn duration(text: &Value) -> std::time::Duration {
-    let nanos = text.as_str().and_then(|text| ikada_model::go::parse_duration(text).ok());
+    let nanos = text
+        .as_str()
+        .and_then(|text| ikada_model::go::parse_duration(text).ok());
     std::time::Duration::from_nanos(nanos.unwrap_or(0).unsigned_abs())
 }
 
 fn strings(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 fn exemptions(list: &Value) -> Vec<Exemption> {
@@ -111,7 +117,10 @@ fn exemptions(list: &Value) -> Vec<Exemption> {
 
 impl Merge {
     fn of(key: &str) -> Option<Merge> {
-        let row = STRICTEST.iter().find(|(row, ..)| *row == key).map(|(_, merge, _)| *merge);
+        let row = STRICTEST
+            .iter()
+            .find(|(row, ..)| *row == key)
+            .map(|(_, merge, _)| *merge);
         row.or(key.starts_with("access.static.").then_some(Merge::Members))
     }
 
@@ -120,17 +129,43 @@ impl Merge {
         match self {
             Merge::Off => Some(all.iter().all(|value| **value == true).into()),
             Merge::On => Some(all.iter().any(|value| **value == true).into()),
-            Merge::FirstOf(order) => order.iter().find(|wanted| all.iter().any(|value| **value == **wanted)).map(|found| (*found).into()),
-            Merge::Lowest => all.iter().filter_map(|value| value.as_u64()).min().map(Value::from),
-            Merge::Shortest => all.iter().copied().filter(|value| !duration(value).is_zero()).min_by_key(|value| duration(value)).cloned(),
-            // The built-in administrator stays where it is listed. Otherwise two disjoint lists would leave nobody who can remove a dead node.
-            Merge::Members => Some(strings(own?).filter(|name| *name == ADMIN || all.iter().all(|list| strings(list).any(|n| n == *name))).collect()),
+            Merge::FirstOf(order) => order
+                .iter()
+                .find(|wanted| all.iter().any(|value| **value == **wanted))
+                .map(|found| (*found).into()),
+            Merge::Lowest => all
+                .iter()
+                .filter_map(|value| value.as_u64())
+                .min()
+                .map(Value::from),
+            Merge::Shortest => all
+                .iter()
+                .copied()
+                .filter(|value| !duration(value).is_zero())
+                .min_by_key(|value| duration(value))
+                .cloned(),
+            // The built-in administrator stays where it is listed. Otherwise two disjoint lists
+            // would leave nobody who can remove a dead node.
+            Merge::Members => Some(
+                strings(own?)
+                    .filter(|name| {
+                        *name == ADMIN || all.iter().all(|list| strings(list).any(|n| n == *name))
+                    })
+                    .collect(),
+            ),
             Merge::Exemptions => {
-                // Two networks overlap only if one contains the other, so the intersection consists of listed networks.
+                // Two networks overlap only if one contains the other, so the intersection consists
+                // of listed networks.
                 let lists: Vec<Vec<Exemption>> = all.iter().map(|list| exemptions(list)).collect();
-                let covers =
-                    |list: &Vec<Exemption>, e: &Exemption| list.iter().any(|other| other.zone == e.zone && other.sources.contains(&e.sources));
-                let common: BTreeSet<&Exemption> = lists.iter().flatten().filter(|e| lists.iter().all(|list| covers(list, e))).collect();
+                let covers = |list: &Vec<Exemption>, e: &Exemption| {
+                    list.iter()
+                        .any(|other| other.zone == e.zone && other.sources.contains(&e.sources))
+                };
+                let common: BTreeSet<&Exemption> = lists
+                    .iter()
+                    .flatten()
+                    .filter(|e| lists.iter().all(|list| covers(list, e)))
+                    .collect();
                 Some(common.into_iter().map(ToString::to_string).collect())
             }
         }
@@ -143,31 +178,57 @@ pub fn is_enforced(key: &str) -> bool {
 }
 
 impl Config {
-    /// This node's values of the settings that must agree, in a form in which equal meanings are equal. None of them is secret.
+    /// This node's values of the settings that must agree, in a form in which equal meanings are
+    /// equal. None of them is secret.
     pub fn shared_values(&self) -> SharedValues {
         let (all, is_global) = (self.effective(), self.mode == Mode::Global);
-        let requires_token = !matches!(all["multizone"]["global"]["kds"]["auth"]["type"].as_str(), Some("" | "none"));
+        let requires_token = !matches!(
+            all["multizone"]["global"]["kds"]["auth"]["type"].as_str(),
+            Some("" | "none")
+        );
         let addresses = &self.multizone.dialing.addresses;
         let value = |&Setting { key, sharing, .. }: &Setting| match key {
             // A cluster stores these as its identity, which has its own rules.
             "mode" | "multizone.zone.name" => None,
             _ if key.starts_with("multizone.global.") && !is_global => None,
-            GLOBAL_ADDRESS => (!is_global).then(|| addresses.iter().map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect()),
-            // A node without the whole section has no opinion, and must not switch off what the others have.
+            GLOBAL_ADDRESS => (!is_global).then(|| {
+                addresses
+                    .iter()
+                    .map(String::as_str)
+                    .collect::<BTreeSet<_>>()
+                    .into_iter()
+                    .collect()
+            }),
+            // A node without the whole section has no opinion, and must not switch off what the
+            // others have.
             SKIP_VERIFY if is_global || addresses.is_empty() => None,
             EXEMPT_ZONES if !requires_token => None,
             KDS_AUTH => Some(if requires_token { "zoneToken" } else { "none" }.into()),
-            ENCRYPTION => Some(if self.encryption.is_some() { "set" } else { "not set" }.into()),
+            ENCRYPTION => Some(
+                if self.encryption.is_some() {
+                    "set"
+                } else {
+                    "not set"
+                }
+                .into(),
+            ),
             _ => {
                 let mut value = all.pointer(&format!("/{}", key.replace('.', "/")))?.clone();
                 if sharing == Sharing::File {
                     value = if value == "" { "not set" } else { "set" }.into();
                 }
-                value.as_array_mut().into_iter().for_each(|items| items.sort_by_key(Value::to_string));
+                value
+                    .as_array_mut()
+                    .into_iter()
+                    .for_each(|items| items.sort_by_key(Value::to_string));
                 Some(value)
             }
         };
-        SETTINGS.iter().filter(|s| s.sharing != Sharing::Local).filter_map(|s| Some((s.key.to_owned(), value(s)?))).collect()
+        SETTINGS
+            .iter()
+            .filter(|s| s.sharing != Sharing::Local)
+            .filter_map(|s| Some((s.key.to_owned(), value(s)?)))
+            .collect()
     }
 
     /// This configuration with the strictest of its own values and those of the other nodes.
@@ -175,15 +236,30 @@ impl Config {
         let (own, mut config) = (self.shared_values(), self.clone());
         let keys: BTreeSet<&String> = others.iter().flat_map(|values| values.keys()).collect();
         for key in keys {
-            let all: Vec<&Value> = others.iter().copied().chain([&own]).filter_map(|values| values.get(key)).collect();
-            let Some(value) = Merge::of(key).and_then(|merge| merge.merge(own.get(key), &all)) else { continue };
-            // A node never skips verification because others do, unless it also takes their address.
+            let all: Vec<&Value> = others
+                .iter()
+                .copied()
+                .chain([&own])
+                .filter_map(|values| values.get(key))
+                .collect();
+            let Some(value) = Merge::of(key).and_then(|merge| merge.merge(own.get(key), &all))
+            else {
+                continue;
+            };
+            // A node never skips verification because others do, unless it also takes their
+            // address.
             if own.get(key) == Some(&value) || (key == SKIP_VERIFY && value == true) {
                 continue;
             }
-            STRICTEST.iter().filter(|(row, ..)| row == key).for_each(|(.., apply)| apply(&mut config, &value));
+            STRICTEST
+                .iter()
+                .filter(|(row, ..)| row == key)
+                .for_each(|(.., apply)| apply(&mut config, &value));
             for (name, allowed) in access_rows(&mut config.access) {
-                for (part, list) in [("users", &mut allowed.users), ("groups", &mut allowed.groups)] {
+                for (part, list) in [
+                    ("users", &mut allowed.users),
+                    ("groups", &mut allowed.groups),
+                ] {
                     if *key == format!("access.static.{name}.{part}") {
                         *list = strings(&value).map(str::to_owned).collect();
                     }
@@ -194,11 +270,16 @@ impl Config {
         config
     }
 
-    /// Takes over how other nodes reach the global. It applies where this node's configuration has nothing.
+    /// Takes over how other nodes reach the global. It applies where this node's configuration has
+    /// nothing.
     pub fn inherit(&mut self, access: ikada_api_types::zone::GlobalAccess) {
         if self.mode == (Mode::Zone { federated: false }) && !access.addresses.is_empty() {
             self.mode = Mode::Zone { federated: true };
-            insert(&mut self.settings, GLOBAL_ADDRESS, access.addresses.join(",").into());
+            insert(
+                &mut self.settings,
+                GLOBAL_ADDRESS,
+                access.addresses.join(",").into(),
+            );
         }
         self.multizone.dialing.inherited = access;
     }
@@ -212,20 +293,36 @@ mod tests {
     fn load(yaml: &str) -> Config {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, yaml).unwrap();
-        Config::load(Some(file.path()), [], &Flags::default()).unwrap().0
+        Config::load(Some(file.path()), [], &Flags::default())
+            .unwrap()
+            .0
     }
 
     /// A configuration file that has this value under this key.
     fn with(mode: &str, key: &str, value: Value) -> Config {
-        let mut file = serde_json::json!({"mode": mode, "multizone": {"zone": {"globalAddress": "grpcs://global:5685"}}});
-        insert(&mut file, "awsIAM.authorizedAccountIds", ["111111111111"].into());
+        let mut file = serde_json::json!({
+            "mode": mode,
+            "multizone": {"zone": {"globalAddress": "grpcs://global:5685"}},
+        });
+        insert(
+            &mut file,
+            "awsIAM.authorizedAccountIds",
+            ["111111111111"].into(),
+        );
         insert(&mut file, key, value);
         load(&file.to_string())
     }
 
     /// All that the configuration does, without the tree that only `GET /config` shows.
     fn behaviour(config: &Config) -> String {
-        format!("{:?} {}", Config { settings: Value::Null, ..config.clone() }, config.multizone.dialing.skip_verify)
+        format!(
+            "{:?} {}",
+            Config {
+                settings: Value::Null,
+                ..config.clone()
+            },
+            config.multizone.dialing.skip_verify
+        )
     }
 
     #[test]
@@ -240,37 +337,70 @@ mod tests {
                 Merge::Shortest => ("1h0m0s".into(), "0s".into()),
                 Merge::Members | Merge::Exemptions => continue,
             };
-            let mode = if key.starts_with("multizone.global.") { "global" } else { "zone" };
+            let mode = if key.starts_with("multizone.global.") {
+                "global"
+            } else {
+                "zone"
+            };
             let (strict, lax) = (with(mode, key, strict), with(mode, key, lax));
             assert_ne!(behaviour(&lax), behaviour(&strict), "{key}");
-            assert_eq!(behaviour(&lax.strictest(&[&strict.shared_values()])), behaviour(&strict), "{key}");
-            assert_eq!(behaviour(&strict.strictest(&[&lax.shared_values()])), behaviour(&strict), "{key}");
+            assert_eq!(
+                behaviour(&lax.strictest(&[&strict.shared_values()])),
+                behaviour(&strict),
+                "{key}"
+            );
+            assert_eq!(
+                behaviour(&strict.strictest(&[&lax.shared_values()])),
+                behaviour(&strict),
+                "{key}"
+            );
         }
     }
 
     #[test]
     fn access_lists_shrink_to_what_all_nodes_allow_and_keep_the_administrator() {
-        let groups = |list: &[&str]| with("zone", "access.static.adminResources.groups", list.into());
-        let merged = groups(&[ADMIN, "ops", "dev"]).strictest(&[&groups(&["ops", "audit"]).shared_values()]);
+        let groups =
+            |list: &[&str]| with("zone", "access.static.adminResources.groups", list.into());
+        let merged =
+            groups(&[ADMIN, "ops", "dev"]).strictest(&[&groups(&["ops", "audit"]).shared_values()]);
         assert_eq!(merged.access.admin_resources.groups, [ADMIN, "ops"]);
     }
 
     #[test]
     fn exemptions_shrink_to_the_narrowest_network_and_reach_a_node_without_tokens() {
-        let exempt =
-            |list: &str| load(&format!("{{mode: global, multizone: {{global: {{kds: {{auth: {{type: cpToken, exemptZones: {list}}}}}}}}}}}"));
-        let (wide, narrow) = (exempt("[kube=10.0.0.0/8, edge=192.0.2.0/24]"), exempt("[kube=10.8.0.0/16]"));
+        let exempt = |list: &str| {
+            load(&format!(
+                "{{mode: global, multizone: {{global: {{kds: {{auth: {{type: cpToken, \
+                 exemptZones: {list}}}}}}}}}}}"
+            ))
+        };
+        let (wide, narrow) = (
+            exempt("[kube=10.0.0.0/8, edge=192.0.2.0/24]"),
+            exempt("[kube=10.8.0.0/16]"),
+        );
         for node in [&wide, &narrow, &load("mode: global")] {
-            let server = node.strictest(&[&wide.shared_values(), &narrow.shared_values()]).multizone.server.unwrap();
-            assert_eq!((server.requires_token, server.exemptions), (true, vec!["kube=10.8.0.0/16".parse().unwrap()]));
+            let server = node
+                .strictest(&[&wide.shared_values(), &narrow.shared_values()])
+                .multizone
+                .server
+                .unwrap();
+            assert_eq!(
+                (server.requires_token, server.exemptions),
+                (true, vec!["kube=10.8.0.0/16".parse().unwrap()])
+            );
         }
     }
 
     #[test]
     fn other_spellings_are_no_difference_and_no_secret_is_shared() {
-        let first = load("{multizone: {zone: {globalAddress: 'grpcs://a:1,grpcs://b:1', kds: {auth: {tokenInline: hunter2}}}}}");
-        let second =
-            load("{multizone: {zone: {globalAddress: ['grpcs://b:1', 'grpcs://a:1']}}, dpServer: {port: 1, authn: {dpProxy: {type: dpToken}}}}");
+        let first = load(
+            "{multizone: {zone: {globalAddress: 'grpcs://a:1,grpcs://b:1', kds: {auth: \
+             {tokenInline: hunter2}}}}}",
+        );
+        let second = load(
+            "{multizone: {zone: {globalAddress: ['grpcs://b:1', 'grpcs://a:1']}}, dpServer: \
+             {port: 1, authn: {dpProxy: {type: dpToken}}}}",
+        );
         assert_eq!(first.shared_values(), second.shared_values());
         assert!(!format!("{:?}", first.shared_values()).contains("hunter2"));
     }

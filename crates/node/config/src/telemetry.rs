@@ -1,4 +1,5 @@
-//! The control plane's own metrics and traces: the sections `tracing:` and `metrics:`, and the `OTEL_` variables.
+//! The control plane's own metrics and traces: the sections `tracing:` and `metrics:`, and the
+//! `OTEL_` variables.
 
 use super::load::Values;
 use std::{collections::BTreeMap, fmt};
@@ -9,7 +10,12 @@ pub struct OtelVariables(pub BTreeMap<String, String>);
 
 impl OtelVariables {
     pub(super) fn of(env: &[(String, String)]) -> Self {
-        OtelVariables(env.iter().filter(|(name, _)| name.starts_with("OTEL_")).cloned().collect())
+        OtelVariables(
+            env.iter()
+                .filter(|(name, _)| name.starts_with("OTEL_"))
+                .cloned()
+                .collect(),
+        )
     }
 }
 

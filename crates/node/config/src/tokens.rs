@@ -27,7 +27,10 @@ pub struct TokenKeys {
 
 impl Default for TokenKeys {
     fn default() -> Self {
-        TokenKeys { secrets: true, fixed: Vec::new() }
+        TokenKeys {
+            secrets: true,
+            fixed: Vec::new(),
+        }
     }
 }
 
@@ -41,8 +44,14 @@ fn text(item: &Map<String, Value>, field: &str) -> String {
 }
 
 fn key(item: &Value, with_mesh: bool) -> Result<StaticKey> {
-    let item = item.as_object().context("must be a mapping with kid and either key or keyFile")?;
-    let fields: &[&str] = if with_mesh { &["kid", "mesh", "key", "keyFile"] } else { &["kid", "key", "keyFile"] };
+    let item = item
+        .as_object()
+        .context("must be a mapping with kid and either key or keyFile")?;
+    let fields: &[&str] = if with_mesh {
+        &["kid", "mesh", "key", "keyFile"]
+    } else {
+        &["kid", "key", "keyFile"]
+    };
     if let Some(other) = item.keys().find(|k| !fields.contains(&k.as_str())) {
         bail!("there is no field {other:?}, only {}", fields.join(", "));
     }
@@ -52,29 +61,60 @@ fn key(item: &Value, with_mesh: bool) -> Result<StaticKey> {
     }
     let pem = match (text(item, "key"), text(item, "keyFile")) {
         (pem, file) if file.is_empty() && !pem.is_empty() => pem,
-        (pem, file) if pem.is_empty() && !file.is_empty() => ikada_model::text::read(file.as_ref()).with_context(|| format!("cannot read {file}"))?,
+        (pem, file) if pem.is_empty() && !file.is_empty() => {
+            ikada_model::text::read(file.as_ref()).with_context(|| format!("cannot read {file}"))?
+        }
         _ => bail!("needs either key or keyFile"),
     };
-    VerificationKeys::new(KeyScope::User).add_static(&kid, pem.as_bytes()).context("no public key")?;
-    Ok(StaticKey { kid, mesh: text(item, "mesh"), pem })
+    VerificationKeys::new(KeyScope::User)
+        .add_static(&kid, pem.as_bytes())
+        .context("no public key")?;
+    Ok(StaticKey {
+        kid,
+        mesh: text(item, "mesh"),
+        pem,
+    })
 }
 
 impl TokenKeys {
     /// Of the settings below `section`.
     pub(super) fn read(v: &mut Values, section: &str, with_mesh: bool) -> Result<TokenKeys> {
-        let (use_secrets, public_keys) = (format!("{section}.validator.useSecrets"), format!("{section}.validator.publicKeys"));
-        let of = |(i, item): (usize, &Value)| key(item, with_mesh).with_context(|| format!("{public_keys}[{i}]{}", v.origin(&public_keys)));
-        let fixed = v.items(&public_keys).iter().enumerate().map(of).collect::<Result<Vec<_>>>()?;
+        let (use_secrets, public_keys) = (
+            format!("{section}.validator.useSecrets"),
+            format!("{section}.validator.publicKeys"),
+        );
+        let of = |(i, item): (usize, &Value)| {
+            key(item, with_mesh)
+                .with_context(|| format!("{public_keys}[{i}]{}", v.origin(&public_keys)))
+        };
+        let fixed = v
+            .items(&public_keys)
+            .iter()
+            .enumerate()
+            .map(of)
+            .collect::<Result<Vec<_>>>()?;
         let secrets = v.flag(&use_secrets);
         if !secrets && fixed.is_empty() {
-            v.warnings.push(format!("{use_secrets}{} without {public_keys}: no token is accepted", v.origin(&use_secrets)));
+            v.warnings.push(format!(
+                "{use_secrets}{} without {public_keys}: no token is accepted",
+                v.origin(&use_secrets)
+            ));
         }
         Ok(TokenKeys { secrets, fixed })
     }
 
     /// For `GET /config`: which keys there are, not what they are.
     pub(super) fn shown(&self) -> Value {
-        self.fixed.iter().map(|k| if k.mesh.is_empty() { json!({"kid": k.kid}) } else { json!({"kid": k.kid, "mesh": k.mesh}) }).collect()
+        self.fixed
+            .iter()
+            .map(|k| {
+                if k.mesh.is_empty() {
+                    json!({"kid": k.kid})
+                } else {
+                    json!({"kid": k.kid, "mesh": k.mesh})
+                }
+            })
+            .collect()
     }
 }
 
@@ -92,19 +132,39 @@ mod tests {
     #[test]
     fn keys_are_read_and_checked_at_start() {
         let tmp = tempfile::tempdir().unwrap();
-        let (path, pem) = (tmp.path().join("key.pem"), ikada_pki::token::generate_signing_key().unwrap());
+        let (path, pem) = (
+            tmp.path().join("key.pem"),
+            ikada_pki::token::generate_signing_key().unwrap(),
+        );
         std::fs::write(&path, &pem).unwrap();
         let (config, warnings) = load(&format!(
-            "dpServer: {{authn: {{dpProxy: {{dpToken: {{validator: {{useSecrets: false, publicKeys: [{{kid: 7, mesh: m, keyFile: {}}}]}}}}}}}}}}\n\
-             apiServer: {{authn: {{tokens: {{validator: {{publicKeys: [{{kid: u, key: {}}}]}}}}}}}}",
+            "dpServer: {{authn: {{dpProxy: {{dpToken: {{validator: {{useSecrets: false, \
+             publicKeys: [{{kid: 7, mesh: m, keyFile: {}}}]}}}}}}}}}}\napiServer: {{authn: \
+             {{tokens: {{validator: {{publicKeys: [{{kid: u, key: {}}}]}}}}}}}}",
             path.display(),
             serde_json::to_string(&pem).unwrap()
         ))
         .unwrap();
         assert_eq!(warnings, Vec::<String>::new());
         let dp = &config.dp.as_ref().unwrap().token_keys;
-        assert_eq!((dp.secrets, &dp.fixed), (false, &vec![StaticKey { kid: "7".into(), mesh: "m".into(), pem: pem.clone() }]));
-        assert_eq!((config.api.token_keys.secrets, config.api.token_keys.fixed[0].kid.as_str()), (true, "u"));
+        assert_eq!(
+            (dp.secrets, &dp.fixed),
+            (
+                false,
+                &vec![StaticKey {
+                    kid: "7".into(),
+                    mesh: "m".into(),
+                    pem: pem.clone()
+                }]
+            )
+        );
+        assert_eq!(
+            (
+                config.api.token_keys.secrets,
+                config.api.token_keys.fixed[0].kid.as_str()
+            ),
+            (true, "u")
+        );
         let shown = config.effective();
         assert_eq!(
             shown["dpServer"]["authn"]["dpProxy"]["dpToken"]["validator"],
@@ -116,7 +176,10 @@ mod tests {
     #[test]
     fn what_cannot_be_used_refuses_the_start() {
         let with = |item: &str| {
-            let e = load(&format!("apiServer: {{authn: {{tokens: {{validator: {{publicKeys: [{item}]}}}}}}}}")).unwrap_err();
+            let e = load(&format!(
+                "apiServer: {{authn: {{tokens: {{validator: {{publicKeys: [{item}]}}}}}}}}"
+            ))
+            .unwrap_err();
             format!("{e:#}")
         };
         for (item, said) in [
@@ -129,7 +192,10 @@ mod tests {
             ("a", "must be a mapping"),
         ] {
             let e = with(item);
-            assert!(e.contains("apiServer.authn.tokens.validator.publicKeys[0]") && e.contains(said), "{item}: {e}");
+            assert!(
+                e.contains("apiServer.authn.tokens.validator.publicKeys[0]") && e.contains(said),
+                "{item}: {e}"
+            );
         }
     }
 }

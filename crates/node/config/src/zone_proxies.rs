@@ -13,7 +13,8 @@ pub struct ZoneProxies {
     pub token_keys: TokenKeys,
     /// Offline ones are deleted after this.
     pub cleanup_age: Duration,
-    /// Least time between two updates of `availableServices` in which only numbers of instances differ.
+    /// Least time between two updates of `availableServices` in which only numbers of instances
+    /// differ.
     pub update_interval: Duration,
     /// Beginnings of the tags that other zones are told; none = all tags.
     pub tag_filters: Vec<String>,

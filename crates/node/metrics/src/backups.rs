@@ -21,10 +21,26 @@ pub struct BackupMetrics {
 impl BackupMetrics {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let m = BackupMetrics::default();
-        registry.register("ikada_backup_interval_seconds", "Time between scheduled backups, or 0 if there are none", m.interval.clone());
-        registry.register("ikada_backup_last_success_timestamp_seconds", "When the newest verified backup was written", m.last_success.clone());
-        registry.register("ikada_backup_size_bytes", "Size of the newest verified backup", m.bytes.clone());
-        registry.register("ikada_backup_failures", "Scheduled backups that failed", m.failures.clone());
+        registry.register(
+            "ikada_backup_interval_seconds",
+            "Time between scheduled backups, or 0 if there are none",
+            m.interval.clone(),
+        );
+        registry.register(
+            "ikada_backup_last_success_timestamp_seconds",
+            "When the newest verified backup was written",
+            m.last_success.clone(),
+        );
+        registry.register(
+            "ikada_backup_size_bytes",
+            "Size of the newest verified backup",
+            m.bytes.clone(),
+        );
+        registry.register(
+            "ikada_backup_failures",
+            "Scheduled backups that failed",
+            m.failures.clone(),
+        );
         m
     }
 }

@@ -28,11 +28,26 @@ pub enum Component {
 
 /// The name and the help of each [`Component`], in order.
 const COMPONENTS: [(&str, &str); 5] = [
-    ("component_hostname_generator", "Milliseconds to generate the host names of changed services"),
-    ("component_ms_status_updater", "Milliseconds to generate the changed MeshServices of a mesh and their status"),
-    ("component_mzms_status_updater", "Milliseconds to generate the status of changed MeshMultiZoneServices"),
-    ("component_workload_status_updater", "Milliseconds to generate changed Workloads and their status"),
-    ("component_store_counter", "Milliseconds to count the resources"),
+    (
+        "component_hostname_generator",
+        "Milliseconds to generate the host names of changed services",
+    ),
+    (
+        "component_ms_status_updater",
+        "Milliseconds to generate the changed MeshServices of a mesh and their status",
+    ),
+    (
+        "component_mzms_status_updater",
+        "Milliseconds to generate the status of changed MeshMultiZoneServices",
+    ),
+    (
+        "component_workload_status_updater",
+        "Milliseconds to generate changed Workloads and their status",
+    ),
+    (
+        "component_store_counter",
+        "Milliseconds to count the resources",
+    ),
 ];
 
 /// Milliseconds from 0.01 to about 40 s.
@@ -63,9 +78,21 @@ impl ComponentMetrics {
         for ((name, help), durations) in COMPONENTS.iter().zip(&m.durations) {
             registry.register(*name, *help, durations.clone());
         }
-        registry.register("insights_resyncer_event_time_processing", "Milliseconds to update the ServiceInsights", m.insight_counts.clone());
-        registry.register("insights_resyncer_processor_idle_time", "Milliseconds between two of those updates", m.insight_pauses.clone());
-        registry.register("vip_allocation_exhaustion", "Times that no virtual IP was left for a service", m.exhaustions.clone());
+        registry.register(
+            "insights_resyncer_event_time_processing",
+            "Milliseconds to update the ServiceInsights",
+            m.insight_counts.clone(),
+        );
+        registry.register(
+            "insights_resyncer_processor_idle_time",
+            "Milliseconds between two of those updates",
+            m.insight_pauses.clone(),
+        );
+        registry.register(
+            "vip_allocation_exhaustion",
+            "Times that no virtual IP was left for a service",
+            m.exhaustions.clone(),
+        );
         registry.register(
             "ikada_derivations_stopped",
             "Times that the derived resources of a mesh exceeded a limit and were not updated",
@@ -84,10 +111,22 @@ impl ComponentMetrics {
         self.durations[component as usize].observe(took.as_secs_f64() * 1e3);
     }
 
-    /// Records one update of the ServiceInsights. `is_resync` is true for the first one and for a retry, which no change has caused.
-    pub fn counted_insights(&self, is_resync: bool, is_changed: bool, idle: Duration, took: Duration) {
-        let labels = [("reason", if is_resync { "resync" } else { "event" }), ("result", if is_changed { "changed" } else { "no_changes" })];
-        self.insight_counts.get_or_create(&labels).observe(took.as_secs_f64() * 1e3);
+    /// Records one update of the ServiceInsights. `is_resync` is true for the first one and for a
+    /// retry, which no change has caused.
+    pub fn counted_insights(
+        &self,
+        is_resync: bool,
+        is_changed: bool,
+        idle: Duration,
+        took: Duration,
+    ) {
+        let labels = [
+            ("reason", if is_resync { "resync" } else { "event" }),
+            ("result", if is_changed { "changed" } else { "no_changes" }),
+        ];
+        self.insight_counts
+            .get_or_create(&labels)
+            .observe(took.as_secs_f64() * 1e3);
         self.insight_pauses.observe(idle.as_secs_f64() * 1e3);
     }
 

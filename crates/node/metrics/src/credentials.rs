@@ -1,4 +1,5 @@
-//! When certificates and tokens expire. `ikada-checks` lists them, so `ikadactl check` and the alerts see the same ones.
+//! When certificates and tokens expire. `ikada-checks` lists them, so `ikadactl check` and the
+//! alerts see the same ones.
 
 use super::MOST_LABELS;
 use prometheus_client::{
@@ -41,11 +42,27 @@ pub struct CredentialMetrics {
 impl CredentialMetrics {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let m = CredentialMetrics::default();
-        registry.register("ikada_credential_expiration_timestamp_seconds", "When a certificate or token expires", m.expirations.clone());
-        registry.register("ikada_credential_notice_seconds", "How long before its expiry a credential needs attention", m.notices.clone());
-        registry.register("ikada_external_ca_failing", "1 if an external CA fails this node", m.ca_failures.clone());
+        registry.register(
+            "ikada_credential_expiration_timestamp_seconds",
+            "When a certificate or token expires",
+            m.expirations.clone(),
+        );
+        registry.register(
+            "ikada_credential_notice_seconds",
+            "How long before its expiry a credential needs attention",
+            m.notices.clone(),
+        );
+        registry.register(
+            "ikada_external_ca_failing",
+            "1 if an external CA fails this node",
+            m.ca_failures.clone(),
+        );
         let help = "When the first certificate expires that an external CA has to renew";
-        registry.register("ikada_external_ca_deadline_timestamp_seconds", help, m.ca_deadlines.clone());
+        registry.register(
+            "ikada_external_ca_deadline_timestamp_seconds",
+            help,
+            m.ca_deadlines.clone(),
+        );
         m
     }
 
@@ -56,21 +73,28 @@ impl CredentialMetrics {
         self.ca_deadlines.clear();
         for ca in all.into_iter().take(MOST_LABELS) {
             let labels = [("mesh", ca.mesh), ("name", ca.name)];
-            self.ca_failures.get_or_create(&labels).set(ca.is_failing.into());
+            self.ca_failures
+                .get_or_create(&labels)
+                .set(ca.is_failing.into());
             if let Some(deadline) = ca.deadline {
                 self.ca_deadlines.get_or_create(&labels).set(deadline);
             }
         }
     }
 
-    /// Of several expiries with the same labels, and of more than [`MOST_LABELS`], it keeps those that need attention first.
+    /// Of several expiries with the same labels, and of more than [`MOST_LABELS`], it keeps those
+    /// that need attention first.
     pub fn observe(&self, mut all: Vec<Expiry>) {
         all.sort_by_key(|expiry| expiry.at.saturating_sub(expiry.warning));
         self.expirations.clear();
         self.notices.clear();
         let mut room = MOST_LABELS;
         for expiry in all {
-            let labels = [("kind", expiry.kind.to_owned()), ("mesh", expiry.mesh), ("name", expiry.name)];
+            let labels = [
+                ("kind", expiry.kind.to_owned()),
+                ("mesh", expiry.mesh),
+                ("name", expiry.name),
+            ];
             if room == 0 || self.expirations.get(&labels).is_some() {
                 continue;
             }
@@ -78,7 +102,9 @@ impl CredentialMetrics {
             self.expirations.get_or_create(&labels).set(expiry.at);
             for (level, seconds) in [("warning", expiry.warning), ("critical", expiry.critical)] {
                 let [kind, mesh, name] = labels.clone();
-                self.notices.get_or_create(&[kind, mesh, name, ("level", level.to_owned())]).set(seconds);
+                self.notices
+                    .get_or_create(&[kind, mesh, name, ("level", level.to_owned())])
+                    .set(seconds);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The health of the cluster, its proxies and its services. Every node reports it from the replicated state.
+//! The health of the cluster, its proxies and its services. Every node reports it from the
+//! replicated state.
 
 use super::{MOST_LABELS, OTHER, number};
 use ikada_api_types::{
@@ -16,11 +17,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a `kuma.io/service` is reported after its last Dataplane was deleted. A generated MeshService stays as long by default.
+/// How long a `kuma.io/service` is reported after its last Dataplane was deleted. A generated
+/// MeshService stays as long by default.
 const VANISHED_FOR: Duration = Duration::from_secs(3600);
 /// The most such services that are remembered.
 const MAX_REMEMBERED: usize = 100_000;
-const PROXY_PROBLEMS: [Cause; 3] = [Cause::ProxyRejects, Cause::ProxyAddressStale, Cause::ProxyDuplicateName];
+const PROXY_PROBLEMS: [Cause; 3] = [
+    Cause::ProxyRejects,
+    Cause::ProxyAddressStale,
+    Cause::ProxyDuplicateName,
+];
 
 type Gauges<const N: usize> = Family<[(&'static str, String); N], Gauge>;
 
@@ -44,75 +50,195 @@ pub struct HealthMetrics {
 }
 
 fn add(family: &Gauges<2>, mesh: &str, (label, value): (&'static str, &str), count: usize) {
-    family.get_or_create(&[("mesh", mesh.to_owned()), (label, value.to_owned())]).inc_by(number(count));
+    family
+        .get_or_create(&[("mesh", mesh.to_owned()), (label, value.to_owned())])
+        .inc_by(number(count));
 }
 
 /// Each service with its mesh, zone and name.
 fn services(survey: &Survey) -> impl Iterator<Item = ([String; 3], &ServiceHealth)> {
-    let all = survey.meshes.iter().flat_map(|(name, mesh)| mesh.services.iter().map(move |service| (name, service)));
-    all.map(|(mesh, service)| ([mesh.clone(), service.zone.clone(), service.name.clone()], service))
+    let all = survey
+        .meshes
+        .iter()
+        .flat_map(|(name, mesh)| mesh.services.iter().map(move |service| (name, service)));
+    all.map(|(mesh, service)| {
+        (
+            [mesh.clone(), service.zone.clone(), service.name.clone()],
+            service,
+        )
+    })
 }
 
 fn set_services(family: &Gauges<3>, services: impl Iterator<Item = [String; 3]>) {
     family.clear();
     for [mesh, zone, service] in services.take(MOST_LABELS) {
-        family.get_or_create(&[("mesh", mesh), ("service", service), ("service_zone", zone)]).set(1);
+        family
+            .get_or_create(&[("mesh", mesh), ("service", service), ("service_zone", zone)])
+            .set(1);
     }
 }
 
 impl HealthMetrics {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let m = HealthMetrics::default();
-        registry.register("ikada_cluster_writable", "1 while this node's leader has a quorum and commits entries", m.writable.clone());
-        registry.register("ikada_cluster_other_nodes", "Running nodes of a cluster that this one has replaced", m.other_nodes.clone());
+        registry.register(
+            "ikada_cluster_writable",
+            "1 while this node's leader has a quorum and commits entries",
+            m.writable.clone(),
+        );
+        registry.register(
+            "ikada_cluster_other_nodes",
+            "Running nodes of a cluster that this one has replaced",
+            m.other_nodes.clone(),
+        );
         let help = "TLS handshakes in which the client did not trust the certificate";
-        registry.register("ikada_dp_server_certificate_rejections", help, m.certificate_rejections.clone());
-        registry.register("ikada_proxies", "Proxies by their health", m.proxies.clone());
-        registry.register("ikada_proxy_problems", "Connected proxies by the id of their finding", m.proxy_problems.clone());
-        registry.register("ikada_services", "Services by their health", m.services.clone());
-        registry.register("ikada_service_down", "1 for each service without a connected and ready proxy", m.down.clone());
-        let help = "1 for an hour for each kuma.io/service that has lost its last Dataplane, and that no client lists";
+        registry.register(
+            "ikada_dp_server_certificate_rejections",
+            help,
+            m.certificate_rejections.clone(),
+        );
+        registry.register(
+            "ikada_proxies",
+            "Proxies by their health",
+            m.proxies.clone(),
+        );
+        registry.register(
+            "ikada_proxy_problems",
+            "Connected proxies by the id of their finding",
+            m.proxy_problems.clone(),
+        );
+        registry.register(
+            "ikada_services",
+            "Services by their health",
+            m.services.clone(),
+        );
+        registry.register(
+            "ikada_service_down",
+            "1 for each service without a connected and ready proxy",
+            m.down.clone(),
+        );
+        let help = "1 for an hour for each kuma.io/service that has lost its last Dataplane, and \
+                    that no client lists";
         registry.register("ikada_service_vanished", help, m.vanished.clone());
-        registry.register("ikada_derivation_problems", "What the controllers cannot derive, by the id of its finding", m.derivation_problems.clone());
+        registry.register(
+            "ikada_derivation_problems",
+            "What the controllers cannot derive, by the id of its finding",
+            m.derivation_problems.clone(),
+        );
         m
     }
 
-    /// Sets the gauges of proxies and services. `problems` has the mesh and the id of each finding about the controllers.
-    pub fn observe<'a>(&self, survey: &Survey, problems: impl Iterator<Item = (&'a str, &'a str)>, now: Instant) {
-        [&self.proxies, &self.proxy_problems, &self.services, &self.derivation_problems].into_iter().for_each(Family::clear);
-        let named: BTreeSet<&str> = survey.meshes.keys().map(String::as_str).take(MOST_LABELS).collect();
+    /// Sets the gauges of proxies and services. `problems` has the mesh and the id of each finding
+    /// about the controllers.
+    pub fn observe<'a>(
+        &self,
+        survey: &Survey,
+        problems: impl Iterator<Item = (&'a str, &'a str)>,
+        now: Instant,
+    ) {
+        [
+            &self.proxies,
+            &self.proxy_problems,
+            &self.services,
+            &self.derivation_problems,
+        ]
+        .into_iter()
+        .for_each(Family::clear);
+        let named: BTreeSet<&str> = survey
+            .meshes
+            .keys()
+            .map(String::as_str)
+            .take(MOST_LABELS)
+            .collect();
         let label = |mesh: &str| named.get(mesh).copied().unwrap_or(OTHER);
         for (name, mesh) in &survey.meshes {
             for (state, text) in HealthState::ALL {
-                let healthy = if state == HealthState::Healthy { mesh.healthy } else { 0 };
-                add(&self.proxies, label(name), ("state", text), healthy + mesh.unhealthy.iter().filter(|(_, proxy)| proxy.state() == state).count());
+                let healthy = if state == HealthState::Healthy {
+                    mesh.healthy
+                } else {
+                    0
+                };
+                add(
+                    &self.proxies,
+                    label(name),
+                    ("state", text),
+                    healthy
+                        + mesh
+                            .unhealthy
+                            .iter()
+                            .filter(|(_, proxy)| proxy.state() == state)
+                            .count(),
+                );
                 if state != HealthState::Offline && !name.is_empty() {
-                    add(&self.services, label(name), ("state", text), mesh.services.iter().filter(|service| service.health.state == state).count());
+                    add(
+                        &self.services,
+                        label(name),
+                        ("state", text),
+                        mesh.services
+                            .iter()
+                            .filter(|service| service.health.state == state)
+                            .count(),
+                    );
                 }
             }
             for cause in PROXY_PROBLEMS {
-                let count = mesh.unhealthy.iter().filter(|(_, proxy)| proxy.cause() == Some(cause)).count();
-                add(&self.proxy_problems, label(name), ("cause", cause.id()), count);
+                let count = mesh
+                    .unhealthy
+                    .iter()
+                    .filter(|(_, proxy)| proxy.cause() == Some(cause))
+                    .count();
+                add(
+                    &self.proxy_problems,
+                    label(name),
+                    ("cause", cause.id()),
+                    count,
+                );
             }
         }
-        problems.for_each(|(mesh, id)| add(&self.derivation_problems, label(mesh), ("cause", id), 1));
-        set_services(&self.down, services(survey).filter(|(_, service)| service.health.state == HealthState::Failing).map(|(id, _)| id));
-        set_services(&self.vanished, self.vanished_services(survey, now).into_iter());
+        problems
+            .for_each(|(mesh, id)| add(&self.derivation_problems, label(mesh), ("cause", id), 1));
+        set_services(
+            &self.down,
+            services(survey)
+                .filter(|(_, service)| service.health.state == HealthState::Failing)
+                .map(|(id, _)| id),
+        );
+        set_services(
+            &self.vanished,
+            self.vanished_services(survey, now).into_iter(),
+        );
     }
 
-    /// The services that have gone with their last Dataplane. They may have been retired, or clients that do not list them may still call them.
+    /// The services that have gone with their last Dataplane. They may have been retired, or
+    /// clients that do not list them may still call them.
     fn vanished_services(&self, survey: &Survey, now: Instant) -> Vec<[String; 3]> {
         let mut seen = self.seen.lock();
         for (id, service) in services(survey) {
             if service.mesh_service.is_some() {
                 seen.remove(&id);
-            } else if service.proxies > 0 && (seen.len() < MAX_REMEMBERED || seen.contains_key(&id)) {
+            } else if service.proxies > 0 && (seen.len() < MAX_REMEMBERED || seen.contains_key(&id))
+            {
                 seen.insert(id, now);
             }
         }
-        seen.retain(|[mesh, ..], at| now.saturating_duration_since(*at) < VANISHED_FOR && survey.meshes.contains_key(mesh));
-        let is_gone = |[mesh, zone, name]: &&[String; 3]| survey.meshes.get(mesh).is_some_and(|mesh| mesh.service(zone, name).is_none());
-        seen.keys().filter(is_gone).take(if survey.vantage.is_current { MOST_LABELS } else { 0 }).cloned().collect()
+        seen.retain(|[mesh, ..], at| {
+            now.saturating_duration_since(*at) < VANISHED_FOR && survey.meshes.contains_key(mesh)
+        });
+        let is_gone = |[mesh, zone, name]: &&[String; 3]| {
+            survey
+                .meshes
+                .get(mesh)
+                .is_some_and(|mesh| mesh.service(zone, name).is_none())
+        };
+        seen.keys()
+            .filter(is_gone)
+            .take(if survey.vantage.is_current {
+                MOST_LABELS
+            } else {
+                0
+            })
+            .cloned()
+            .collect()
     }
 }
 
@@ -124,24 +250,76 @@ mod tests {
     use ikada_health::{MeshSurvey, Vantage};
 
     fn survey(services: impl Iterator<Item = String>, health: &HealthStatus) -> Survey {
-        let service =
-            |name| ServiceHealth { name, zone: "z".into(), mesh_service: None, proxies: 1, ready: 1, has_clients: false, health: health.clone() };
-        let mesh = MeshSurvey { services: services.map(service).collect(), ..MeshSurvey::default() };
-        let vantage = Vantage { zone: None, is_current: true, has_insights: true, instances: None };
-        Survey { vantage, index: 1, meshes: [("m".to_owned(), mesh)].into(), zones: BTreeMap::new() }
+        let service = |name| ServiceHealth {
+            name,
+            zone: "z".into(),
+            mesh_service: None,
+            proxies: 1,
+            ready: 1,
+            has_clients: false,
+            health: health.clone(),
+        };
+        let mesh = MeshSurvey {
+            services: services.map(service).collect(),
+            ..MeshSurvey::default()
+        };
+        let vantage = Vantage {
+            zone: None,
+            is_current: true,
+            has_insights: true,
+            instances: None,
+        };
+        Survey {
+            vantage,
+            index: 1,
+            meshes: [("m".to_owned(), mesh)].into(),
+            zones: BTreeMap::new(),
+        }
     }
 
     #[test]
     fn a_vanished_service_is_reported_for_an_hour_and_the_series_are_bounded() {
         let (metrics, start) = (Metrics::default(), Instant::now());
         let down = |survey: Survey, seconds| {
-            metrics.health.observe(&survey, std::iter::empty(), start + Duration::from_secs(seconds));
-            Vec::from_iter(metrics.encode_text().lines().filter(|line| line.starts_with("ikada_service_")).map(str::to_owned))
+            metrics.health.observe(
+                &survey,
+                std::iter::empty(),
+                start + Duration::from_secs(seconds),
+            );
+            Vec::from_iter(
+                metrics
+                    .encode_text()
+                    .lines()
+                    .filter(|line| line.starts_with("ikada_service_"))
+                    .map(str::to_owned),
+            )
         };
         let empty = || survey(std::iter::empty(), &HealthStatus::HEALTHY);
-        assert_eq!(down(survey(std::iter::once("a\"b".to_owned()), &HealthStatus::HEALTHY), 0).len(), 0);
-        assert_eq!(down(empty(), 3500), [r#"ikada_service_vanished{zone="default",mesh="m",service="a\"b",service_zone="z"} 1"#]);
+        assert_eq!(
+            down(
+                survey(std::iter::once("a\"b".to_owned()), &HealthStatus::HEALTHY),
+                0
+            )
+            .len(),
+            0
+        );
+        assert_eq!(
+            down(empty(), 3500),
+            [
+                r#"ikada_service_vanished{zone="default",mesh="m",service="a\"b",service_zone="z"} 1"#
+            ]
+        );
         assert_eq!(down(empty(), 3700).len(), 0);
-        assert_eq!(down(survey((1000..3000).map(|n| n.to_string()), &HealthState::Failing.because("")), 3800).len(), MOST_LABELS);
+        assert_eq!(
+            down(
+                survey(
+                    (1000..3000).map(|n| n.to_string()),
+                    &HealthState::Failing.because("")
+                ),
+                3800
+            )
+            .len(),
+            MOST_LABELS
+        );
     }
 }

@@ -25,7 +25,9 @@ struct Answered {
 
 /// Seconds, with Prometheus' default buckets and three shorter ones.
 pub(super) fn seconds_histogram() -> Histogram {
-    Histogram::new([0.000_1, 0.000_5, 0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0])
+    Histogram::new([
+        0.000_1, 0.000_5, 0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+    ])
 }
 
 fn size_histogram() -> Histogram {
@@ -55,24 +57,47 @@ impl HttpMetrics {
             sizes: Family::new_with_constructor(size_histogram),
             in_flight: Family::default(),
         };
-        registry.register(format!("{server}_http_request_duration_seconds"), "Seconds until the response starts", m.durations.clone());
-        registry.register(format!("{server}_http_response_size_bytes"), "Size of responses that are not streams", m.sizes.clone());
-        registry.register(format!("{server}_http_requests_inflight"), "Requests whose response has not started", m.in_flight.clone());
+        registry.register(
+            format!("{server}_http_request_duration_seconds"),
+            "Seconds until the response starts",
+            m.durations.clone(),
+        );
+        registry.register(
+            format!("{server}_http_response_size_bytes"),
+            "Size of responses that are not streams",
+            m.sizes.clone(),
+        );
+        registry.register(
+            format!("{server}_http_requests_inflight"),
+            "Requests whose response has not started",
+            m.in_flight.clone(),
+        );
         m
     }
 
     /// Starts to measure a request. `handler` is the pattern of its path.
     pub fn begin(&self, handler: &'static str) -> HttpRequest {
-        let in_flight = self.in_flight.get_or_create_owned(&[("handler", handler), ("service", "")]);
+        let in_flight = self
+            .in_flight
+            .get_or_create_owned(&[("handler", handler), ("service", "")]);
         in_flight.inc();
-        HttpRequest { durations: self.durations.clone(), sizes: self.sizes.clone(), in_flight, handler, began: Instant::now() }
+        HttpRequest {
+            durations: self.durations.clone(),
+            sizes: self.sizes.clone(),
+            in_flight,
+            handler,
+            began: Instant::now(),
+        }
     }
 }
 
 impl HttpRequest {
     /// The method as a label. All unknown methods share one.
     pub fn method_label(method: &str) -> &'static str {
-        METHODS.into_iter().find(|known| *known == method).unwrap_or(super::OTHER)
+        METHODS
+            .into_iter()
+            .find(|known| *known == method)
+            .unwrap_or(super::OTHER)
     }
 
     /// Sets an earlier start.
@@ -84,8 +109,15 @@ impl HttpRequest {
 
     /// Records the response. `size` is `None` for a stream.
     pub fn finish(self, method: &str, code: u16, size: Option<u64>) {
-        let labels = Answered { code, handler: self.handler, method: Self::method_label(method), service: "" };
-        self.durations.get_or_create(&labels).observe(self.began.elapsed().as_secs_f64());
+        let labels = Answered {
+            code,
+            handler: self.handler,
+            method: Self::method_label(method),
+            service: "",
+        };
+        self.durations
+            .get_or_create(&labels)
+            .observe(self.began.elapsed().as_secs_f64());
         if let Some(size) = size {
             self.sizes.get_or_create(&labels).observe(size as f64);
         }

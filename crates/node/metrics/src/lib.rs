@@ -1,6 +1,7 @@
 //! The Prometheus metrics of the control plane, under Kuma's names where Kuma has them.
 //!
-//! This crate knows neither Raft nor KDS. Each defines its own metrics, and adds them to [`Metrics::registry`].
+//! This crate knows neither Raft nor KDS. Each defines its own metrics, and adds them to
+//! [`Metrics::registry`].
 
 mod backups;
 mod components;
@@ -155,7 +156,11 @@ pub fn propagation_histogram() -> Histogram {
 
 /// A type as a label: clients may ask for any.
 fn known(type_url: &str) -> &'static str {
-    ORDER.iter().find(|t| **t == type_url).copied().unwrap_or(OTHER)
+    ORDER
+        .iter()
+        .find(|t| **t == type_url)
+        .copied()
+        .unwrap_or(OTHER)
 }
 
 /// What is looked up when somebody asks.
@@ -176,7 +181,8 @@ pub struct Observed {
 impl Metrics {
     /// Of a node. The zone, `Global` for a global control plane, is a label of every metric.
     pub fn new(zone: &str) -> Metrics {
-        let mut registry = Registry::with_labels([("zone".into(), zone.to_owned().into())].into_iter());
+        let mut registry =
+            Registry::with_labels([("zone".into(), zone.to_owned().into())].into_iter());
         let propagation = Timed::new_with_constructor(propagation_histogram as fn() -> Histogram);
         let m = Metrics {
             generation: Family::new_with_constructor(generation_histogram),
@@ -198,7 +204,11 @@ impl Metrics {
             certificate_failures: Family::default(),
             interned: Gauge::default(),
             ca_cache: Family::default(),
-            propagation: Stage::ALL.map(|stage| propagation.get_or_create_owned(&StageLabel { stage: stage.name() })),
+            propagation: Stage::ALL.map(|stage| {
+                propagation.get_or_create_owned(&StageLabel {
+                    stage: stage.name(),
+                })
+            }),
             woken: Histogram::new(exponential_buckets(1.0, 4.0, 9)),
             info: Family::default(),
             leader: Gauge::default(),
@@ -217,46 +227,127 @@ impl Metrics {
             differing_settings: Gauge::default(),
             registry: Registry::default(),
         };
-        registry.register("cp_info", "1, with labels that say which program this is", m.info.clone());
-        registry.register("ikada_cluster_differing_settings", "Settings that must agree and differ between members", m.differing_settings.clone());
-        registry.register("leader", "1 on the node that leads a quorum", m.leader.clone());
-        registry.register("xds_generation", "Milliseconds to generate the configuration of one proxy", m.generation.clone());
-        registry.register("xds_generation_errors", "Configurations that could not be generated", m.generation_errors.clone());
+        registry.register(
+            "cp_info",
+            "1, with labels that say which program this is",
+            m.info.clone(),
+        );
+        registry.register(
+            "ikada_cluster_differing_settings",
+            "Settings that must agree and differ between members",
+            m.differing_settings.clone(),
+        );
+        registry.register(
+            "leader",
+            "1 on the node that leads a quorum",
+            m.leader.clone(),
+        );
+        registry.register(
+            "xds_generation",
+            "Milliseconds to generate the configuration of one proxy",
+            m.generation.clone(),
+        );
+        registry.register(
+            "xds_generation_errors",
+            "Configurations that could not be generated",
+            m.generation_errors.clone(),
+        );
         // The library adds _total.
-        registry.register("xds_dataplane_config_regenerated", "Configurations that changed", m.regenerated.clone());
-        registry.register("xds_snapshot_resources", "Resources of a type in the configuration of one proxy, when it changed", m.snapshot.clone());
+        registry.register(
+            "xds_dataplane_config_regenerated",
+            "Configurations that changed",
+            m.regenerated.clone(),
+        );
+        registry.register(
+            "xds_snapshot_resources",
+            "Resources of a type in the configuration of one proxy, when it changed",
+            m.snapshot.clone(),
+        );
         registry.register(
             "xds_delivery",
-            "Milliseconds from a new configuration until all of it was acknowledged, or some of it rejected",
+            "Milliseconds from a new configuration until all of it was acknowledged, or some of \
+             it rejected",
             m.delivery.clone(),
         );
         registry.register("xds_streams_active", "Connected proxies", m.streams.clone());
-        registry.register("xds_responses_sent", "Responses sent to proxies", m.responses.clone());
-        registry.register("xds_responses_sent_bytes", "Bytes of the resources in a response", m.response_bytes.clone());
-        registry.register("xds_requests_received", "Answers of proxies to responses", m.requests.clone());
-        registry.register("xds_responses_unacknowledged", "Responses that a proxy had not answered for a minute", m.unacknowledged.clone());
-        registry.register("xds_streams_dropped", "Proxies that were disconnected because they read too slowly or never answered", m.dropped.clone());
-        registry.register("xds_client_versions", "Connected proxies by their reported version of kuma-dp", m.clients.clone());
+        registry.register(
+            "xds_responses_sent",
+            "Responses sent to proxies",
+            m.responses.clone(),
+        );
+        registry.register(
+            "xds_responses_sent_bytes",
+            "Bytes of the resources in a response",
+            m.response_bytes.clone(),
+        );
+        registry.register(
+            "xds_requests_received",
+            "Answers of proxies to responses",
+            m.requests.clone(),
+        );
+        registry.register(
+            "xds_responses_unacknowledged",
+            "Responses that a proxy had not answered for a minute",
+            m.unacknowledged.clone(),
+        );
+        registry.register(
+            "xds_streams_dropped",
+            "Proxies that were disconnected because they read too slowly or never answered",
+            m.dropped.clone(),
+        );
+        registry.register(
+            "xds_client_versions",
+            "Connected proxies by their reported version of kuma-dp",
+            m.clients.clone(),
+        );
         registry.register(
             "xds_cert_expiration_timestamp_seconds",
             "When the first workload certificate of a connected proxy expires",
             m.expirations.clone(),
         );
-        registry.register("cert_generation", "Workload certificates issued", m.certificates.clone());
+        registry.register(
+            "cert_generation",
+            "Workload certificates issued",
+            m.certificates.clone(),
+        );
         registry.register(
             "cert_kept",
             "Workload certificates that proxies brought along from another stream or node and kept",
             m.certificates_kept.clone(),
         );
-        registry.register("cert_generation_failure", "Workload certificates that could not be issued", m.certificate_failures.clone());
-        registry.register("ikada_change_proxies", "Proxies that a change of policy state affected", m.woken.clone());
-        let help =
-            "Seconds that a change of policy state takes: commit to plan, to generation, to the first response, to the acknowledgement; in total";
+        registry.register(
+            "cert_generation_failure",
+            "Workload certificates that could not be issued",
+            m.certificate_failures.clone(),
+        );
+        registry.register(
+            "ikada_change_proxies",
+            "Proxies that a change of policy state affected",
+            m.woken.clone(),
+        );
+        let help = "Seconds that a change of policy state takes: commit to plan, to generation, \
+                    to the first response, to the acknowledgement; in total";
         registry.register("ikada_propagation_seconds", help, propagation);
-        registry.register("ikada_proxies_waiting", "Proxies that have not ACKed the latest change that affects them, by stage", m.waiting.clone());
-        registry.register("ikada_xds_resources", "Different resources that the configurations of connected proxies consist of", m.interned.clone());
-        registry.register("ikada_log_lines_lost", "Log lines that could not be written", lost_lines::LostLines);
-        registry.register("ca_cache", "Lookups in the cache of parsed CAs", m.ca_cache.clone());
+        registry.register(
+            "ikada_proxies_waiting",
+            "Proxies that have not ACKed the latest change that affects them, by stage",
+            m.waiting.clone(),
+        );
+        registry.register(
+            "ikada_xds_resources",
+            "Different resources that the configurations of connected proxies consist of",
+            m.interned.clone(),
+        );
+        registry.register(
+            "ikada_log_lines_lost",
+            "Log lines that could not be written",
+            lost_lines::LostLines,
+        );
+        registry.register(
+            "ca_cache",
+            "Lookups in the cache of parsed CAs",
+            m.ca_cache.clone(),
+        );
         registry.register_collector(Box::new(process::Process::starting_now()));
         Metrics { registry, ..m }
     }
@@ -275,15 +366,29 @@ impl Default for Metrics {
 
 impl Metrics {
     /// One proxy was generated; `changed` is what came of it.
-    pub fn generated(&self, proxy: &ikada_model::ProxyId, took: Duration, changed: Result<bool, ()>) {
+    pub fn generated(
+        &self,
+        proxy: &ikada_model::ProxyId,
+        took: Duration,
+        changed: Result<bool, ()>,
+    ) {
         let result = match changed {
             Ok(true) => "changed",
             Ok(false) => "generated",
             Err(()) => "error",
         };
-        self.generation.get_or_create(&Generation { proxy_type: proxy.kind.as_str(), result }).observe(took.as_secs_f64() * 1e3);
+        self.generation
+            .get_or_create(&Generation {
+                proxy_type: proxy.kind.as_str(),
+                result,
+            })
+            .observe(took.as_secs_f64() * 1e3);
         match changed {
-            Ok(true) => drop(self.regenerated.get_or_create(&self.mesh(&proxy.mesh)).inc()),
+            Ok(true) => drop(
+                self.regenerated
+                    .get_or_create(&self.mesh(&proxy.mesh))
+                    .inc(),
+            ),
             Ok(false) => {}
             Err(()) => self.generation_errors.inc(),
         }
@@ -292,7 +397,9 @@ impl Metrics {
     pub fn snapshot(&self, snapshot: &Snapshot) {
         for resource_type in ORDER {
             if let Some(typed) = snapshot.typed(resource_type) {
-                self.snapshot.get_or_create(&ResourceType { resource_type }).observe(typed.len() as f64);
+                self.snapshot
+                    .get_or_create(&ResourceType { resource_type })
+                    .observe(typed.len() as f64);
             }
         }
     }
@@ -304,7 +411,8 @@ impl Metrics {
     pub fn streams(&self, n: usize) {
         self.streams.set(number(n));
     }
-    /// Sets `cp_info`. The cluster id changes when a zone joins a global. Only the packages are built with their commit.
+    /// Sets `cp_info`. The cluster id changes when a zone joins a global. Only the packages are
+    /// built with their commit.
     pub fn identified(&self, instance: &str, cluster_id: &str) {
         let info = Info {
             product: "Ikada",
@@ -326,18 +434,36 @@ impl Metrics {
     }
     /// A response was sent.
     pub fn sent(&self, type_url: &str, bytes: usize) {
-        let label = TypeUrl { type_url: known(type_url) };
+        let label = TypeUrl {
+            type_url: known(type_url),
+        };
         self.responses.get_or_create(&label).inc();
-        self.response_bytes.get_or_create(&label).observe(bytes as f64);
+        self.response_bytes
+            .get_or_create(&label)
+            .observe(bytes as f64);
     }
     /// A response was answered.
     pub fn answered(&self, type_url: &str, ok: bool) {
-        let (confirmation, error_type) = if ok { ("ACK", "no_error") } else { ("NACK", "other") };
-        self.requests.get_or_create(&Answer { type_url: known(type_url), confirmation, error_type }).inc();
+        let (confirmation, error_type) = if ok {
+            ("ACK", "no_error")
+        } else {
+            ("NACK", "other")
+        };
+        self.requests
+            .get_or_create(&Answer {
+                type_url: known(type_url),
+                confirmation,
+                error_type,
+            })
+            .inc();
     }
     /// A response was not answered in time.
     pub fn unacknowledged(&self, type_url: &str) {
-        self.unacknowledged.get_or_create(&TypeUrl { type_url: known(type_url) }).inc();
+        self.unacknowledged
+            .get_or_create(&TypeUrl {
+                type_url: known(type_url),
+            })
+            .inc();
     }
     /// A proxy was disconnected: `slow` or `stuck`.
     pub fn dropped(&self, reason: &'static str) {
@@ -353,20 +479,32 @@ impl Metrics {
     }
     /// A workload certificate could not be issued.
     pub fn cert_generation_failure(&self, mesh: &str) {
-        self.certificate_failures.get_or_create(&self.mesh(mesh)).inc();
+        self.certificate_failures
+            .get_or_create(&self.mesh(mesh))
+            .inc();
     }
-    /// Counts the services of a mesh for which no virtual IP was left. With 0 it creates the series, so that `increase` sees the first one.
+    /// Counts the services of a mesh for which no virtual IP was left. With 0 it creates the
+    /// series, so that `increase` sees the first one.
     pub fn vips_exhausted(&self, mesh: &str, services: u64) {
-        self.components.exhaustions.get_or_create(&self.mesh(mesh)).inc_by(services);
+        self.components
+            .exhaustions
+            .get_or_create(&self.mesh(mesh))
+            .inc_by(services);
     }
     /// Counts a derivation of a mesh if it was stopped, and creates the series either way.
     pub fn derived(&self, mesh: &str, is_stopped: bool) {
-        self.components.stopped.get_or_create(&self.mesh(mesh)).inc_by(is_stopped.into());
+        self.components
+            .stopped
+            .get_or_create(&self.mesh(mesh))
+            .inc_by(is_stopped.into());
     }
     fn mesh(&self, mesh: &str) -> MeshLabel {
         let mut meshes = self.meshes.lock();
-        let known = meshes.contains(mesh) || meshes.len() < MOST_LABELS && meshes.insert(mesh.to_owned());
-        MeshLabel { mesh: if known { mesh } else { OTHER }.to_owned() }
+        let known =
+            meshes.contains(mesh) || meshes.len() < MOST_LABELS && meshes.insert(mesh.to_owned());
+        MeshLabel {
+            mesh: if known { mesh } else { OTHER }.to_owned(),
+        }
     }
     /// Takes over what was looked up.
     pub fn observe(&self, observed: Observed) {
@@ -375,15 +513,28 @@ impl Metrics {
         // The most frequent ones have their labels.
         clients.sort_by(|(a, m), (b, n)| n.cmp(m).then(a.cmp(b)));
         for (place, (version, n)) in clients.into_iter().enumerate() {
-            let client_version = if place < MOST_VERSIONS { version } else { OTHER.to_owned() };
-            self.clients.get_or_create(&ClientVersion { client_version }).inc_by(number(n));
+            let client_version = if place < MOST_VERSIONS {
+                version
+            } else {
+                OTHER.to_owned()
+            };
+            self.clients
+                .get_or_create(&ClientVersion { client_version })
+                .inc_by(number(n));
         }
         for (waits_for, n) in observed.waiting {
-            self.waiting.get_or_create(&WaitsFor { waits_for }).set(number(n));
+            self.waiting
+                .get_or_create(&WaitsFor { waits_for })
+                .set(number(n));
         }
         self.interned.set(number(observed.interned));
         for (result, lookups) in observed.ca_lookups {
-            self.ca_cache.get_or_create(&CacheResult { operation: "get", result }).set(number(lookups));
+            self.ca_cache
+                .get_or_create(&CacheResult {
+                    operation: "get",
+                    result,
+                })
+                .set(number(lookups));
         }
         self.expirations.clear();
         for (mesh, at) in observed.expirations.into_iter().take(MOST_LABELS) {

@@ -1,4 +1,5 @@
-//! A counter whose name is written as it is: the library would add `_total`, which Kuma's names do not have.
+//! A counter whose name is written as it is: the library would add `_total`, which Kuma's names do
+//! not have.
 
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder},
@@ -12,7 +13,8 @@ use std::{
     },
 };
 
-/// It only grows. OpenMetrics has no counter without the suffix, so its type is `unknown` there, and `counter` in Prometheus' text format.
+/// It only grows. OpenMetrics has no counter without the suffix, so its type is `unknown` there,
+/// and `counter` in Prometheus' text format.
 #[derive(Clone, Debug, Default)]
 pub struct Plain(Arc<AtomicU64>);
 

@@ -17,7 +17,13 @@ pub enum Stage {
 
 impl Stage {
     /// All of them, in order.
-    pub const ALL: [Stage; 5] = [Stage::Plan, Stage::Generate, Stage::Send, Stage::Ack, Stage::Total];
+    pub const ALL: [Stage; 5] = [
+        Stage::Plan,
+        Stage::Generate,
+        Stage::Send,
+        Stage::Ack,
+        Stage::Total,
+    ];
     /// As label and in reports.
     pub fn name(self) -> &'static str {
         match self {

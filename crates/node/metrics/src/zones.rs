@@ -1,4 +1,5 @@
-//! The state of each zone's KDS connection. It is read from the replicated ZoneInsights, so every node reports it, also for a zone that is down.
+//! The state of each zone's KDS connection. It is read from the replicated ZoneInsights, so every
+//! node reports it, also for a zone that is down.
 
 use super::MOST_LABELS;
 use ikada_health::zone::ZoneHealth;
@@ -11,7 +12,11 @@ use prometheus_client::{
 };
 
 /// The values of the label `reason`, with the fields of `sync` that count them.
-const UNSYNCED: [(&str, &str); 3] = [("refused", "refusedCount"), ("refused_by_peer", "refusedCountByPeer"), ("not_sent", "notSentCount")];
+const UNSYNCED: [(&str, &str); 3] = [
+    ("refused", "refusedCount"),
+    ("refused_by_peer", "refusedCountByPeer"),
+    ("not_sent", "notSentCount"),
+];
 
 /// Gauges that are set when they are scraped.
 #[derive(Default)]
@@ -25,18 +30,41 @@ pub struct ZoneMetrics {
 impl ZoneMetrics {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let m = ZoneMetrics::default();
-        registry.register("ikada_zone_connected", "1 while the zone has a KDS connection to its global, otherwise 0", m.connected.clone());
-        registry.register("ikada_zone_disconnect_timestamp_seconds", "When an offline zone lost its last KDS connection", m.disconnected_at.clone());
-        registry.register("ikada_zone_unsynced_resources", "Resources that were refused on either side, or are not sent", m.unsynced.clone());
-        registry.register("ikada_kds_frozen", "1 while a zone takes no meshes, keys or policies because the global has lost data", m.frozen.clone());
+        registry.register(
+            "ikada_zone_connected",
+            "1 while the zone has a KDS connection to its global, otherwise 0",
+            m.connected.clone(),
+        );
+        registry.register(
+            "ikada_zone_disconnect_timestamp_seconds",
+            "When an offline zone lost its last KDS connection",
+            m.disconnected_at.clone(),
+        );
+        registry.register(
+            "ikada_zone_unsynced_resources",
+            "Resources that were refused on either side, or are not sent",
+            m.unsynced.clone(),
+        );
+        registry.register(
+            "ikada_kds_frozen",
+            "1 while a zone takes no meshes, keys or policies because the global has lost data",
+            m.frozen.clone(),
+        );
         m
     }
 
-    /// `has_quorum` is false on a node that cannot know whether its state is current. A zone without a quorum does not sync.
+    /// `has_quorum` is false on a node that cannot know whether its state is current. A zone
+    /// without a quorum does not sync.
     pub fn observe(&self, world: &World, mode: Mode, own_zone: &str, has_quorum: bool) {
         let names: Vec<&str> = match zones::mode(mode, world) {
-            Mode::Global => world.list(Kind::Zone).map(|zone| zone.name()).take(MOST_LABELS).collect(),
-            Mode::Zone { federated } if federated || zones::Peer::read(world, None).is_some() => vec![own_zone],
+            Mode::Global => world
+                .list(Kind::Zone)
+                .map(|zone| zone.name())
+                .take(MOST_LABELS)
+                .collect(),
+            Mode::Zone { federated } if federated || zones::Peer::read(world, None).is_some() => {
+                vec![own_zone]
+            }
             Mode::Zone { .. } => Vec::new(),
         };
         self.connected.clear();
@@ -44,15 +72,29 @@ impl ZoneMetrics {
         self.frozen.clear();
         self.unsynced.clear();
         for name in names {
-            let (health, zone) = (ZoneHealth::of(world, name), [("zone_name", name.to_owned())]);
-            self.connected.get_or_create(&zone).set((has_quorum && health.is_connected).into());
-            self.frozen.get_or_create(&zone).set(health.is_frozen.into());
+            let (health, zone) = (
+                ZoneHealth::of(world, name),
+                [("zone_name", name.to_owned())],
+            );
+            self.connected
+                .get_or_create(&zone)
+                .set((has_quorum && health.is_connected).into());
+            self.frozen
+                .get_or_create(&zone)
+                .set(health.is_frozen.into());
             if let Some(at) = health.disconnected_at {
                 self.disconnected_at.get_or_create(&zone).set(at.seconds());
             }
             for (reason, field) in UNSYNCED {
-                let count = health.sync[field].as_u64().map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
-                self.unsynced.get_or_create(&[("zone_name", name.to_owned()), ("reason", reason.to_owned())]).set(count);
+                let count = health.sync[field]
+                    .as_u64()
+                    .map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
+                self.unsynced
+                    .get_or_create(&[
+                        ("zone_name", name.to_owned()),
+                        ("reason", reason.to_owned()),
+                    ])
+                    .set(count);
             }
         }
     }

@@ -1,6 +1,8 @@
-//! Scheduled backups. Every node with `backup.directory` writes its own, so that they go on without a leader and outlive any one machine.
+//! Scheduled backups. Every node with `backup.directory` writes its own, so that they go on without
+//! a leader and outlive any one machine.
 //!
-//! While the process runs, the schedule follows the monotonic clock. The wall clock only decides whether a backup is due at the start.
+//! While the process runs, the schedule follows the monotonic clock. The wall clock only decides
+//! whether a backup is due at the start.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -47,24 +49,53 @@ pub struct Backups {
 
 /// The time until a backup is due. One that claims to be from the future is not trusted.
 fn time_until_due(newest: Timestamp, now: Timestamp, interval: Duration) -> Duration {
-    u64::try_from(now.0.saturating_sub(newest.0)).map_or(Duration::ZERO, |age| interval.saturating_sub(Duration::from_nanos(age)))
+    u64::try_from(now.0.saturating_sub(newest.0)).map_or(Duration::ZERO, |age| {
+        interval.saturating_sub(Duration::from_nanos(age))
+    })
 }
 
-/// Runs file operations off the runtime. The thread is detached, so that a hung network mount cannot keep the process from exiting.
-async fn detached<T: Send + 'static>(work: impl FnOnce() -> Result<T, BackupError> + Send + 'static) -> Result<T, BackupError> {
+/// Runs file operations off the runtime. The thread is detached, so that a hung network mount
+/// cannot keep the process from exiting.
+async fn detached<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
     let (done, result) = tokio::sync::oneshot::channel();
-    let thread = std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(done.send(work())));
+    let thread = std::thread::Builder::new()
+        .name("backup".to_owned())
+        .spawn(move || drop(done.send(work())));
     thread.map_err(BackupError::Thread)?;
     result.await.map_err(|_| BackupError::Panicked)?
 }
 
 impl Backups {
     /// With `keys`, backups are encrypted.
-    pub fn new(settings: Backup, store: Arc<RaftStore>, keys: Option<Keys>, metrics: BackupMetrics) -> Arc<Backups> {
-        let folder = Folder::new(&settings.directory, &store.cluster_id().to_string(), store.node_id(), keys);
-        metrics.interval.set(settings.interval.as_secs().try_into().unwrap_or(i64::MAX));
-        let status = Mutex::new(BackupStatus { newest: None, due: Instant::now() + CATCH_UP, error: None });
-        Arc::new(Backups { settings, store, folder, metrics, status })
+    pub fn new(
+        settings: Backup,
+        store: Arc<RaftStore>,
+        keys: Option<Keys>,
+        metrics: BackupMetrics,
+    ) -> Arc<Backups> {
+        let folder = Folder::new(
+            &settings.directory,
+            &store.cluster_id().to_string(),
+            store.node_id(),
+            keys,
+        );
+        metrics
+            .interval
+            .set(settings.interval.as_secs().try_into().unwrap_or(i64::MAX));
+        let status = Mutex::new(BackupStatus {
+            newest: None,
+            due: Instant::now() + CATCH_UP,
+            error: None,
+        });
+        Arc::new(Backups {
+            settings,
+            store,
+            folder,
+            metrics,
+            status,
+        })
     }
 
     /// How the backups are doing now.
@@ -75,10 +106,16 @@ impl Backups {
     /// The time and the size in bytes of the newest verified backup.
     pub fn newest(&self) -> Option<(Timestamp, u64)> {
         let (seconds, bytes) = (self.metrics.last_success.get(), self.metrics.bytes.get());
-        (seconds > 0).then(|| (Timestamp(seconds.saturating_mul(1_000_000_000)), bytes.unsigned_abs()))
+        (seconds > 0).then(|| {
+            (
+                Timestamp(seconds.saturating_mul(1_000_000_000)),
+                bytes.unsigned_abs(),
+            )
+        })
     }
 
-    /// Writes backups until `stop`. `serving` is cancelled once the node has caught up and created its default resources.
+    /// Writes backups until `stop`. `serving` is cancelled once the node has caught up and created
+    /// its default resources.
     pub async fn run(self: Arc<Self>, serving: CancellationToken, stop: CancellationToken) {
         let schedule = async {
             let mut pause = self.resume().await;
@@ -86,7 +123,11 @@ impl Backups {
             loop {
                 sleep(pause).await;
                 let error = self.take().await.err().map(|error| error.to_string());
-                pause = if error.is_none() { self.settings.interval } else { self.settings.interval.min(RETRY) };
+                pause = if error.is_none() {
+                    self.settings.interval
+                } else {
+                    self.settings.interval.min(RETRY)
+                };
                 if let Some(error) = &error {
                     self.metrics.failures.inc();
                     tracing::error!(error, "the scheduled backup failed");
@@ -97,10 +138,18 @@ impl Backups {
         stop.run_until_cancelled(schedule).await;
     }
 
-    /// Finds the backup of an earlier run, so that a node that restarts often does not rotate its older backups away.
+    /// Finds the backup of an earlier run, so that a node that restarts often does not rotate its
+    /// older backups away.
     async fn resume(&self) -> Duration {
         let folder = self.folder.clone();
-        let newest = detached(move || folder.list()?.pop().map(|file| Ok((folder.verify(&file.path)?, file))).transpose()).await;
+        let newest = detached(move || {
+            folder
+                .list()?
+                .pop()
+                .map(|file| Ok((folder.verify(&file.path)?, file)))
+                .transpose()
+        })
+        .await;
         match newest {
             Ok(Some((size, file))) => {
                 let pause = time_until_due(file.time, now(), self.settings.interval);
@@ -109,7 +158,10 @@ impl Backups {
             }
             Ok(None) => Duration::ZERO,
             Err(error) => {
-                tracing::warn!(error = error.to_string(), "the newest backup cannot be verified, so a new one is written");
+                tracing::warn!(
+                    error = error.to_string(),
+                    "the newest backup cannot be verified, so a new one is written"
+                );
                 Duration::ZERO
             }
         }
@@ -118,7 +170,11 @@ impl Backups {
     fn succeeded(&self, file: folder::BackupFile, size: u64, next: Duration) {
         self.metrics.last_success.set(file.time.seconds());
         self.metrics.bytes.set(size.try_into().unwrap_or(i64::MAX));
-        *self.status.lock() = BackupStatus { newest: Some(file.path), due: Instant::now() + next, error: None };
+        *self.status.lock() = BackupStatus {
+            newest: Some(file.path),
+            due: Instant::now() + next,
+            error: None,
+        };
     }
 
     async fn take(&self) -> Result<(), BackupError> {
@@ -128,13 +184,20 @@ impl Backups {
         };
         let folder = self.folder.clone();
         let (file, size) = detached(move || {
-            if !has_quorum && archive.index() < folder.list()?.last().map_or(1, |newest| newest.index) {
+            if !has_quorum
+                && archive.index() < folder.list()?.last().map_or(1, |newest| newest.index)
+            {
                 return Err(BackupError::Behind);
             }
             folder.write(&archive, now())
         })
         .await?;
-        tracing::info!(file = %file.path.display(), bytes = size, has_quorum, "wrote and verified a backup");
+        tracing::info!(
+            file = %file.path.display(),
+            bytes = size,
+            has_quorum,
+            "wrote and verified a backup"
+        );
         self.succeeded(file.clone(), size, self.settings.interval);
         let (folder, keep) = (self.folder.clone(), self.settings.keep);
         detached(move || folder.prune(&file, keep)).await
@@ -147,8 +210,14 @@ mod tests {
 
     #[test]
     fn a_restart_keeps_the_schedule_unless_the_clock_went_back() {
-        let (at, hour) = (|minutes: i64| Timestamp(minutes * 60_000_000_000), Duration::from_secs(3600));
-        assert_eq!(time_until_due(at(100), at(115), hour), Duration::from_secs(45 * 60));
+        let (at, hour) = (
+            |minutes: i64| Timestamp(minutes * 60_000_000_000),
+            Duration::from_secs(3600),
+        );
+        assert_eq!(
+            time_until_due(at(100), at(115), hour),
+            Duration::from_secs(45 * 60)
+        );
         assert_eq!(time_until_due(at(100), at(500), hour), Duration::ZERO);
         assert_eq!(time_until_due(at(100), at(99), hour), Duration::ZERO);
     }

@@ -22,31 +22,66 @@ const RANGES: [(Kind, &str); 3] = [
 
 fn of_problem(mesh: &str, problem: Problem) -> Finding {
     let (cause, severity) = match problem {
-        Problem { lacks_vips: true, .. } => (Cause::VipsExhausted, Critical),
+        Problem {
+            lacks_vips: true, ..
+        } => (Cause::VipsExhausted, Critical),
         Problem { stops: true, .. } => (Cause::DerivationStopped, Critical),
         _ => (Cause::DerivationIncomplete, Warning),
     };
-    cause.finding(severity, Key::new(Kind::Mesh, "", mesh), problem.message, problem.fix)
+    cause.finding(
+        severity,
+        Key::new(Kind::Mesh, "", mesh),
+        problem.message,
+        problem.fix,
+    )
 }
 
 fn has_vip(world: &World, service: &Resource) -> bool {
-    let mut statuses = [Some(&service.status), world.status_overlay(&service.key)].into_iter().flatten().map(|status| status.value());
-    statuses.any(|status| [&status["vips"][0]["ip"], &status["vip"]["ip"]].into_iter().any(|ip| ip.as_str().is_some_and(|ip| !ip.is_empty())))
+    let mut statuses = [Some(&service.status), world.status_overlay(&service.key)]
+        .into_iter()
+        .flatten()
+        .map(|status| status.value());
+    statuses.any(|status| {
+        [&status["vips"][0]["ip"], &status["vip"]["ip"]]
+            .into_iter()
+            .any(|ip| ip.as_str().is_some_and(|ip| !ip.is_empty()))
+    })
 }
 
-/// The findings, each with its mesh. Missing virtual IPs are read from the services, so they are found whatever keeps the controller from
-/// assigning them.
+/// The findings, each with its mesh. Missing virtual IPs are read from the services, so they are
+/// found whatever keeps the controller from assigning them.
 pub fn of_controllers(world: &World, mode: Mode, now: Timestamp) -> Vec<(String, Finding)> {
-    let mut all = Vec::from_iter(derived::problems(world).map(|(mesh, problem)| (mesh.to_owned(), of_problem(mesh, problem))));
+    let mut all = Vec::from_iter(
+        derived::problems(world)
+            .map(|(mesh, problem)| (mesh.to_owned(), of_problem(mesh, problem))),
+    );
     // Each zone assigns its own virtual IPs, and a global none.
     for mesh in world.list(Kind::Mesh).filter(|_| mode != Mode::Global) {
         for (kind, setting) in RANGES {
-            let is_due = |service: &Resource| now.seconds().saturating_sub(service.creation_time.seconds()) > VIP_DELAY;
-            let mut lacking = world.list_in(kind, mesh.name()).filter(|service| is_due(service) && !has_vip(world, service));
-            let Some(first) = lacking.next() else { continue };
-            let message = format!("{} services have no virtual IP, such as the {kind} {:?}", 1 + lacking.count(), first.name());
-            let fix = format!("Give {setting} a wider IPv4 range that overlaps no other, on all nodes, and restart them.");
-            all.push((mesh.name().to_owned(), Cause::VipsExhausted.finding(Critical, &mesh.key, message, fix)));
+            let is_due = |service: &Resource| {
+                now.seconds()
+                    .saturating_sub(service.creation_time.seconds())
+                    > VIP_DELAY
+            };
+            let mut lacking = world
+                .list_in(kind, mesh.name())
+                .filter(|service| is_due(service) && !has_vip(world, service));
+            let Some(first) = lacking.next() else {
+                continue;
+            };
+            let message = format!(
+                "{} services have no virtual IP, such as the {kind} {:?}",
+                1 + lacking.count(),
+                first.name()
+            );
+            let fix = format!(
+                "Give {setting} a wider IPv4 range that overlaps no other, on all nodes, and \
+                 restart them."
+            );
+            all.push((
+                mesh.name().to_owned(),
+                Cause::VipsExhausted.finding(Critical, &mesh.key, message, fix),
+            ));
         }
     }
     all

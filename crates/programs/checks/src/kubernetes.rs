@@ -1,4 +1,5 @@
-//! Findings about a Kubernetes cluster. Every node calls the API server for its webhooks, and only the leader reads the Pods and the resources.
+//! Findings about a Kubernetes cluster. Every node calls the API server for its webhooks, and only
+//! the leader reads the Pods and the resources.
 
 use ikada_api_types::{
     cause::Cause,
@@ -27,65 +28,137 @@ pub struct KubernetesReport {
 /// The findings of one node. One without a subject is about the node itself.
 pub fn of_kubernetes(facts: KubernetesFacts) -> KubernetesReport {
     let mut findings = Vec::from_iter(facts.unreachable.map(|error| {
-        let message = format!("{error}. Running proxies are still served, but new Pods cannot start");
-        Cause::KubernetesUnreachable.finding(Critical, "", message, "Start the API server, or check this node's route to it and its credential.")
+        let message =
+            format!("{error}. Running proxies are still served, but new Pods cannot start");
+        Cause::KubernetesUnreachable.finding(
+            Critical,
+            "",
+            message,
+            "Start the API server, or check this node's route to it and its credential.",
+        )
     }));
     findings.extend(facts.source.iter().flat_map(of_source));
-    KubernetesReport { is_of_leader: facts.source.is_some(), findings }
+    KubernetesReport {
+        is_of_leader: facts.source.is_some(),
+        findings,
+    }
 }
 
 /// The finding when no report is the leader's.
 pub fn unknown_kubernetes() -> Finding {
     let message = "no leader has reported, so Pods and custom resources were not checked";
-    Cause::KubernetesUnknown.finding(Warning, "cluster", message, "Restore the quorum, and run the check again.")
+    Cause::KubernetesUnknown.finding(
+        Warning,
+        "cluster",
+        message,
+        "Restore the quorum, and run the check again.",
+    )
 }
 
 fn of_source(source: &SourceFacts) -> Vec<Finding> {
     let mut all = Vec::new();
     if let Some(first) = source.incomplete.first() {
-        let message =
-            format!("{} lists of the API server are not current, so changes are missed and not all was checked. {first}", source.incomplete.len());
-        let fix = "Wait if the node has just started. Otherwise check the API server, the CRDs and the roles of the control plane's service account.";
+        let message = format!(
+            "{} lists of the API server are not current, so changes are missed and not all was \
+             checked. {first}",
+            source.incomplete.len()
+        );
+        let fix = "Wait if the node has just started. Otherwise check the API server, the CRDs \
+                   and the roles of the control plane's service account.";
         all.push(Cause::KubernetesUnknown.finding(Warning, "cluster", message, fix));
     }
     if let Some(why) = &source.held {
-        let fix = "Connect the control plane to its own cluster, or confirm the new one as the message says.";
+        let fix = "Connect the control plane to its own cluster, or confirm the new one as the \
+                   message says.";
         all.push(Cause::KubernetesHeld.finding(Critical, "cluster", why, fix));
     }
     all.extend(source.refused.iter().take(MOST).map(rejection));
     for is_missing in [true, false] {
         let mut workloads = BTreeMap::<_, Vec<_>>::new();
-        for pod in source.pods.iter().filter(|pod| pod.outdated.is_none() == is_missing) {
-            workloads.entry((&pod.namespace, &pod.workload)).or_default().push(pod);
+        for pod in source
+            .pods
+            .iter()
+            .filter(|pod| pod.outdated.is_none() == is_missing)
+        {
+            workloads
+                .entry((&pod.namespace, &pod.workload))
+                .or_default()
+                .push(pod);
         }
-        all.extend(workloads.values().take(MOST).filter_map(|pods| Some(of_workload(pods.first()?, pods.len()))));
+        all.extend(
+            workloads
+                .values()
+                .take(MOST)
+                .filter_map(|pods| Some(of_workload(pods.first()?, pods.len()))),
+        );
     }
     all
 }
 
-fn rejection(Refused { kind, namespace, name, reason }: &Refused) -> Finding {
+fn rejection(
+    Refused {
+        kind,
+        namespace,
+        name,
+        reason,
+    }: &Refused,
+) -> Finding {
     let (subject, scope) = if namespace.is_empty() {
         (format!("{kind} {name}"), String::new())
     } else {
-        (format!("{kind} {namespace}/{name}"), format!(" -n {namespace}"))
+        (
+            format!("{kind} {namespace}/{name}"),
+            format!(" -n {namespace}"),
+        )
     };
     let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
-    let fix = format!("Correct it with `kubectl{scope} edit {} {name}`, or delete it.", kind.to_lowercase());
-    Cause::ObjectRejected.finding(Warning, subject, format!("it was rejected, and its last accepted version stays, if it has one: {reason}"), fix)
+    let fix = format!(
+        "Correct it with `kubectl{scope} edit {} {name}`, or delete it.",
+        kind.to_lowercase()
+    );
+    Cause::ObjectRejected.finding(
+        Warning,
+        subject,
+        format!("it was rejected, and its last accepted version stays, if it has one: {reason}"),
+        fix,
+    )
 }
 
-fn of_workload(PodProblem { namespace, workload, pod, outdated }: &PodProblem, count: usize) -> Finding {
+fn of_workload(
+    PodProblem {
+        namespace,
+        workload,
+        pod,
+        outdated,
+    }: &PodProblem,
+    count: usize,
+) -> Finding {
     let subject = format!("{workload} in {namespace}");
-    let pods = if count == 1 { format!("the Pod {pod} has") } else { format!("{count} Pods, such as {pod}, have") };
-    let fix = if ["deployment/", "statefulset/", "daemonset/"].iter().any(|kind| workload.starts_with(kind)) {
+    let pods = if count == 1 {
+        format!("the Pod {pod} has")
+    } else {
+        format!("{count} Pods, such as {pod}, have")
+    };
+    let fix = if ["deployment/", "statefulset/", "daemonset/"]
+        .iter()
+        .any(|kind| workload.starts_with(kind))
+    {
         format!("Replace its Pods with `kubectl -n {namespace} rollout restart {workload}`.")
     } else {
         "Delete its Pods and create them again.".to_owned()
     };
     match outdated {
-        Some(why) => Cause::SidecarOutdated.finding(Warning, subject, format!("{pods} an outdated sidecar: {why}"), fix),
+        Some(why) => Cause::SidecarOutdated.finding(
+            Warning,
+            subject,
+            format!("{pods} an outdated sidecar: {why}"),
+            fix,
+        ),
         None => {
-            let message = format!("{pods} no sidecar although injection is on, so that traffic has no mTLS and no policies");
+            let message = format!(
+                "{pods} no sidecar although injection is on, so that traffic has no mTLS and no \
+                 policies"
+            );
             Cause::SidecarMissing.finding(Warning, subject, message, fix)
         }
     }

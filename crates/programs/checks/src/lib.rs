@@ -1,7 +1,8 @@
 //! Computes the findings of `GET /_check` from plain values. It does no I/O, and needs no quorum.
 //!
-//! Each member turns what only it can see into a [`NodeReport`]. The node that was asked compares those reports in [`of_cluster`], reads the rest from
-//! its own copy of the replicated state in [`of_state`], and groups the findings with [`report`].
+//! Each member turns what only it can see into a [`NodeReport`]. The node that was asked compares
+//! those reports in [`of_cluster`], reads the rest from its own copy of the replicated state in
+//! [`of_state`], and groups the findings with [`report`].
 
 mod certificates;
 mod cluster;
@@ -22,7 +23,9 @@ pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
 pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
-pub use rate_limits::{RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits};
+pub use rate_limits::{
+    RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,
+};
 pub use validity::Validity;
 
 use ikada_api_types::{
@@ -36,28 +39,62 @@ use ikada_world::World;
 /// One finding for each line that describes a setting on which the members differ.
 pub fn of_settings(differences: Vec<String>) -> Vec<Finding> {
     let fix = "Give the setting the same value on all nodes, and restart those that you changed.";
-    differences.into_iter().map(|line| Cause::SettingsDiffer.finding(Severity::Warning, "cluster", line, fix)).collect()
+    differences
+        .into_iter()
+        .map(|line| Cause::SettingsDiffer.finding(Severity::Warning, "cluster", line, fix))
+        .collect()
 }
 
-/// The findings about certificates, zones, proxies and policies. It reads every policy and every insight, so call it off the async runtime.
-pub fn of_state(world: &World, mode: Mode, zone: &str, survey: &Survey, now: Timestamp) -> Vec<Finding> {
+/// The findings about certificates, zones, proxies and policies. It reads every policy and every
+/// insight, so call it off the async runtime.
+pub fn of_state(
+    world: &World,
+    mode: Mode,
+    zone: &str,
+    survey: &Survey,
+    now: Timestamp,
+) -> Vec<Finding> {
     let all = [
         certificates::findings(world, mode, now),
         zones::findings(world, mode, zone, now),
         proxies::findings(world, survey, now),
-        of_controllers(world, mode, now).into_iter().map(|(_, finding)| finding).collect(),
+        of_controllers(world, mode, now)
+            .into_iter()
+            .map(|(_, finding)| finding)
+            .collect(),
         policies::findings(world, mode),
     ];
     all.concat()
 }
 
-/// Groups findings by their topic. `is_stale` says that the node has no recent contact with a leader.
-pub fn report(findings: &[Finding], is_stale: bool, has_kubernetes: bool, now: Timestamp) -> CheckReport {
+/// Groups findings by their topic. `is_stale` says that the node has no recent contact with a
+/// leader.
+pub fn report(
+    findings: &[Finding],
+    is_stale: bool,
+    has_kubernetes: bool,
+    now: Timestamp,
+) -> CheckReport {
     let mut report = CheckReport::new(now.to_string(), is_stale);
-    Topic::ALL.into_iter().filter(|topic| has_kubernetes || *topic != Topic::Kubernetes).for_each(|topic| report.add(topic, findings));
-    for topic in [Topic::Zones, Topic::Proxies, Topic::Policies].into_iter().filter(|_| is_stale) {
-        let (message, fix) = ("it has no quorum, so its state may be old", "Restore the quorum, or check another node with --address.");
-        report.add(topic, &[Finding { topic, ..Cause::StateUnknown.finding(Severity::Warning, "this node", message, fix) }]);
+    Topic::ALL
+        .into_iter()
+        .filter(|topic| has_kubernetes || *topic != Topic::Kubernetes)
+        .for_each(|topic| report.add(topic, findings));
+    for topic in [Topic::Zones, Topic::Proxies, Topic::Policies]
+        .into_iter()
+        .filter(|_| is_stale)
+    {
+        let (message, fix) = (
+            "it has no quorum, so its state may be old",
+            "Restore the quorum, or check another node with --address.",
+        );
+        report.add(
+            topic,
+            &[Finding {
+                topic,
+                ..Cause::StateUnknown.finding(Severity::Warning, "this node", message, fix)
+            }],
+        );
     }
     report
 }

@@ -1,4 +1,5 @@
-//! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups, and the tokens of its proxies.
+//! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups,
+//! and the tokens of its proxies.
 
 use crate::{credentials::Credential, kubernetes::KubernetesReport, validity::span};
 use ikada_api_types::{
@@ -20,11 +21,12 @@ use std::{
 /// The median time of a log sync above which the disk is slow.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
 
-/// The rejections of the DP server's certificate within a minute that are a finding. A proxy keeps trying, and a person with curl does not.
+/// The rejections of the DP server's certificate within a minute that are a finding. A proxy keeps
+/// trying, and a person with curl does not.
 const MIN_REJECTIONS: usize = 3;
 
-pub(super) const TRUSTED_CERTIFICATE: &str = "Give general.tlsCertFile and general.tlsKeyFile on each node a certificate that the proxies trust, as \
-                                              on the nodes to which they can connect, and restart the nodes that you changed.";
+pub(super) const TRUSTED_CERTIFICATE: &str = "Give general.tlsCertFile and general.tlsKeyFile on each node a certificate that the proxies \
+     trust, as on the nodes to which they can connect, and restart the nodes that you changed.";
 
 /// What a node has measured about itself.
 #[derive(Default)]
@@ -39,7 +41,8 @@ pub struct NodeFacts {
     /// `None` if the node writes no scheduled backups.
     pub backups: Option<BackupFacts>,
     pub open_ports: Vec<OpenPort>,
-    /// The certificates of its servers, the zone's token for the global, and the tokens of the connected proxies.
+    /// The certificates of its servers, the zone's token for the global, and the tokens of the
+    /// connected proxies.
     pub credentials: Vec<Credential>,
     pub failing_cas: Vec<FailingCa>,
     /// What it cannot do because calls to a cloud or an issuer fail, and why.
@@ -76,15 +79,33 @@ pub struct FailingCa {
 impl FailingCa {
     /// It is critical in the last hour.
     fn finding(&self, now: Timestamp) -> Finding {
-        let left = self.deadline.map(|deadline| deadline.seconds() - now.seconds());
+        let left = self
+            .deadline
+            .map(|deadline| deadline.seconds() - now.seconds());
         let outlook = match left {
-            Some(left) if left > 0 => format!("The first certificate that it has to renew expires in {}", span(left)),
+            Some(left) if left > 0 => format!(
+                "The first certificate that it has to renew expires in {}",
+                span(left)
+            ),
             Some(_) => "A certificate that it had to renew has expired".to_owned(),
             None => "This node serves none of its certificates".to_owned(),
         };
-        let message = format!("its external CA {:?} fails: {}. {outlook}", self.name, self.reason);
-        let fix = "Repair the CA or its credential. The node retries by itself. `ikadactl ca rotate` moves a mesh to a builtin CA.";
-        Cause::ExternalCaFailing.finding(if left.is_some_and(|left| left < 3600) { Critical } else { Warning }, &self.owner, message, fix)
+        let message = format!(
+            "its external CA {:?} fails: {}. {outlook}",
+            self.name, self.reason
+        );
+        let fix = "Repair the CA or its credential. The node retries by itself. `ikadactl ca \
+                   rotate` moves a mesh to a builtin CA.";
+        Cause::ExternalCaFailing.finding(
+            if left.is_some_and(|left| left < 3600) {
+                Critical
+            } else {
+                Warning
+            },
+            &self.owner,
+            message,
+            fix,
+        )
     }
 }
 
@@ -112,42 +133,94 @@ pub struct NodeReport {
 }
 
 pub(super) fn disk(path: &Path, (free, total): (u64, u64)) -> Option<Finding> {
-    let severity = if free < (total / 50).min(256 << 20) { Critical } else { Warning };
-    let message = format!("the disk of {} has {} of {} MiB free", path.display(), free >> 20, total >> 20);
+    let severity = if free < (total / 50).min(256 << 20) {
+        Critical
+    } else {
+        Warning
+    };
+    let message = format!(
+        "the disk of {} has {} of {} MiB free",
+        path.display(),
+        free >> 20,
+        total >> 20
+    );
     let fix = "Free space or enlarge the disk. A node with a full disk accepts no writes.";
     (free < (total / 10).min(2 << 30)).then(|| Cause::DiskFull.finding(severity, "", message, fix))
 }
 
 pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
-    let newest = backups.newest.as_ref().map_or_else(|| "there is no backup yet".to_owned(), |path| format!("the newest is {}", path.display()));
+    let newest = backups.newest.as_ref().map_or_else(
+        || "there is no backup yet".to_owned(),
+        |path| format!("the newest is {}", path.display()),
+    );
     let is_old = backups.overdue > backups.interval.max(Duration::from_secs(60));
     let message = match &backups.error {
         Some(error) => format!("the last backup failed: {error}; {newest}"),
-        None if is_old => format!("a backup is {} overdue; {newest}", span(backups.overdue.as_secs().try_into().unwrap_or(i64::MAX))),
+        None if is_old => format!(
+            "a backup is {} overdue; {newest}",
+            span(backups.overdue.as_secs().try_into().unwrap_or(i64::MAX))
+        ),
         None => return None,
     };
-    let fix = format!("Check that {} is mounted, has room, and can be written by ikada-cp. The node retries by itself.", backups.directory.display());
+    let fix = format!(
+        "Check that {} is mounted, has room, and can be written by ikada-cp. The node retries by \
+         itself.",
+        backups.directory.display()
+    );
     Some(Cause::BackupFailed.finding(if is_old { Critical } else { Warning }, "", message, fix))
 }
 
 impl NodeFacts {
     /// The node's findings about itself.
     pub fn report(mut self, now: Timestamp) -> NodeReport {
-        let mut findings = Vec::from_iter(self.disk_space.and_then(|space| disk(&self.data_dir, space)));
+        let mut findings = Vec::from_iter(
+            self.disk_space
+                .and_then(|space| disk(&self.data_dir, space)),
+        );
         if self.syncs >= 100 && self.median_sync > SLOW_SYNC {
-            let message = format!("half of the log's syncs take more than {} ms", self.median_sync.as_millis());
-            findings.push(Cause::DiskSlow.finding(Warning, "", message, "Move the data directory to a faster disk, or run `ikadactl cluster tune`."));
+            let message = format!(
+                "half of the log's syncs take more than {} ms",
+                self.median_sync.as_millis()
+            );
+            findings.push(Cause::DiskSlow.finding(
+                Warning,
+                "",
+                message,
+                "Move the data directory to a faster disk, or run `ikadactl cluster tune`.",
+            ));
         }
         findings.extend(self.backups.as_ref().and_then(backup));
         for port in self.open_ports {
-            findings.push(Cause::OpenPort.finding(Warning, "", port.exposure, format!("In the configuration, {}, and restart the node.", port.fix)));
+            findings.push(Cause::OpenPort.finding(
+                Warning,
+                "",
+                port.exposure,
+                format!("In the configuration, {}, and restart the node.", port.fix),
+            ));
         }
-        self.credentials.sort_by_key(|credential| credential.validity.until);
-        findings.extend(self.credentials.iter().filter_map(|credential| credential.finding(now)).take(50 * CheckReport::LISTED));
-        findings.extend(self.failing_cas.iter().take(50 * CheckReport::LISTED).map(|ca| ca.finding(now)));
+        self.credentials
+            .sort_by_key(|credential| credential.validity.until);
+        findings.extend(
+            self.credentials
+                .iter()
+                .filter_map(|credential| credential.finding(now))
+                .take(50 * CheckReport::LISTED),
+        );
+        findings.extend(
+            self.failing_cas
+                .iter()
+                .take(50 * CheckReport::LISTED)
+                .map(|ca| ca.finding(now)),
+        );
         for (task, reason) in self.failing_cloud_tasks {
-            let fix = "Let the node reach that service, and check its settings and permissions. A proxy that cannot log in cannot connect once its token expires.";
-            findings.push(Cause::CloudFailing.finding(Warning, "", format!("it cannot {task}: {reason}"), fix));
+            let fix = "Let the node reach that service, and check its settings and permissions. A \
+                       proxy that cannot log in cannot connect once its token expires.";
+            findings.push(Cause::CloudFailing.finding(
+                Warning,
+                "",
+                format!("it cannot {task}: {reason}"),
+                fix,
+            ));
         }
         findings.extend(of_rejections(&self.rejected_by));
         NodeReport {
@@ -160,16 +233,34 @@ impl NodeFacts {
     }
 }
 
-/// The finding about the clients that have rejected the DP server's certificate in the last minute, if they keep doing so.
+/// The finding about the clients that have rejected the DP server's certificate in the last minute,
+/// if they keep doing so.
 pub fn of_rejections(clients: &[IpAddr]) -> Option<Finding> {
-    let named: Vec<String> = BTreeSet::from_iter(clients).into_iter().take(5).map(IpAddr::to_string).collect();
-    let message = format!("proxies do not trust the certificate of its DP server: it was rejected in the last minute by {}", named.join(", "));
-    let fix = format!("{TRUSTED_CERTIFICATE} If only a few proxies reject it, correct their --ca-cert-file.");
-    (clients.len() >= MIN_REJECTIONS).then(|| Cause::CertificateRejected.finding(Warning, "", message, fix))
+    let named: Vec<String> = BTreeSet::from_iter(clients)
+        .into_iter()
+        .take(5)
+        .map(IpAddr::to_string)
+        .collect();
+    let message = format!(
+        "proxies do not trust the certificate of its DP server: it was rejected in the last \
+         minute by {}",
+        named.join(", ")
+    );
+    let fix = format!(
+        "{TRUSTED_CERTIFICATE} If only a few proxies reject it, correct their --ca-cert-file."
+    );
+    (clients.len() >= MIN_REJECTIONS)
+        .then(|| Cause::CertificateRejected.finding(Warning, "", message, fix))
 }
 
 /// Chains without their root cannot be told apart, so they all get one name.
 fn issuer(anchor: &str) -> Option<String> {
-    let root = ikada_pki::parse_chain(&pem::certificates(anchor)).ok()?.pop()?;
-    Some(if root.is_self_issued { format!("{:?} (serial {})", root.subject, root.serial) } else { "a CA that is not in the file".to_owned() })
+    let root = ikada_pki::parse_chain(&pem::certificates(anchor))
+        .ok()?
+        .pop()?;
+    Some(if root.is_self_issued {
+        format!("{:?} (serial {})", root.subject, root.serial)
+    } else {
+        "a CA that is not in the file".to_owned()
+    })
 }

@@ -17,57 +17,116 @@ use std::{
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 fn why_idle(kind: &WarningKind) -> Option<(String, &'static str)> {
-    let WarningKind::Idle(idle) = kind else { return None };
+    let WarningKind::Idle(idle) = kind else {
+        return None;
+    };
     Some(match idle {
-        Idle::SelectsNobody => ("its targetRef selects no proxy".to_owned(), "Compare its targetRef with `ikadactl get dataplanes`, or delete it."),
-        Idle::NoDestination => ("its `to` items name no known service, port or route".to_owned(), "Correct its `to` items, or delete it."),
-        Idle::NoMtls => ("its mesh has neither mtls nor a MeshIdentity".to_owned(), "Enable mTLS. Until then the policy protects nothing."),
-        Idle::Overridden(by) => {
-            (format!("it is overridden by {}", by.iter().take(5).cloned().collect::<Vec<_>>().join(", ")), "Delete it, or narrow its targetRef.")
-        }
+        Idle::SelectsNobody => (
+            "its targetRef selects no proxy".to_owned(),
+            "Compare its targetRef with `ikadactl get dataplanes`, or delete it.",
+        ),
+        Idle::NoDestination => (
+            "its `to` items name no known service, port or route".to_owned(),
+            "Correct its `to` items, or delete it.",
+        ),
+        Idle::NoMtls => (
+            "its mesh has neither mtls nor a MeshIdentity".to_owned(),
+            "Enable mTLS. Until then the policy protects nothing.",
+        ),
+        Idle::Overridden(by) => (
+            format!(
+                "it is overridden by {}",
+                by.iter().take(5).cloned().collect::<Vec<_>>().join(", ")
+            ),
+            "Delete it, or narrow its targetRef.",
+        ),
     })
 }
 
-/// Whether somebody wrote the resource for this control plane. A policy of the global may be meant for other zones.
+/// Whether somebody wrote the resource for this control plane. A policy of the global may be meant
+/// for other zones.
 fn is_intended(resource: &Resource, mode: Mode) -> bool {
-    let is_synced = resource.label(labels::ORIGIN) == Some(if mode == Mode::Global { "zone" } else { "global" });
+    let is_synced = resource.label(labels::ORIGIN)
+        == Some(if mode == Mode::Global {
+            "zone"
+        } else {
+            "global"
+        });
     let is_default = || {
         ikada_admission::default_policies(resource.mesh(), true)
             .iter()
             .any(|(kind, name, _)| *kind == resource.kind() && name == resource.display_name())
     };
-    !is_synced && resource.label(labels::EFFECT) != Some("shadow") && (resource.kind().descriptor().policy.is_none() || !is_default())
+    !is_synced
+        && resource.label(labels::EFFECT) != Some("shadow")
+        && (resource.kind().descriptor().policy.is_none() || !is_default())
 }
 
 /// What the instances of a workload have in common: everything but their names and addresses.
 fn workload(resource: &Resource) -> Option<(&str, &str, String)> {
-    let address = format!("\"address\":\"{}\"", resource.view::<Dataplane>()?.networking.address);
-    Some((resource.mesh(), resource.zone(), resource.spec.text().replace(&address, "")))
+    let address = format!(
+        "\"address\":\"{}\"",
+        resource.view::<Dataplane>()?.networking.address
+    );
+    Some((
+        resource.mesh(),
+        resource.zone(),
+        resource.spec.text().replace(&address, ""),
+    ))
 }
 
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
     let (mut all, mut faultless, start) = (Vec::new(), HashSet::new(), Instant::now());
-    let checked =
-        Kind::all().filter(|kind| kind.descriptor().policy.is_some() || no_effect::is_checked(*kind) || kinds::spec_of(*kind).inert.is_some());
-    for resource in checked.flat_map(|kind| world.list(kind)).filter(|resource| is_intended(resource, mode)) {
+    let checked = Kind::all().filter(|kind| {
+        kind.descriptor().policy.is_some()
+            || no_effect::is_checked(*kind)
+            || kinds::spec_of(*kind).inert.is_some()
+    });
+    for resource in checked
+        .flat_map(|kind| world.list(kind))
+        .filter(|resource| is_intended(resource, mode))
+    {
         if start.elapsed() > TIME_LIMIT {
-            let message = format!("the search for policies without effect stopped at {} after {} s", resource.key, TIME_LIMIT.as_secs());
-            all.insert(0, Cause::PoliciesUnknown.finding(Warning, "cluster", message, "Run `ikadactl inspect idle-policies` for each mesh."));
+            let message = format!(
+                "the search for policies without effect stopped at {} after {} s",
+                resource.key,
+                TIME_LIMIT.as_secs()
+            );
+            all.insert(
+                0,
+                Cause::PoliciesUnknown.finding(
+                    Warning,
+                    "cluster",
+                    message,
+                    "Run `ikadactl inspect idle-policies` for each mesh.",
+                ),
+            );
             break;
         }
-        let mut add = |message: String, fix: &str| all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix));
+        let mut add = |message: String, fix: &str| {
+            all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix))
+        };
         let workload = workload(resource);
-        if workload.as_ref().is_some_and(|workload| faultless.contains(workload)) {
+        if workload
+            .as_ref()
+            .is_some_and(|workload| faultless.contains(workload))
+        {
             continue;
         }
         let warnings = stored_warnings(world, mode, resource);
         faultless.extend(workload.filter(|_| warnings.is_empty()));
         if let Some(why) = kinds::spec_of(resource.kind()).inert {
-            add(why.to_owned(), "Delete it, or replace it with a supported kind.");
-        } else if let Some((why, fix)) = warnings.iter().find_map(|warning| why_idle(&warning.kind)) {
+            add(
+                why.to_owned(),
+                "Delete it, or replace it with a supported kind.",
+            );
+        } else if let Some((why, fix)) = warnings.iter().find_map(|warning| why_idle(&warning.kind))
+        {
             add(format!("it has no effect: {why}"), fix);
         } else {
-            let parts = warnings.into_iter().filter(|warning| warning.kind == WarningKind::NoEffect);
+            let parts = warnings
+                .into_iter()
+                .filter(|warning| warning.kind == WarningKind::NoEffect);
             parts.for_each(|warning| add(warning.message, "Correct that part, or remove it."));
         }
     }

@@ -19,15 +19,37 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Finding> {
-    let mut all = Vec::from_iter(survey.zones.iter().filter_map(|(zone, proxies)| of_zone(zone, proxies)));
+    let mut all = Vec::from_iter(
+        survey
+            .zones
+            .iter()
+            .filter_map(|(zone, proxies)| of_zone(zone, proxies)),
+    );
     for (name, mesh) in &survey.meshes {
-        all.extend(mesh.services.iter().filter_map(|service| of_service(name, service, survey)));
-        all.extend(mesh.unhealthy.iter().filter_map(|(proxy, health)| of_health(proxy, health)));
+        all.extend(
+            mesh.services
+                .iter()
+                .filter_map(|service| of_service(name, service, survey)),
+        );
+        all.extend(
+            mesh.unhealthy
+                .iter()
+                .filter_map(|(proxy, health)| of_health(proxy, health)),
+        );
     }
-    for proxy in ProxyKind::ALL.into_iter().flat_map(|kind| world.list(kind.resource())) {
+    for proxy in ProxyKind::ALL
+        .into_iter()
+        .flat_map(|kind| world.list(kind.resource()))
+    {
         let insight = ProxyId::of(&proxy.key).and_then(|id| world.get(&id.insight()));
-        if let Some(insight) = insight.filter(|_| survey.vantage.last_report(world, proxy).is_connected()) {
-            all.extend(of_insight(&proxy.key, &serde_json::from_str(insight.spec.text()).unwrap_or_default(), now));
+        if let Some(insight) =
+            insight.filter(|_| survey.vantage.last_report(world, proxy).is_connected())
+        {
+            all.extend(of_insight(
+                &proxy.key,
+                &serde_json::from_str(insight.spec.text()).unwrap_or_default(),
+                now,
+            ));
         }
     }
     all
@@ -38,16 +60,30 @@ fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
     let fix = match proxies.blind {
         // The report says so for all of the node's state.
         Some(Blind::NoQuorum) => return None,
-        Some(Blind::NoInsights) => "Set metrics.dataplane.subscriptionLimit above 0 on all nodes, and restart them.",
-        Some(Blind::ZoneOffline) => "Run `ikadactl check` in the zone. If the zone is retired, delete it on the global.",
+        Some(Blind::NoInsights) => {
+            "Set metrics.dataplane.subscriptionLimit above 0 on all nodes, and restart them."
+        }
+        Some(Blind::ZoneOffline) => {
+            "Run `ikadactl check` in the zone. If the zone is retired, delete it on the global."
+        }
         None => {
             let message = format!("none of its {} proxies is connected", proxies.total);
-            let fix = "Read a sidecar's log, and remove what keeps it from connecting: a closed port, an untrusted certificate or an expired token. \
-                       If it is connected, it follows another cluster at one of its addresses: stop that cluster.";
-            return (proxies.connected == 0 && proxies.lost > 0).then(|| Cause::ProxiesOffline.finding(Critical, subject, message, fix));
+            let fix = "Read a sidecar's log, and remove what keeps it from connecting: a closed \
+                       port, an untrusted certificate or an expired token. If it is connected, it \
+                       follows another cluster at one of its addresses: stop that cluster.";
+            return (proxies.connected == 0 && proxies.lost > 0)
+                .then(|| Cause::ProxiesOffline.finding(Critical, subject, message, fix));
         }
     };
-    Some(Cause::ProxiesUnknown.finding(Warning, subject, format!("the health of its {} proxies is unknown: {}", proxies.total, proxies.blind?), fix))
+    Some(Cause::ProxiesUnknown.finding(
+        Warning,
+        subject,
+        format!(
+            "the health of its {} proxies is unknown: {}",
+            proxies.total, proxies.blind?
+        ),
+        fix,
+    ))
 }
 
 fn of_service(mesh: &str, service: &ServiceHealth, survey: &Survey) -> Option<Finding> {
@@ -56,15 +92,43 @@ fn of_service(mesh: &str, service: &ServiceHealth, survey: &Survey) -> Option<Fi
         None => format!("service {:?} in mesh {mesh:?}", service.name),
     };
     let fix = match service {
-        ServiceHealth { proxies: 1.., .. } => "Repair one of its proxies, as their own findings say.",
-        ServiceHealth { mesh_service: Some(_), .. } => "Start a proxy that it selects. If the service is retired, delete the MeshService.",
-        _ => "Start a proxy with this kuma.io/service. If the service is retired, remove it from the Dataplanes of its clients.",
+        ServiceHealth { proxies: 1.., .. } => {
+            "Repair one of its proxies, as their own findings say."
+        }
+        ServiceHealth {
+            mesh_service: Some(_),
+            ..
+        } => "Start a proxy that it selects. If the service is retired, delete the MeshService.",
+        _ => {
+            "Start a proxy with this kuma.io/service. If the service is retired, remove it from \
+             the Dataplanes of its clients."
+        }
     };
-    let severity = if service.proxies > 0 || service.has_clients { Critical } else { Warning };
+    let severity = if service.proxies > 0 || service.has_clients {
+        Critical
+    } else {
+        Warning
+    };
     match service.health.state {
-        HealthState::Failing => Some(Cause::ServiceDown.finding(severity, subject(), format!("it is down: {}", service.health.reason), fix)),
-        HealthState::Unknown if survey.vantage.is_current && survey.zones.get(&service.zone).is_some_and(|zone| zone.blind.is_none()) => {
-            Some(Cause::ProxiesUnknown.finding(Warning, subject(), &service.health.reason, "Narrow the selectors of the mesh's MeshServices."))
+        HealthState::Failing => Some(Cause::ServiceDown.finding(
+            severity,
+            subject(),
+            format!("it is down: {}", service.health.reason),
+            fix,
+        )),
+        HealthState::Unknown
+            if survey.vantage.is_current
+                && survey
+                    .zones
+                    .get(&service.zone)
+                    .is_some_and(|zone| zone.blind.is_none()) =>
+        {
+            Some(Cause::ProxiesUnknown.finding(
+                Warning,
+                subject(),
+                &service.health.reason,
+                "Narrow the selectors of the mesh's MeshServices.",
+            ))
         }
         _ => None,
     }
@@ -74,22 +138,39 @@ fn of_health(proxy: &Key, health: &ProxyHealth) -> Option<Finding> {
     let (severity, fix) = match health {
         // Unknown proxies are counted by their zone.
         ProxyHealth::Healthy | ProxyHealth::Unknown(_) => return None,
-        ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => {
-            (Warning, "Start the proxy, or read its log. If its machine is gone for good, remove it with `ikadactl delete` in its zone.")
-        }
-        ProxyHealth::StaleAddress(_) => (Critical, "Give its definition the machine's present networking.address, and restart the proxy."),
-        ProxyHealth::DuplicateName(_) => {
-            (Critical, "Give one of the machines a name of its own, and restart its proxy. This clears within 3 minutes.")
-        }
-        ProxyHealth::Rejects { .. } => {
-            (Critical, "Correct the resource or free the port that the error names. The proxy keeps its earlier configuration until then.")
-        }
-        ProxyHealth::NotReady { .. } => (Warning, "Start the application, or correct the inbound's servicePort, serviceProbe or state."),
+        ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => (
+            Warning,
+            "Start the proxy, or read its log. If its machine is gone for good, remove it with \
+             `ikadactl delete` in its zone.",
+        ),
+        ProxyHealth::StaleAddress(_) => (
+            Critical,
+            "Give its definition the machine's present networking.address, and restart the proxy.",
+        ),
+        ProxyHealth::DuplicateName(_) => (
+            Critical,
+            "Give one of the machines a name of its own, and restart its proxy. This clears \
+             within 3 minutes.",
+        ),
+        ProxyHealth::Rejects { .. } => (
+            Critical,
+            "Correct the resource or free the port that the error names. The proxy keeps its \
+             earlier configuration until then.",
+        ),
+        ProxyHealth::NotReady { .. } => (
+            Warning,
+            "Start the application, or correct the inbound's servicePort, serviceProbe or state.",
+        ),
     };
-    Some(health.cause()?.finding(severity, proxy, health.status().reason, fix))
+    Some(
+        health
+            .cause()?
+            .finding(severity, proxy, health.status().reason, fix),
+    )
 }
 
-/// The parts of an insight that are checked. Building the tree of the rest would take most of the time of a check in a large mesh.
+/// The parts of an insight that are checked. Building the tree of the rest would take most of the
+/// time of a check in a large mesh.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Insight {
@@ -107,15 +188,51 @@ struct Stream {
 
 /// What will fail later on a connected proxy.
 fn of_insight(proxy: &Key, insight: &Insight, now: Timestamp) -> Vec<Finding> {
-    let warnings = insight.warnings.as_array().into_iter().flatten().filter_map(Value::as_str);
-    let mut all = Vec::from_iter(warnings.map(|warning| Cause::EnvoyVersion.finding(Warning, proxy, warning, "Upgrade its Envoy.")));
-    let sidecar = insight.subscriptions.iter().flatten().next_back().map_or(&Value::Null, |stream| &stream.version["kumaDp"]);
-    if let Some(version) = sidecar["version"].as_str().filter(|version| version.starts_with("2.") && sidecar["kumaCpCompatible"] != true) {
+    let warnings = insight
+        .warnings
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    let mut all =
+        Vec::from_iter(warnings.map(|warning| {
+            Cause::EnvoyVersion.finding(Warning, proxy, warning, "Upgrade its Envoy.")
+        }));
+    let sidecar = insight
+        .subscriptions
+        .iter()
+        .flatten()
+        .next_back()
+        .map_or(&Value::Null, |stream| &stream.version["kumaDp"]);
+    if let Some(version) = sidecar["version"]
+        .as_str()
+        .filter(|version| version.starts_with("2.") && sidecar["kumaCpCompatible"] != true)
+    {
         let fix = "Run ikada-dp, or kuma-dp 2.12 to 2.14.";
-        all.push(Cause::SidecarVersion.finding(Warning, proxy, format!("it runs kuma-dp {version}, which is not supported"), fix));
+        all.push(Cause::SidecarVersion.finding(
+            Warning,
+            proxy,
+            format!("it runs kuma-dp {version}, which is not supported"),
+            fix,
+        ));
     }
-    let seconds = |field: &str| Some(Timestamp::parse(insight.mtls[field].as_str()?).ok()?.seconds());
-    let validity = seconds("lastCertificateRegeneration").zip(seconds("certificateExpirationTime")).map(|(from, until)| Validity { from, until });
-    all.extend(validity.and_then(|validity| Credential { purpose: Purpose::ProxyCertificate, owner: Some(proxy.clone()), validity }.finding(now)));
+    let seconds = |field: &str| {
+        Some(
+            Timestamp::parse(insight.mtls[field].as_str()?)
+                .ok()?
+                .seconds(),
+        )
+    };
+    let validity = seconds("lastCertificateRegeneration")
+        .zip(seconds("certificateExpirationTime"))
+        .map(|(from, until)| Validity { from, until });
+    all.extend(validity.and_then(|validity| {
+        Credential {
+            purpose: Purpose::ProxyCertificate,
+            owner: Some(proxy.clone()),
+            validity,
+        }
+        .finding(now)
+    }));
     all
 }

@@ -8,9 +8,25 @@ use std::{path::Path, time::Duration};
 const ZONE: Mode = Mode::Zone { federated: false };
 
 fn world(resources: &[(Kind, &str, &str, Value)]) -> World {
-    let put =
-        |(kind, mesh, name, spec): &(Kind, &str, &str, Value)| Op::Put(Put::new(Key::new(*kind, mesh, name), Labels::new(), Json::from_value(spec)));
-    World::empty().apply(EntryMeta { index: 1, time: now() }, &Command { id: [1; 16], ops: resources.iter().map(put).collect() }).0
+    let put = |(kind, mesh, name, spec): &(Kind, &str, &str, Value)| {
+        Op::Put(Put::new(
+            Key::new(*kind, mesh, name),
+            Labels::new(),
+            Json::from_value(spec),
+        ))
+    };
+    World::empty()
+        .apply(
+            EntryMeta {
+                index: 1,
+                time: now(),
+            },
+            &Command {
+                id: [1; 16],
+                ops: resources.iter().map(put).collect(),
+            },
+        )
+        .0
 }
 
 fn days_later(days: i64) -> Timestamp {
@@ -20,33 +36,76 @@ fn days_later(days: i64) -> Timestamp {
 #[track_caller]
 fn assert_findings(found: &[Finding], expected: &[(Topic, Severity, &str)]) {
     let is_it = |(found, (topic, severity, text)): (&Finding, &(Topic, Severity, &str))| {
-        (found.topic, found.severity) == (*topic, *severity) && found.message.contains(text) && !found.fix.is_empty()
+        (found.topic, found.severity) == (*topic, *severity)
+            && found.message.contains(text)
+            && !found.fix.is_empty()
     };
-    assert!(found.len() == expected.len() && found.iter().zip(expected).all(is_it), "{found:#?}");
+    assert!(
+        found.len() == expected.len() && found.iter().zip(expected).all(is_it),
+        "{found:#?}"
+    );
 }
 
 #[test]
 fn the_notice_before_an_expiry_fits_the_lifetime() {
-    let of = |purpose, from, until| Credential { purpose, owner: None, validity: Validity { from, until } }.finding(Timestamp(0));
-    let severity = |life: i64, left: i64| of(Purpose::ProxyToken, left - life, left).map(|finding| finding.severity);
+    let of = |purpose, from, until| {
+        Credential {
+            purpose,
+            owner: None,
+            validity: Validity { from, until },
+        }
+        .finding(Timestamp(0))
+    };
+    let severity = |life: i64, left: i64| {
+        of(Purpose::ProxyToken, left - life, left).map(|finding| finding.severity)
+    };
     let (warning, critical) = (Some(Severity::Warning), Some(Severity::Critical));
-    assert_eq!([31, 29, 6, -1].map(|days| severity(3650 * DAY, days * DAY)), [None, warning, critical, critical]);
-    assert_eq!([23, 5, 3, 1].map(|hours| severity(DAY, hours * 3600)), [None, None, warning, critical]);
+    assert_eq!(
+        [31, 29, 6, -1].map(|days| severity(3650 * DAY, days * DAY)),
+        [None, warning, critical, critical]
+    );
+    assert_eq!(
+        [23, 5, 3, 1].map(|hours| severity(DAY, hours * 3600)),
+        [None, None, warning, critical]
+    );
     assert_eq!(of(Purpose::ProxyToken, i64::MIN, i64::MAX), None);
     let is_found_when_new = |purpose| of(purpose, 0, 4 * DAY).is_some();
-    assert_eq!([Purpose::IdentityCa, Purpose::Server("the API"), Purpose::Gateway].map(is_found_when_new), [true, true, false]);
+    assert_eq!(
+        [
+            Purpose::IdentityCa,
+            Purpose::Server("the API"),
+            Purpose::Gateway
+        ]
+        .map(is_found_when_new),
+        [true, true, false]
+    );
 }
 
 #[test]
 fn a_slow_answer_is_not_taken_for_a_wrong_clock() {
-    let offset = |theirs| cluster::clock_offset(Timestamp::from_millis(theirs), Timestamp::from_millis(100_000), Timestamp::from_millis(102_500));
-    assert_eq!([100_000, 102_400, 110_000, 30_000].map(offset), [0, 0, 7_500, -70_000]);
+    let offset = |theirs| {
+        cluster::clock_offset(
+            Timestamp::from_millis(theirs),
+            Timestamp::from_millis(100_000),
+            Timestamp::from_millis(102_500),
+        )
+    };
+    assert_eq!(
+        [100_000, 102_400, 110_000, 30_000].map(offset),
+        [0, 0, 7_500, -70_000]
+    );
 }
 
 #[test]
 fn a_disk_is_reported_before_it_is_full() {
-    let severity = |free_mib: u64, total_mib: u64| node::disk(Path::new("/d"), (free_mib << 20, total_mib << 20)).map(|finding| finding.severity);
-    assert_eq!([5000, 1000, 100].map(|free| severity(free, 1_000_000)), [None, Some(Severity::Warning), Some(Severity::Critical)]);
+    let severity = |free_mib: u64, total_mib: u64| {
+        node::disk(Path::new("/d"), (free_mib << 20, total_mib << 20))
+            .map(|finding| finding.severity)
+    };
+    assert_eq!(
+        [5000, 1000, 100].map(|free| severity(free, 1_000_000)),
+        [None, Some(Severity::Warning), Some(Severity::Critical)]
+    );
     assert_eq!([severity(500, 1000), severity(0, 0)], [None, None]);
 }
 
@@ -54,21 +113,45 @@ fn a_disk_is_reported_before_it_is_full() {
 fn a_failed_backup_becomes_critical_when_the_newest_is_old() {
     let severity = |error: Option<&str>, overdue| {
         let (interval, overdue) = (Duration::from_secs(3600), Duration::from_secs(overdue));
-        node::backup(&BackupFacts { directory: "/b".into(), interval, newest: None, error: error.map(str::to_owned), overdue })
-            .map(|finding| finding.severity)
+        node::backup(&BackupFacts {
+            directory: "/b".into(),
+            interval,
+            newest: None,
+            error: error.map(str::to_owned),
+            overdue,
+        })
+        .map(|finding| finding.severity)
     };
-    assert_eq!([severity(None, 5), severity(Some("full"), 5)], [None, Some(Severity::Warning)]);
-    assert_eq!([severity(None, 4000), severity(Some("full"), 4000)], [Some(Severity::Critical); 2]);
+    assert_eq!(
+        [severity(None, 5), severity(Some("full"), 5)],
+        [None, Some(Severity::Warning)]
+    );
+    assert_eq!(
+        [severity(None, 4000), severity(Some("full"), 4000)],
+        [Some(Severity::Critical); 2]
+    );
 }
 
 #[test]
 fn a_node_reports_slow_syncs_and_lists_the_token_that_expires_first_at_the_top() {
-    let ends_in = |purpose, days: i64| Credential { purpose, owner: None, validity: Validity { from: (days - 365) * DAY, until: days * DAY } };
+    let ends_in = |purpose, days: i64| Credential {
+        purpose,
+        owner: None,
+        validity: Validity {
+            from: (days - 365) * DAY,
+            until: days * DAY,
+        },
+    };
     let (server, proxy) = (Purpose::Server("the DP server"), Purpose::ProxyToken);
     let facts = |syncs| NodeFacts {
         syncs,
         median_sync: Duration::from_millis(80),
-        credentials: vec![ends_in(proxy, 20), ends_in(proxy, 300), ends_in(proxy, -3), ends_in(server, -9)],
+        credentials: vec![
+            ends_in(proxy, 20),
+            ends_in(proxy, 300),
+            ends_in(proxy, -3),
+            ends_in(server, -9),
+        ],
         ..NodeFacts::default()
     };
     let expected = [
@@ -83,14 +166,32 @@ fn a_node_reports_slow_syncs_and_lists_the_token_that_expires_first_at_the_top()
 
 #[test]
 fn a_ca_that_expires_or_is_missing_is_found() {
-    let ca = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), std::time::SystemTime::now()).unwrap();
+    let ca = ikada_pki::builtin_ca(
+        "m",
+        0,
+        Duration::from_secs(365 * 86_400),
+        std::time::SystemTime::now(),
+    )
+    .unwrap();
     let mesh = |cert: Value| {
-        let backend = json!({"name": "ca", "type": "provided", "conf": {"cert": cert, "key": {"inlineString": ca.key_pem}}});
-        world(&[(Kind::Mesh, "", "m", json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}))])
+        let backend = json!({
+            "name": "ca",
+            "type": "provided",
+            "conf": {"cert": cert, "key": {"inlineString": ca.key_pem}},
+        });
+        world(&[(
+            Kind::Mesh,
+            "",
+            "m",
+            json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}),
+        )])
     };
     let good = mesh(json!({"inlineString": ca.cert_pem}));
     assert_findings(&certificates::findings(&good, ZONE, now()), &[]);
-    assert_findings(&certificates::findings(&good, ZONE, days_later(345)), &[(Topic::Certificates, Severity::Warning, "expires in")]);
+    assert_findings(
+        &certificates::findings(&good, ZONE, days_later(345)),
+        &[(Topic::Certificates, Severity::Warning, "expires in")],
+    );
     assert_findings(
         &certificates::findings(&mesh(json!({"secret": "gone"})), ZONE, now()),
         &[(Topic::Certificates, Severity::Critical, "cannot issue")],
@@ -100,34 +201,86 @@ fn a_ca_that_expires_or_is_missing_is_found() {
 #[test]
 fn zones_that_are_offline_frozen_or_incomplete_are_found() {
     let of = |insight: Value| {
-        zones::findings(&world(&[(Kind::Zone, "", "west", json!({})), (Kind::ZoneInsight, "", "west", insight)]), Mode::Global, "", now())
+        zones::findings(
+            &world(&[
+                (Kind::Zone, "", "west", json!({})),
+                (Kind::ZoneInsight, "", "west", insight),
+            ]),
+            Mode::Global,
+            "",
+            now(),
+        )
     };
-    let online = json!([{"connectTime": now(), "version": {"kumaCp": {"version": "2.14.3", "kumaCpGlobalCompatible": true}}}]);
+    let online = json!([{
+        "connectTime": now(),
+        "version": {"kumaCp": {"version": "2.14.3", "kumaCpGlobalCompatible": true}},
+    }]);
     assert_findings(&of(json!({"subscriptions": online})), &[]);
-    assert_findings(&of(json!({"subscriptions": [{"disconnectTime": days_later(-3)}]})), &[(Topic::Zones, Severity::Critical, "for 3 days")]);
-    let sync = json!({"heldByPeer": {"frozen": true, "reason": "restored"}, "refusedCount": 2, "refused": ["x"], "behindSince": days_later(-1)});
-    let expected = [(Severity::Warning, "unacknowledged"), (Severity::Critical, "frozen"), (Severity::Warning, "2 resources")];
-    assert_findings(&of(json!({"subscriptions": online, "sync": sync})), &expected.map(|(severity, text)| (Topic::Zones, severity, text)));
+    assert_findings(
+        &of(json!({"subscriptions": [{"disconnectTime": days_later(-3)}]})),
+        &[(Topic::Zones, Severity::Critical, "for 3 days")],
+    );
+    let sync = json!({
+        "heldByPeer": {"frozen": true, "reason": "restored"},
+        "refusedCount": 2,
+        "refused": ["x"],
+        "behindSince": days_later(-1),
+    });
+    let expected = [
+        (Severity::Warning, "unacknowledged"),
+        (Severity::Critical, "frozen"),
+        (Severity::Warning, "2 resources"),
+    ];
+    assert_findings(
+        &of(json!({"subscriptions": online, "sync": sync})),
+        &expected.map(|(severity, text)| (Topic::Zones, severity, text)),
+    );
 }
 
 #[test]
 fn an_offline_proxy_is_reported_without_its_earlier_faults() {
     let of = |subscription: Value| {
-        let certificate = json!({"lastCertificateRegeneration": days_later(-2), "certificateExpirationTime": days_later(-1)});
-        let insight = json!({"subscriptions": [subscription], "lastError": "port in use", "mTLS": certificate});
+        let certificate = json!({
+            "lastCertificateRegeneration": days_later(-2),
+            "certificateExpirationTime": days_later(-1),
+        });
+        let insight = json!({
+            "subscriptions": [subscription],
+            "lastError": "port in use",
+            "mTLS": certificate,
+        });
         let gateway = json!({"networking": {"gateway": {"tags": {"kuma.io/service": "edge"}}}});
-        let world = world(&[(Kind::Mesh, "", "m", json!({})), (Kind::Dataplane, "m", "web", gateway), (Kind::DataplaneInsight, "m", "web", insight)]);
-        let vantage = ikada_health::Vantage { zone: Some("east".to_owned()), is_current: true, has_insights: true, instances: None };
+        let world = world(&[
+            (Kind::Mesh, "", "m", json!({})),
+            (Kind::Dataplane, "m", "web", gateway),
+            (Kind::DataplaneInsight, "m", "web", insight),
+        ]);
+        let vantage = ikada_health::Vantage {
+            zone: Some("east".to_owned()),
+            is_current: true,
+            has_insights: true,
+            instances: None,
+        };
         proxies::findings(&world, &Survey::of(&world, vantage), now())
     };
-    let expected = [(Severity::Critical, "none of its 1 proxies"), (Severity::Critical, "0 of 1"), (Severity::Warning, "not connected")];
-    assert_findings(&of(json!({"connectTime": now(), "disconnectTime": now()})), &expected.map(|(severity, text)| (Topic::Proxies, severity, text)));
+    let expected = [
+        (Severity::Critical, "none of its 1 proxies"),
+        (Severity::Critical, "0 of 1"),
+        (Severity::Warning, "not connected"),
+    ];
+    assert_findings(
+        &of(json!({"connectTime": now(), "disconnectTime": now()})),
+        &expected.map(|(severity, text)| (Topic::Proxies, severity, text)),
+    );
     let expected = [
         (Topic::Proxies, Severity::Critical, "port in use"),
         (Topic::Versions, Severity::Warning, "2.9.0"),
         (Topic::Certificates, Severity::Critical, "expired"),
     ];
-    assert_findings(&of(json!({"connectTime": now(), "version": {"kumaDp": {"version": "2.9.0"}}})), &expected);
+    assert_findings(
+        &of(json!({"connectTime": now(), "version": {"kumaDp": {"version": "2.9.0"}}})),
+        &expected,
+    );
 }
 
 #[test]
@@ -135,35 +288,78 @@ fn a_report_lists_the_worst_findings_and_counts_the_rest() {
     let mut findings = vec![Cause::DiskFull.finding(Severity::Warning, "", "", ""); 30];
     findings.push(Cause::DiskFull.finding(Severity::Critical, "", "", ""));
     let mut report = CheckReport::new(String::new(), false);
-    [Topic::Zones, Topic::Disks].into_iter().for_each(|topic| report.add(topic, &findings));
-    assert_eq!((report.status, report.checks[0].findings[0].severity, report.checks[0].omitted), (Severity::Critical, Severity::Critical, 11));
+    [Topic::Zones, Topic::Disks]
+        .into_iter()
+        .for_each(|topic| report.add(topic, &findings));
+    assert_eq!(
+        (
+            report.status,
+            report.checks[0].findings[0].severity,
+            report.checks[0].omitted
+        ),
+        (Severity::Critical, Severity::Critical, 11)
+    );
     report.ignore(&[Topic::Disks]);
     assert_eq!((report.status, report.checks.len()), (Severity::Ok, 1));
 }
 
 #[test]
 fn a_service_that_waits_too_long_for_its_virtual_ip_is_found() {
-    let world = world(&[(Kind::Mesh, "", "m", json!({})), (Kind::MeshExternalService, "m", "db", json!({}))]);
-    let of = |mode, time| Vec::from_iter(of_controllers(&world, mode, time).into_iter().map(|(_, finding)| finding));
+    let world = world(&[
+        (Kind::Mesh, "", "m", json!({})),
+        (Kind::MeshExternalService, "m", "db", json!({})),
+    ]);
+    let of = |mode, time| {
+        Vec::from_iter(
+            of_controllers(&world, mode, time)
+                .into_iter()
+                .map(|(_, finding)| finding),
+        )
+    };
     assert_findings(&of(ZONE, Timestamp(0)), &[]);
     assert_findings(&of(Mode::Global, days_later(1)), &[]);
-    assert_findings(&of(ZONE, days_later(1)), &[(Topic::Policies, Severity::Critical, "no virtual IP")]);
+    assert_findings(
+        &of(ZONE, days_later(1)),
+        &[(Topic::Policies, Severity::Critical, "no virtual IP")],
+    );
 }
 
 #[test]
 fn a_node_without_quorum_calls_nothing_of_its_state_ok() {
-    let unknown = report(&[], true, false, now()).checks.into_iter().filter(|check| check.status == Severity::Warning).map(|check| check.topic);
-    assert_eq!(Vec::from_iter(unknown), [Topic::Zones, Topic::Proxies, Topic::Policies]);
+    let unknown = report(&[], true, false, now())
+        .checks
+        .into_iter()
+        .filter(|check| check.status == Severity::Warning)
+        .map(|check| check.topic);
+    assert_eq!(
+        Vec::from_iter(unknown),
+        [Topic::Zones, Topic::Proxies, Topic::Policies]
+    );
 }
 
 #[test]
 fn each_instance_is_judged_by_what_it_calls_and_each_service_by_what_it_selects() {
     let proxy = |name: &'static str, address: &str, calls: &str| {
         let inbound = json!([{"port": 80, "tags": {"kuma.io/service": "web"}}]);
-        let outbound = json!([{"port": 10_001, "backendRef": {"kind": "MeshService", "name": calls, "port": 80}}]);
-        (Kind::Dataplane, "m", name, json!({"networking": {"address": address, "inbound": inbound, "outbound": outbound}}))
+        let outbound = json!([{
+            "port": 10_001,
+            "backendRef": {"kind": "MeshService", "name": calls, "port": 80},
+        }]);
+        (
+            Kind::Dataplane,
+            "m",
+            name,
+            json!({"networking": {"address": address, "inbound": inbound, "outbound": outbound}}),
+        )
     };
-    let service = |name: &'static str, selector: Value| (Kind::MeshService, "m", name, json!({"selector": selector, "ports": [{"port": 80}]}));
+    let service = |name: &'static str, selector: Value| {
+        (
+            Kind::MeshService,
+            "m",
+            name,
+            json!({"selector": selector, "ports": [{"port": 80}]}),
+        )
+    };
     let world = world(&[
         (Kind::Mesh, "", "m", json!({})),
         proxy("a", "10.0.0.1", "web"),
@@ -172,21 +368,47 @@ fn each_instance_is_judged_by_what_it_calls_and_each_service_by_what_it_selects(
         proxy("d", "10.0.0.4", "gone"),
         service("web", json!({"dataplaneTags": {"kuma.io/service": "web"}})),
         service("by-name", json!({"dataplaneRef": {"name": "c"}})),
-        service("by-tag", json!({"dataplaneTags": {"kuma.io/service": "db"}})),
-        service("by-workload", json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "db"}}})),
+        service(
+            "by-tag",
+            json!({"dataplaneTags": {"kuma.io/service": "db"}}),
+        ),
+        service(
+            "by-workload",
+            json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "db"}}}),
+        ),
     ]);
-    let mut subjects = Vec::from_iter(policies::findings(&world, ZONE).into_iter().map(|finding| finding.subject));
-    let faulty = [(Kind::Dataplane, "b"), (Kind::Dataplane, "d"), (Kind::MeshService, "by-tag"), (Kind::MeshService, "by-workload")];
+    let mut subjects = Vec::from_iter(
+        policies::findings(&world, ZONE)
+            .into_iter()
+            .map(|finding| finding.subject),
+    );
+    let faulty = [
+        (Kind::Dataplane, "b"),
+        (Kind::Dataplane, "d"),
+        (Kind::MeshService, "by-tag"),
+        (Kind::MeshService, "by-workload"),
+    ];
     subjects.sort();
-    assert_eq!(subjects, faulty.map(|(kind, name)| Key::new(kind, "m", name).to_string()));
+    assert_eq!(
+        subjects,
+        faulty.map(|(kind, name)| Key::new(kind, "m", name).to_string())
+    );
 }
 
 #[test]
 fn a_rate_limit_service_that_fails_now_and_then_is_reported() {
-    let (mut calls, key) = (RateLimitCalls::default(), Key::new(Kind::Dataplane, "m", "web"));
+    let (mut calls, key) = (
+        RateLimitCalls::default(),
+        Key::new(Kind::Dataplane, "m", "web"),
+    );
     let states = [(10, 3), (20, 3), (900, 4), (950, 4)].map(|(ok, error)| {
-        calls.read(&format!("cluster.a.ratelimit.ok: {ok}\ncluster.a.ratelimit.error: {error}"));
+        calls.read(&format!(
+            "cluster.a.ratelimit.ok: {ok}\ncluster.a.ratelimit.error: {error}"
+        ));
         (calls.finding(&key).is_some(), calls.may_be_old())
     });
-    assert_eq!(states, [(true, true), (false, false), (true, false), (false, false)]);
+    assert_eq!(
+        states,
+        [(true, true), (false, false), (true, false), (false, false)]
+    );
 }

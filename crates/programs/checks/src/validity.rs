@@ -24,29 +24,44 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// The seconds before the expiry from which it is a warning, and critical: 30 days and 7 days. What is short-lived is renewed often, so for it
-    /// these are the last sixth and the last twentieth of its life.
+    /// The seconds before the expiry from which it is a warning, and critical: 30 days and 7 days.
+    /// What is short-lived is renewed often, so for it these are the last sixth and the last
+    /// twentieth of its life.
     pub(crate) fn notice(self) -> (i64, i64) {
         let life = self.until.saturating_sub(self.from);
         ((life / 6).min(30 * DAY), (life / 20).min(7 * DAY))
     }
 
-    pub(crate) fn problem(self, (warning, critical): (i64, i64), now: Timestamp) -> Option<(Severity, String)> {
+    pub(crate) fn problem(
+        self,
+        (warning, critical): (i64, i64),
+        now: Timestamp,
+    ) -> Option<(Severity, String)> {
         let left = self.until.saturating_sub(now.seconds());
         if left <= 0 {
-            return Some((Severity::Critical, format!("expired {} ago", span(left.saturating_neg()))));
+            return Some((
+                Severity::Critical,
+                format!("expired {} ago", span(left.saturating_neg())),
+            ));
         }
         if self.from.saturating_sub(now.seconds()) > 300 {
             return Some((Severity::Critical, "is not valid yet".to_owned()));
         }
-        let severity = if left < critical { Severity::Critical } else { Severity::Warning };
+        let severity = if left < critical {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
         (left < warning).then(|| (severity, format!("expires in {}", span(left))))
     }
 
     /// The validity of a certificate.
     pub fn of_certificate(certificate: &ikada_pki::CertInfo) -> Validity {
         let seconds = |time: SystemTime| Timestamp::from(time).seconds();
-        Validity { from: seconds(certificate.not_before), until: seconds(certificate.not_after) }
+        Validity {
+            from: seconds(certificate.not_before),
+            until: seconds(certificate.not_after),
+        }
     }
 
     /// The validity of a token. `None` if it does not expire, or if its holder renews it.

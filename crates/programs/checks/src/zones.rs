@@ -18,43 +18,104 @@ const MAX_LAG: i64 = 60;
 
 pub(super) fn findings(world: &World, mode: Mode, own_zone: &str, now: Timestamp) -> Vec<Finding> {
     let zones: Vec<&str> = match mode {
-        Mode::Global => world.list(Kind::Zone).filter(|zone| zone.spec.value()["enabled"] != false).map(|zone| zone.name()).collect(),
+        Mode::Global => world
+            .list(Kind::Zone)
+            .filter(|zone| zone.spec.value()["enabled"] != false)
+            .map(|zone| zone.name())
+            .collect(),
         Mode::Zone { federated: true } if !may_sync(world) => {
-            let message = "it has a global's address, but does not sync because it has meshes of its own";
-            return vec![Cause::ZoneNotJoined.finding(Critical, format!("zone {own_zone:?}"), message, "Run `ikadactl zone join`.")];
+            let message =
+                "it has a global's address, but does not sync because it has meshes of its own";
+            return vec![Cause::ZoneNotJoined.finding(
+                Critical,
+                format!("zone {own_zone:?}"),
+                message,
+                "Run `ikadactl zone join`.",
+            )];
         }
         Mode::Zone { federated: true } => vec![own_zone],
         Mode::Zone { federated: false } => Vec::new(),
     };
-    zones.into_iter().flat_map(|zone| of_zone(zone, &ZoneHealth::of(world, zone), now)).collect()
+    zones
+        .into_iter()
+        .flat_map(|zone| of_zone(zone, &ZoneHealth::of(world, zone), now))
+        .collect()
 }
 
 fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> {
     let (mut all, subject, sync) = (Vec::new(), format!("zone {zone:?}"), health.sync);
     let age = |time: Timestamp| now.seconds().saturating_sub(time.seconds()).max(0);
-    let behind_since = sync["behindSince"].as_str().and_then(|time| Timestamp::parse(time).ok());
-    let mut add = |cause: Cause, severity, message: String, fix: &str| all.push(cause.finding(severity, &subject, message, fix));
+    let behind_since = sync["behindSince"]
+        .as_str()
+        .and_then(|time| Timestamp::parse(time).ok());
+    let mut add = |cause: Cause, severity, message: String, fix: &str| {
+        all.push(cause.finding(severity, &subject, message, fix))
+    };
     if !health.is_connected {
-        let since = health.disconnected_at.map(|time| format!(" for {}", span(age(time)))).unwrap_or_default();
-        let error = sync["error"].as_str().map(|error| format!(": {error}")).unwrap_or_default();
-        let fix = "Run `ikadactl zone status` in the zone, which names the cause. If the zone is retired, delete it on the global.";
-        add(Cause::ZoneDisconnected, Critical, format!("it has had no connection to the global{since}{error}"), fix);
+        let since = health
+            .disconnected_at
+            .map(|time| format!(" for {}", span(age(time))))
+            .unwrap_or_default();
+        let error = sync["error"]
+            .as_str()
+            .map(|error| format!(": {error}"))
+            .unwrap_or_default();
+        let fix = "Run `ikadactl zone status` in the zone, which names the cause. If the zone is \
+                   retired, delete it on the global.";
+        add(
+            Cause::ZoneDisconnected,
+            Critical,
+            format!("it has had no connection to the global{since}{error}"),
+            fix,
+        );
     } else if let Some(lag) = behind_since.map(age).filter(|lag| *lag > MAX_LAG) {
         let fix = "Run `ikadactl check` on the other side, and check the network.";
-        add(Cause::ZoneBehind, Warning, format!("changes have been unacknowledged for {}", span(lag)), fix);
+        add(
+            Cause::ZoneBehind,
+            Warning,
+            format!("changes have been unacknowledged for {}", span(lag)),
+            fix,
+        );
     }
-    let resolve = "Compare both sides with `ikadactl zone diff`, then run `ikadactl zone restore-global` or `ikadactl zone confirm`.";
-    for held in [&sync["held"], &sync["heldByPeer"]].into_iter().filter(|held| held.is_object()) {
-        let (severity, state) =
-            if held["frozen"] == true { (Critical, "it is frozen and gets no policy changes") } else { (Warning, "changes are held") };
-        add(Cause::ZoneHeld, severity, format!("{state}: {}", held["reason"].as_str().unwrap_or("no reason is known")), resolve);
+    let resolve = "Compare both sides with `ikadactl zone diff`, then run `ikadactl zone \
+                   restore-global` or `ikadactl zone confirm`.";
+    for held in [&sync["held"], &sync["heldByPeer"]]
+        .into_iter()
+        .filter(|held| held.is_object())
+    {
+        let (severity, state) = if held["frozen"] == true {
+            (Critical, "it is frozen and gets no policy changes")
+        } else {
+            (Warning, "changes are held")
+        };
+        add(
+            Cause::ZoneHeld,
+            severity,
+            format!(
+                "{state}: {}",
+                held["reason"].as_str().unwrap_or("no reason is known")
+            ),
+            resolve,
+        );
     }
     if let Some(why) = sync["withheld"].as_str() {
-        add(Cause::ZoneWithheld, Critical, format!("it is sent no meshes, keys or policies: {why}"), resolve);
+        add(
+            Cause::ZoneWithheld,
+            Critical,
+            format!("it is sent no meshes, keys or policies: {why}"),
+            resolve,
+        );
     }
-    for (count, examples) in [("refusedCount", "refused"), ("refusedCountByPeer", "refusedByPeer"), ("notSentCount", "notSent")] {
+    for (count, examples) in [
+        ("refusedCount", "refused"),
+        ("refusedCountByPeer", "refusedByPeer"),
+        ("notSentCount", "notSent"),
+    ] {
         if let Some(count) = sync[count].as_u64().filter(|count| *count > 0) {
-            let example = sync[examples][0].as_str().map(|example| format!(", such as {example}")).unwrap_or_default();
+            let example = sync[examples][0]
+                .as_str()
+                .map(|example| format!(", such as {example}"))
+                .unwrap_or_default();
             add(
                 Cause::ZoneUnsynced,
                 Warning,
@@ -72,8 +133,12 @@ fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> 
         );
     }
     let version = &health.stream["version"]["kumaCp"];
-    if let Some(number) = version["version"].as_str().filter(|_| version["kumaCpGlobalCompatible"] != true) {
-        let message = format!("the other side runs {number}, which is more than two minor versions apart");
+    if let Some(number) = version["version"]
+        .as_str()
+        .filter(|_| version["kumaCpGlobalCompatible"] != true)
+    {
+        let message =
+            format!("the other side runs {number}, which is more than two minor versions apart");
         all.push(Cause::ZoneVersion.finding(Warning, subject, message, "Upgrade the older side."));
     }
     all

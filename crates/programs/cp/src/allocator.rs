@@ -1,7 +1,8 @@
 //! The program's allocator: jemalloc, with a separate arena for buffers that stay almost empty.
 //!
-//! h2 gives every connection a write buffer of 16 KiB, and uses a few hundred bytes of it. An ordinary arena hands out pages that something else
-//! has used, and those are resident. In an arena of their own, the pages that h2 never writes take no memory.
+//! h2 gives every connection a write buffer of 16 KiB, and uses a few hundred bytes of it. An
+//! ordinary arena hands out pages that something else has used, and those are resident. In an arena
+//! of their own, the pages that h2 never writes take no memory.
 
 use std::{
     alloc::{GlobalAlloc, Layout},
@@ -18,7 +19,8 @@ const LARGE: usize = 16 << 10;
 const NATURAL_ALIGNMENT: usize = 16;
 
 thread_local! {
-    /// The flags for large allocations inside [`with_sparse_buffers`], and 0 outside. A constant without a destructor never allocates.
+    /// The flags for large allocations inside [`with_sparse_buffers`], and 0 outside. A constant
+    /// without a destructor never allocates.
     static LARGE_FLAGS: Cell<c_int> = const { Cell::new(0) };
 }
 
@@ -67,7 +69,9 @@ fn create_arena() -> Option<usize> {
 /// Runs `create`, and takes its large allocations from the arena for almost empty buffers.
 pub fn with_sparse_buffers<T>(create: impl FnOnce() -> T) -> T {
     // The thread's cache would hand out used pages again.
-    static FLAGS: LazyLock<c_int> = LazyLock::new(|| create_arena().map_or(0, |arena| MALLOCX_ARENA(arena) | MALLOCX_TCACHE_NONE));
+    static FLAGS: LazyLock<c_int> = LazyLock::new(|| {
+        create_arena().map_or(0, |arena| MALLOCX_ARENA(arena) | MALLOCX_TCACHE_NONE)
+    });
     struct Restore(c_int);
     impl Drop for Restore {
         fn drop(&mut self) {
@@ -87,11 +91,20 @@ mod tests {
         let used: Vec<Vec<u8>> = (0..64).map(|_| vec![7; LARGE]).collect();
         let addresses: Vec<usize> = used.iter().map(|buffer| buffer.as_ptr().addr()).collect();
         drop(used);
-        let mut sparse: Vec<Vec<u8>> = (0..64).map(|_| with_sparse_buffers(|| Vec::with_capacity(LARGE))).collect();
-        assert!(sparse.iter().all(|buffer| !addresses.contains(&buffer.as_ptr().addr())));
+        let mut sparse: Vec<Vec<u8>> = (0..64)
+            .map(|_| with_sparse_buffers(|| Vec::with_capacity(LARGE)))
+            .collect();
+        assert!(
+            sparse
+                .iter()
+                .all(|buffer| !addresses.contains(&buffer.as_ptr().addr()))
+        );
         assert_eq!(LARGE_FLAGS.get(), 0);
 
         sparse[0].resize(4 * LARGE, 1);
-        assert!(sparse[0].iter().all(|byte| *byte == 1), "such a buffer can be filled and can grow");
+        assert!(
+            sparse[0].iter().all(|byte| *byte == 1),
+            "such a buffer can be filled and can grow"
+        );
     }
 }

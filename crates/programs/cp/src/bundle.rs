@@ -9,14 +9,17 @@ use std::{collections::BTreeMap, path::Path};
 const CHUNK: usize = 200;
 
 /// The commands before have been applied.
-const PARTLY: &str = "cannot store the whole bundle; the data directory holds a part of it now: remove it, or choose another one with --data-dir";
+const PARTLY: &str = "cannot store the whole bundle; the data directory holds a part of it now: \
+                      remove it, or choose another one with --data-dir";
 
-/// Reads a bundle: documents in REST form, in order; a later one of the same type, mesh and name replaces the earlier. Errors name the
-/// document.
+/// Reads a bundle: documents in REST form, in order; a later one of the same type, mesh and name
+/// replaces the earlier. Errors name the document.
 pub fn read(path: &Path) -> Result<Vec<Resource>> {
-    let text = ikada_model::text::read(path).with_context(|| format!("cannot read bundle {}", path.display()))?;
+    let text = ikada_model::text::read(path)
+        .with_context(|| format!("cannot read bundle {}", path.display()))?;
     // As stock reads bundles: a block text at the end has no line break after its last line.
-    let documents = ikada_model::yaml::parse_documents(text.trim_end()).map_err(|e| anyhow::anyhow!("bundle {}: {e}", path.display()))?;
+    let documents = ikada_model::yaml::parse_documents(text.trim_end())
+        .map_err(|e| anyhow::anyhow!("bundle {}: {e}", path.display()))?;
     let mut order: Vec<Key> = Vec::new();
     let mut all: BTreeMap<Key, Resource> = BTreeMap::new();
     for (i, document) in documents.iter().enumerate() {
@@ -24,7 +27,8 @@ pub fn read(path: &Path) -> Result<Vec<Resource>> {
         if document.is_null() || document.as_object().is_some_and(serde_json::Map::is_empty) {
             continue;
         }
-        let r = rest::from_value_verbatim(document).map_err(|e| anyhow::anyhow!("bundle {}, document {}: {e}", path.display(), i + 1))?;
+        let r = rest::from_value_verbatim(document)
+            .map_err(|e| anyhow::anyhow!("bundle {}, document {}: {e}", path.display(), i + 1))?;
         if all.insert(r.key.clone(), r.clone()).is_none() {
             order.push(r.key);
         }
@@ -32,14 +36,18 @@ pub fn read(path: &Path) -> Result<Vec<Resource>> {
     Ok(order.iter().filter_map(|k| all.remove(k)).collect())
 }
 
-/// Stores the resources as they are: labels, status and times included, nothing computed. The store must be empty.
+/// Stores the resources as they are: labels, status and times included, nothing computed. The store
+/// must be empty.
 pub async fn load(store: &dyn Replicator, path: &Path) -> Result<usize> {
     let world = store.world();
     // What the cluster keeps about itself is there from the start.
     let own = |r: &Resource| r.kind() == Kind::Config && r.name().starts_with("ikada-cluster-");
     let found = world.iter().filter(|(_, r)| !own(r)).count();
     if found > 0 {
-        bail!("--load needs an empty store, but the data directory holds {found} resources: choose another one with --data-dir");
+        bail!(
+            "--load needs an empty store, but the data directory holds {found} resources: choose \
+             another one with --data-dir"
+        );
     }
     let resources = read(path)?;
     let ops: Vec<Op> = resources
@@ -53,12 +61,23 @@ pub async fn load(store: &dyn Replicator, path: &Path) -> Result<usize> {
             })
         })
         .collect();
-    let whole = store.propose(Command { id: store.new_id(), ops: ops.clone() }).await;
+    let whole = store
+        .propose(Command {
+            id: store.new_id(),
+            ops: ops.clone(),
+        })
+        .await;
     match whole {
         Ok(_) => {}
         Err(ProposeError::TooLarge { .. }) => {
             for chunk in ops.chunks(CHUNK) {
-                store.propose(Command { id: store.new_id(), ops: chunk.to_vec() }).await.context(PARTLY)?;
+                store
+                    .propose(Command {
+                        id: store.new_id(),
+                        ops: chunk.to_vec(),
+                    })
+                    .await
+                    .context(PARTLY)?;
             }
         }
         Err(e) => return Err(e).context("cannot store the bundle"),

@@ -1,4 +1,5 @@
-//! The paths of the data plane server for enrolled proxies: the CA, the list of nodes, and token renewal.
+//! The paths of the data plane server for enrolled proxies: the CA, the list of nodes, and token
+//! renewal.
 
 use crate::{
     cluster::Agreement,
@@ -20,16 +21,40 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn ca(identity: &Identity) -> Reply {
     match identity.current() {
-        Some(certificate) => reply(StatusCode::OK, "application/x-pem-file", certificate.anchor_pem.clone()),
-        None => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the server has no certificate\n"),
+        Some(certificate) => reply(
+            StatusCode::OK,
+            "application/x-pem-file",
+            certificate.anchor_pem.clone(),
+        ),
+        None => reply(
+            StatusCode::SERVICE_UNAVAILABLE,
+            TEXT,
+            "the server has no certificate\n",
+        ),
     }
 }
 
-async fn holder(proxies: &Proxies, agreement: &Agreement, proxy: &check_in::ProxyName, token: &str) -> Result<Option<String>, tonic::Status> {
-    let kind = proxy.proxy_type.parse().map_err(|_| tonic::Status::invalid_argument("there is no such type of proxy"))?;
-    let id = ProxyId { kind, mesh: proxy.mesh.as_str().into(), name: proxy.name.as_str().into() };
+async fn holder(
+    proxies: &Proxies,
+    agreement: &Agreement,
+    proxy: &check_in::ProxyName,
+    token: &str,
+) -> Result<Option<String>, tonic::Status> {
+    let kind = proxy
+        .proxy_type
+        .parse()
+        .map_err(|_| tonic::Status::invalid_argument("there is no such type of proxy"))?;
+    let id = ProxyId {
+        kind,
+        mesh: proxy.mesh.as_str().into(),
+        name: proxy.name.as_str().into(),
+    };
     // The subscriptions of a node's earlier process stay open for some minutes.
-    proxies.holder(&id, token, |instance| agreement.is_current_instance(instance)).await
+    proxies
+        .holder(&id, token, |instance| {
+            agreement.is_current_instance(instance)
+        })
+        .await
 }
 
 pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<Incoming>) -> Reply {
@@ -37,39 +62,86 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     if parts.method != Method::POST {
         return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use POST\n");
     }
-    let token = parts.headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
+    let token = parts
+        .headers
+        .get(header::AUTHORIZATION)
+        .and_then(|token| token.to_str().ok());
     let peer = parts.extensions.get::<Peer>().map(|peer| peer.address);
     if let Err(status) = proxies.check_credential(token).await {
         proxies.audit_refusal(None, token, peer, &status);
-        let code = if status.code() == tonic::Code::Unavailable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::UNAUTHORIZED };
+        let code = if status.code() == tonic::Code::Unavailable {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            StatusCode::UNAUTHORIZED
+        };
         return reply(code, TEXT, format!("{}\n", status.message()));
     }
-    let request = match read_body(&proxies.load(), &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
+    let request = match read_body(
+        &proxies.load(),
+        &parts.headers,
+        body,
+        MAX_BODY,
+        BODY_TIMEOUT,
+    )
+    .await
+    {
         Ok(received) => serde_json::from_slice::<check_in::Request>(&received.bytes),
         Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
     };
-    let holder = match request.as_ref().ok().and_then(|request| request.holder_of.as_ref()) {
+    let holder = match request
+        .as_ref()
+        .ok()
+        .and_then(|request| request.holder_of.as_ref())
+    {
         Some(proxy) => holder(proxies, agreement, proxy, token.unwrap_or_default()).await,
         None => Ok(None),
     };
     let holder = match holder {
         Ok(holder) => holder,
         Err(status) if status.code() == tonic::Code::Unavailable => {
-            return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{}\n", status.message()));
+            return reply(
+                StatusCode::SERVICE_UNAVAILABLE,
+                TEXT,
+                format!("{}\n", status.message()),
+            );
         }
-        Err(status) => return reply(StatusCode::FORBIDDEN, TEXT, format!("{}\n", status.message())),
+        Err(status) => {
+            return reply(
+                StatusCode::FORBIDDEN,
+                TEXT,
+                format!("{}\n", status.message()),
+            );
+        }
     };
     let renewed = match request {
         Ok(request) => {
-            let (token, limit) = (token.unwrap_or_default(), agreement.current().access_control.token_lifetimes.renew_for);
-            request.renew_as.or_else(|| proxies.name_to_renew(token)).map(|name| proxies.renew(token, &name, limit, peer)).transpose()
+            let (token, limit) = (
+                token.unwrap_or_default(),
+                agreement.current().access_control.token_lifetimes.renew_for,
+            );
+            request
+                .renew_as
+                .or_else(|| proxies.name_to_renew(token))
+                .map(|name| proxies.renew(token, &name, limit, peer))
+                .transpose()
         }
-        Err(e) => return reply(StatusCode::BAD_REQUEST, TEXT, format!("the body cannot be read: {e}\n")),
+        Err(e) => {
+            return reply(
+                StatusCode::BAD_REQUEST,
+                TEXT,
+                format!("the body cannot be read: {e}\n"),
+            );
+        }
     };
     let token = match renewed {
         Ok(token) => token,
         Err(e @ EnrollmentError::Rejected(_)) => {
-            proxies.audit_refusal(None, token, peer, &tonic::Status::unauthenticated(e.to_string()));
+            proxies.audit_refusal(
+                None,
+                token,
+                peer,
+                &tonic::Status::unauthenticated(e.to_string()),
+            );
             return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n"));
         }
         Err(e) => return reply(StatusCode::CONFLICT, TEXT, format!("{e}\n")),
@@ -77,8 +149,21 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     if let Some(claims) = token.as_deref().and_then(unverified_claims) {
         // A stolen token shows here as a second address for one name.
         let from = peer.map(|peer| peer.ip().to_canonical().to_string());
-        tracing::info!(proxy = claims["Name"].as_str(), id = claims["jti"].as_str(), from, "renewed a proxy's token");
+        tracing::info!(
+            proxy = claims["Name"].as_str(),
+            id = claims["jti"].as_str(),
+            from,
+            "renewed a proxy's token"
+        );
     }
-    let response = check_in::Response { nodes: agreement.client_urls(), token, holder };
-    reply(StatusCode::OK, "application/json", serde_json::json!(response).to_string())
+    let response = check_in::Response {
+        nodes: agreement.client_urls(),
+        token,
+        holder,
+    };
+    reply(
+        StatusCode::OK,
+        "application/json",
+        serde_json::json!(response).to_string(),
+    )
 }

@@ -31,7 +31,9 @@ enum Command {
     /// Remove this machine's node from its cluster, and delete its data.
     Leave(ikada_installer::Leave),
     /// Print a completion script for a shell.
-    #[command(after_help = "Example:\n  ikada-cp completion bash > /etc/bash_completion.d/ikada-cp")]
+    #[command(
+        after_help = "Example:\n  ikada-cp completion bash > /etc/bash_completion.d/ikada-cp"
+    )]
     Completion {
         /// Shell.
         shell: clap_complete::Shell,
@@ -62,10 +64,12 @@ const RUN_EXAMPLES: &str = "Examples:
     ikada-cp run --config-file /etc/ikada/cp.yaml --data-dir /var/lib/ikada
   Settings from the environment, with Kuma's names or IKADA_ in place of KUMA_:
     KUMA_API_SERVER_HTTP_PORT=6681 KUMA_DP_SERVER_PORT=6678 ikada-cp run
-  A second and a third node: create a join token on a member, and start each new node with it and a member's peer address:
+  A second and a third node: create a join token on a member, and start each new node with it and \
+                            a member's peer address:
     ikadactl cluster join-token create --uses 2
     ikada-cp run --join cp-1.example.org:5690 --join-token ikada-join-...
-    ikada-cp run --join cp-1.example.org:5690,cp-2.example.org:5690 --join-token-file /etc/ikada/join-token
+    ikada-cp run --join cp-1.example.org:5690,cp-2.example.org:5690 --join-token-file \
+                            /etc/ikada/join-token
   A learner, which replicates the log and does not vote:
     IKADA_RAFT_LEARNER=true ikada-cp run --join cp-1.example.org:5690 --join-token ikada-join-...
   A node that serves the resources of a file, without background controllers:
@@ -79,18 +83,31 @@ const LAST_WRITES: Duration = Duration::from_secs(10);
 /// Arguments of `run`.
 #[derive(Parser)]
 pub struct RunArgs {
-    /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). KUMA_… and IKADA_… variables override it.
+    /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). KUMA_…
+    /// and IKADA_… variables override it.
     #[arg(short, long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) config_file: Option<PathBuf>,
     /// Data directory; overrides raft.dataDir and IKADA_DATA_DIR [default: ./ikada-data].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Members of the cluster to join, HOST:PORT of their peer ports; one that answers is enough. A node that has joined needs no token, and uses
-    /// these addresses to find members that have moved.
-    #[arg(long, value_name = "ADDR[,ADDR]", value_delimiter = ',', help_heading = "Cluster")]
+    /// Members of the cluster to join, HOST:PORT of their peer ports; one that answers is enough. A
+    /// node that has joined needs no token, and uses these addresses to find members that have
+    /// moved.
+    #[arg(
+        long,
+        value_name = "ADDR[,ADDR]",
+        value_delimiter = ',',
+        help_heading = "Cluster"
+    )]
     join: Vec<String>,
-    /// Token from `ikadactl cluster join-token create`. Other local users can see it in the process list, so prefer --join-token-file.
-    #[arg(long, value_name = "TOKEN", conflicts_with = "join_token_file", help_heading = "Cluster")]
+    /// Token from `ikadactl cluster join-token create`. Other local users can see it in the process
+    /// list, so prefer --join-token-file.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        conflicts_with = "join_token_file",
+        help_heading = "Cluster"
+    )]
     join_token: Option<String>,
     /// File that contains the join token.
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
@@ -98,7 +115,8 @@ pub struct RunArgs {
     /// Load a YAML stream of resources verbatim into the store, which must be empty.
     #[arg(long, value_name = "FILE")]
     pub(crate) load: Option<PathBuf>,
-    /// Create no default resources, run no background controller, and store dataplanes as written (no zone tag, probed inbounds stay ready).
+    /// Create no default resources, run no background controller, and store dataplanes as written
+    /// (no zone tag, probed inbounds stay ready).
     #[arg(long)]
     pub(crate) api_only: bool,
 }
@@ -117,7 +135,11 @@ impl RunArgs {
 /// Parses the arguments of the process and runs the command.
 pub fn main() -> ExitCode {
     let matches = ikada_cli::parse_arguments(Cli::command(), std::env::args_os());
-    let result = execute(matches.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit()));
+    let result = execute(
+        matches
+            .and_then(|matches| Cli::from_arg_matches(&matches))
+            .unwrap_or_else(|error| error.exit()),
+    );
     if let Err(error) = &result {
         ikada_log::print_error("ikada-cp", error);
     }
@@ -143,23 +165,30 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             script
         }
         Command::Openapi => format!("{:#}\n", ikada_api::openapi::document()).into(),
-        Command::Version { .. } => (Cli::command().render_version() + &ikada_pki::fips_line()).into(),
-        Command::Migrate { .. } => {
-            "There is nothing to migrate: Ikada has no database, and a node upgrades its data directory when it starts.\n".into()
+        Command::Version { .. } => {
+            (Cli::command().render_version() + &ikada_pki::fips_line()).into()
         }
+        Command::Migrate { .. } => "There is nothing to migrate: Ikada has no database, and a \
+                                    node upgrades its data directory when it starts.\n"
+            .into(),
     };
     Ok(std::io::stdout().write_all(&output)?)
 }
 
 fn set_up(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(command)
 }
 
 fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
     logging::init(log)?;
     // Before keys are read; the configuration may allow them again.
     ikada_profiler::allow_core_dumps(false);
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?;
     let result = runtime.block_on(node::run(args));
     // Files that are still being written are waited for, but not for ever.
     runtime.shutdown_timeout(LAST_WRITES);

@@ -61,20 +61,36 @@ pub struct Diagnostics {
 fn json(value: &impl serde::Serialize) -> Reply {
     match serde_json::to_vec(value) {
         // Errors of proxies may quote a patch, and this port has no authentication.
-        Ok(body) => reply(StatusCode::OK, "application/json", ikada_api::redact_json(body.into())),
-        Err(e) => reply(StatusCode::INTERNAL_SERVER_ERROR, "text/plain; charset=utf-8", e.to_string()),
+        Ok(body) => reply(
+            StatusCode::OK,
+            "application/json",
+            ikada_api::redact_json(body.into()),
+        ),
+        Err(e) => reply(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "text/plain; charset=utf-8",
+            e.to_string(),
+        ),
     }
 }
 
-/// The address by which a request may use the debug endpoints. A proxy connects from a loopback address on behalf of other machines, so such a
-/// request counts as forwarded traffic.
+/// The address by which a request may use the debug endpoints. A proxy connects from a loopback
+/// address on behalf of other machines, so such a request counts as forwarded traffic.
 async fn source(request: &Parts) -> Option<IpAddr> {
     let peer = request.extensions.get::<Peer>()?.address.ip();
     let is_proxy = match request.extensions.get::<Arc<LocalClient>>() {
         Some(client) => client.opener().await != Opener::User,
         None => false,
     };
-    Some(if forwarding::is_local_peer(peer) && (is_proxy || ikada_api::is_forwarded(&request.headers)) { forwarding::SOURCE_V4.into() } else { peer })
+    Some(
+        if forwarding::is_local_peer(peer)
+            && (is_proxy || ikada_api::is_forwarded(&request.headers))
+        {
+            forwarding::SOURCE_V4.into()
+        } else {
+            peer
+        },
+    )
 }
 
 impl Diagnostics {
@@ -135,10 +151,29 @@ impl Diagnostics {
             return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stopping\n");
         }
         let Readiness { waits_for, alarms } = self.readiness.borrow().clone();
-        let status = if waits_for.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let alarms =
-            alarms.into_iter().chain(self.monitor.get().into_iter().flat_map(|monitor| monitor.alarms())).map(|alarm| format!("alarm: {alarm}"));
-        reply(status, TEXT, waits_for.into_iter().chain(alarms).map(|line| line + "\n").collect::<String>())
+        let status = if waits_for.is_none() {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        let alarms = alarms
+            .into_iter()
+            .chain(
+                self.monitor
+                    .get()
+                    .into_iter()
+                    .flat_map(|monitor| monitor.alarms()),
+            )
+            .map(|alarm| format!("alarm: {alarm}"));
+        reply(
+            status,
+            TEXT,
+            waits_for
+                .into_iter()
+                .chain(alarms)
+                .map(|line| line + "\n")
+                .collect::<String>(),
+        )
     }
 
     /// Sets the gauges that are only computed when they are read, and encodes all metrics.
@@ -146,31 +181,47 @@ impl Diagnostics {
         let _turn = self.reading_metrics.lock();
         if let Some(store) = self.store.get() {
             let leader = ikada_health::cluster::leader(&store.contact());
-            self.raft_metrics.observe(&store.status(), leader, &store.timings());
-            self.metrics.leads(*store.leadership().borrow() && leader.is_some());
+            self.raft_metrics
+                .observe(&store.status(), leader, &store.timings());
+            self.metrics
+                .leads(*store.leadership().borrow() && leader.is_some());
         }
         if let Some(monitor) = self.monitor.get() {
             monitor.observe();
         }
         if let Some(reporter) = self.reporter.get() {
             self.metrics.credentials.observe(reporter.expiries());
-            self.metrics.credentials.observe_cas(reporter.external_cas());
+            self.metrics
+                .credentials
+                .observe_cas(reporter.external_cas());
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
             let world = store.world();
-            let cluster_id = world.find(Kind::Config, "", ikada_zone_state::CLUSTER_ID).and_then(|id| id.spec.value()["config"].as_str());
-            self.metrics.identified(instance_id, cluster_id.unwrap_or_default());
+            let cluster_id = world
+                .find(Kind::Config, "", ikada_zone_state::CLUSTER_ID)
+                .and_then(|id| id.spec.value()["config"].as_str());
+            self.metrics
+                .identified(instance_id, cluster_id.unwrap_or_default());
             self.metrics.store.observe(&world, &config.data_dir);
             if config.telemetry.counts_resources {
                 let began = Instant::now();
                 self.metrics.store.count_resources(&world);
-                self.metrics.components.ran(Component::StoreCounter, began.elapsed());
+                self.metrics
+                    .components
+                    .ran(Component::StoreCounter, began.elapsed());
             }
         }
         if let Some((store, agreement)) = self.store.get().zip(self.agreement.get()) {
             let config = agreement.current();
-            self.metrics.zones.observe(&store.world(), config.mode, &config.zone, ikada_health::cluster::leader(&store.contact()).is_some());
-            self.metrics.differing_settings.set(agreement.differences().len().try_into().unwrap_or(i64::MAX));
+            self.metrics.zones.observe(
+                &store.world(),
+                config.mode,
+                &config.zone,
+                ikada_health::cluster::leader(&store.contact()).is_some(),
+            );
+            self.metrics
+                .differing_settings
+                .set(agreement.differences().len().try_into().unwrap_or(i64::MAX));
         }
         if let Some(proxies) = self.proxies.get() {
             self.metrics.observe(proxies.observed());
@@ -178,13 +229,27 @@ impl Diagnostics {
         encode(&self.metrics)
     }
 
-    /// Answers in Prometheus' text format, in which Kuma's counters have their type, unless the client accepts only OpenMetrics.
+    /// Answers in Prometheus' text format, in which Kuma's counters have their type, unless the
+    /// client accepts only OpenMetrics.
     fn scrape(&self, headers: &HeaderMap) -> Reply {
-        let accepts = |format: &str| headers.get_all(header::ACCEPT).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(format)));
+        let accepts = |format: &str| {
+            headers
+                .get_all(header::ACCEPT)
+                .iter()
+                .any(|value| value.to_str().is_ok_and(|value| value.contains(format)))
+        };
         if accepts("application/openmetrics-text") && !accepts("text/plain") {
-            reply(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", self.read_metrics(Metrics::encode))
+            reply(
+                StatusCode::OK,
+                "application/openmetrics-text; version=1.0.0; charset=utf-8",
+                self.read_metrics(Metrics::encode),
+            )
         } else {
-            reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", self.read_metrics(Metrics::encode_text))
+            reply(
+                StatusCode::OK,
+                "text/plain; version=0.0.4; charset=utf-8",
+                self.read_metrics(Metrics::encode_text),
+            )
         }
     }
 
@@ -202,29 +267,46 @@ impl Diagnostics {
                 // A scrape goes through all proxies.
                 let headers = request.headers.clone();
                 let scraped = tokio::task::spawn_blocking(move || self.scrape(&headers)).await;
-                scraped.unwrap_or_else(|e| reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{e}\n")))
+                scraped.unwrap_or_else(|e| {
+                    reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{e}\n"))
+                })
             }
             "/propagation" => self.propagation(request.uri.query().unwrap_or("")).await,
-            path => match path.strip_prefix("/debug/pprof").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
+            path => match path
+                .strip_prefix("/debug/pprof")
+                .filter(|rest| rest.is_empty() || rest.starts_with('/'))
+            {
                 Some(rest) => {
                     let peer = source(&request).await;
                     let known = || self.proxies.get().map(|p| p.lines()).unwrap_or_default();
                     self.debug
                         .answer(rest, request.uri.query().unwrap_or(""), peer, known)
                         .await
-                        .map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync())
+                        .map(|body| {
+                            Full::new(body)
+                                .map_err(|never| match never {})
+                                .boxed_unsync()
+                        })
                 }
                 None => reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
             },
         }
     }
 
-    /// `?revision=N[&wait=5s]`: which proxies have acknowledged what the revision changed for them, and how long that took. Without a revision,
-    /// `[?last=N]`: what the latest changes woke, and where the time went.
+    /// `?revision=N[&wait=5s]`: which proxies have acknowledged what the revision changed for them,
+    /// and how long that took. Without a revision, `[?last=N]`: what the latest changes woke, and
+    /// where the time went.
     async fn propagation(&self, query: &str) -> Reply {
-        let parameters: HashMap<&str, &str> = query.split('&').filter_map(|p| p.split_once('=')).collect();
+        let parameters: HashMap<&str, &str> =
+            query.split('&').filter_map(|p| p.split_once('=')).collect();
         let bad = |t: String| reply(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", t);
-        let Some(proxies) = self.proxies.get() else { return reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", "starting\n") };
+        let Some(proxies) = self.proxies.get() else {
+            return reply(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "text/plain; charset=utf-8",
+                "starting\n",
+            );
+        };
         let Some(revision) = parameters.get("revision") else {
             return match parameters.get("last").map(|n| n.parse()).transpose() {
                 Ok(last) => json(&proxies.propagation_report(last)),
@@ -232,9 +314,16 @@ impl Diagnostics {
             };
         };
         let Ok(revision) = revision.parse::<u64>() else {
-            return bad("revision must be a number: the value of the header Ikada-Revision that a write answered\n".into());
+            return bad(
+                "revision must be a number: the value of the header Ikada-Revision that a write \
+                 answered\n"
+                    .into(),
+            );
         };
-        let wait = match parameters.get("wait").map(|w| ikada_model::duration::GoDuration::parse(w)) {
+        let wait = match parameters
+            .get("wait")
+            .map(|w| ikada_model::duration::GoDuration::parse(w))
+        {
             None => Duration::ZERO,
             Some(Ok(d)) => d.to_std().unwrap_or_default().min(MAX_WAIT),
             Some(Err(e)) => return bad(format!("wait: {e}\n")),
@@ -249,11 +338,31 @@ mod tests {
 
     #[tokio::test]
     async fn a_forwarded_request_is_not_local_for_the_debug_endpoints() {
-        let diagnostics = Diagnostics::new("default", Some(DebugEndpoints { heap: false, peers: Vec::new() }));
-        for (header, status) in [("accept", StatusCode::OK), ("x-forwarded-proto", StatusCode::FORBIDDEN)] {
-            let peer = Peer { address: "127.0.0.1:40000".parse().unwrap(), tls: false };
-            let request = Request::get("/debug/pprof/").header(header, "http").extension(peer).body(()).unwrap();
-            assert_eq!(diagnostics.clone().handle(request).await.status(), status, "{header}");
+        let diagnostics = Diagnostics::new(
+            "default",
+            Some(DebugEndpoints {
+                heap: false,
+                peers: Vec::new(),
+            }),
+        );
+        for (header, status) in [
+            ("accept", StatusCode::OK),
+            ("x-forwarded-proto", StatusCode::FORBIDDEN),
+        ] {
+            let peer = Peer {
+                address: "127.0.0.1:40000".parse().unwrap(),
+                tls: false,
+            };
+            let request = Request::get("/debug/pprof/")
+                .header(header, "http")
+                .extension(peer)
+                .body(())
+                .unwrap();
+            assert_eq!(
+                diagnostics.clone().handle(request).await.status(),
+                status,
+                "{header}"
+            );
         }
     }
 }

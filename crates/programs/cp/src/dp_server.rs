@@ -12,7 +12,9 @@ use envoy_types::pb::envoy::service::health::v3::health_discovery_service_server
 use http::{HeaderMap, Request, StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_envoy::bootstrap::{self, BootstrapError, BootstrapParams, BootstrapRequest, ServerCertificate, Subject};
+use ikada_envoy::bootstrap::{
+    self, BootstrapError, BootstrapParams, BootstrapRequest, ServerCertificate, Subject,
+};
 use ikada_model::{
     Dataplane, Key, Kind, Resource,
     decode::{self, DecodeError},
@@ -92,7 +94,11 @@ impl DpServer {
     /// Answers a request: gRPC to health discovery and ADS, the rest by its path.
     pub async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Reply {
         let is_grpc = has_grpc_content_type(request.headers());
-        if !is_grpc && [ikada_xds::PATH, health::PATH].iter().any(|service| request.uri().path().starts_with(service)) {
+        if !is_grpc
+            && [ikada_xds::PATH, health::PATH]
+                .iter()
+                .any(|service| request.uri().path().starts_with(service))
+        {
             return rejected(Rejection::of_content_type());
         }
         if is_grpc && request.version() == Version::HTTP_2 {
@@ -100,36 +106,58 @@ impl DpServer {
                 request.extensions_mut().insert(PeerAddr(peer.address));
             }
             return match &self.hds {
-                Some(hds) if request.uri().path().starts_with(health::PATH) => self.health_discovery(hds.clone(), request).await,
+                Some(hds) if request.uri().path().starts_with(health::PATH) => {
+                    self.health_discovery(hds.clone(), request).await
+                }
                 _ => infallible(self.ads.clone().oneshot(request).await),
             };
         }
         match request.uri().path() {
             "/bootstrap" => {}
             ikada_enroll::check_in::CA_PATH => return check_in::ca(&self.identity),
-            ikada_enroll::check_in::PATH => return check_in::answer(&self.proxies, &self.agreement, request).await,
+            ikada_enroll::check_in::PATH => {
+                return check_in::answer(&self.proxies, &self.agreement, request).await;
+            }
             ikada_enroll::login::PATH => return self.logins.answer(request).await,
             _ => return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
         }
         let (parts, body) = request.into_parts();
-        let received = match read_body(&self.load, &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
-            Ok(received) => received,
-            Err(e @ BodyError::TooLarge(_)) => return reply(e.status(), TEXT, format!("the request is larger than {MAX_BODY} bytes\n")),
-            Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
-        };
+        let received =
+            match read_body(&self.load, &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
+                Ok(received) => received,
+                Err(e @ BodyError::TooLarge(_)) => {
+                    return reply(
+                        e.status(),
+                        TEXT,
+                        format!("the request is larger than {MAX_BODY} bytes\n"),
+                    );
+                }
+                Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
+            };
         let body = received.bytes.clone();
         let authority = parts.uri.authority().map(|a| a.as_str().to_owned());
         self.await_pod(&body).await;
         let (me, of) = (self.clone(), body.clone());
-        match self.load.work(&body, async move { me.bootstrap(&parts.headers, authority, &of).await }).await {
+        match self
+            .load
+            .work(&body, async move {
+                me.bootstrap(&parts.headers, authority, &of).await
+            })
+            .await
+        {
             Err(busy) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{busy}\n")),
             Ok(Ok(r)) => r,
             Ok(Err(error)) => {
                 tracing::info!(status = error.status(), %error, "bootstrap request refused");
                 if let BootstrapError::SanMismatch { host, .. } = &error {
-                    tracing::warn!(host, "a proxy dials a name that the certificate lacks; to allow it, add it to general.tlsNames on every node");
+                    tracing::warn!(
+                        host,
+                        "a proxy dials a name that the certificate lacks; to allow it, add it to \
+                         general.tlsNames on every node"
+                    );
                 }
-                let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                let status = StatusCode::from_u16(error.status())
+                    .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
                 reply(status, TEXT, error.body())
             }
         }
@@ -137,33 +165,78 @@ impl DpServer {
 
     /// Lets the bootstrap request of a Pod wait for the Pod's resource.
     async fn await_pod(&self, body: &Bytes) {
-        let request = Some(body).filter(|body| body.len() <= ikada_request_budget::SMALL).and_then(|body| BootstrapRequest::parse(body).ok());
-        let key = request.filter(|r| r.dataplane_resource.is_empty()).map(|r| Key::new(r.proxy_type.resource(), &r.mesh, &r.name));
+        let request = Some(body)
+            .filter(|body| body.len() <= ikada_request_budget::SMALL)
+            .and_then(|body| BootstrapRequest::parse(body).ok());
+        let key = request
+            .filter(|r| r.dataplane_resource.is_empty())
+            .map(|r| Key::new(r.proxy_type.resource(), &r.mesh, &r.name));
         if let Some(id) = key.as_ref().and_then(ikada_model::ProxyId::of) {
             self.proxies.await_pod(&id, None).await;
         }
     }
 
-    async fn health_discovery(&self, service: HealthDiscoveryServiceServer<Hds>, request: Request<Incoming>) -> Reply {
-        let credential = self.proxies.check_credential(request.headers().get(header::AUTHORIZATION).and_then(|token| token.to_str().ok())).await;
+    async fn health_discovery(
+        &self,
+        service: HealthDiscoveryServiceServer<Hds>,
+        request: Request<Incoming>,
+    ) -> Reply {
+        let credential = self
+            .proxies
+            .check_credential(
+                request
+                    .headers()
+                    .get(header::AUTHORIZATION)
+                    .and_then(|token| token.to_str().ok()),
+            )
+            .await;
         match Intake::new(self.load.clone(), health::MAX_REQUEST).accept(request) {
-            Ok(request) => infallible(service.oneshot(request.map(|messages| messages.into_body_with(credential))).await),
+            Ok(request) => infallible(
+                service
+                    .oneshot(request.map(|messages| messages.into_body_with(credential)))
+                    .await,
+            ),
             Err(rejection) => rejected(rejection),
         }
     }
 
-    async fn bootstrap(&self, headers: &HeaderMap, authority: Option<String>, body: &Bytes) -> Result<Reply, BootstrapError> {
+    async fn bootstrap(
+        &self,
+        headers: &HeaderMap,
+        authority: Option<String>,
+        body: &Bytes,
+    ) -> Result<Reply, BootstrapError> {
         let request = BootstrapRequest::parse(body)?;
-        let host = headers.get(header::HOST).and_then(|h| h.to_str().ok()).map(str::to_owned).or(authority).unwrap_or_default();
+        let host = headers
+            .get(header::HOST)
+            .and_then(|h| h.to_str().ok())
+            .map(str::to_owned)
+            .or(authority)
+            .unwrap_or_default();
         let host = &bootstrap::dialled_host(&host);
         // It is shown to this client.
-        let shown = self.identity.current().ok_or_else(|| BootstrapError::Internal("the server has no certificate".to_owned()))?;
+        let shown = self
+            .identity
+            .current()
+            .ok_or_else(|| BootstrapError::Internal("the server has no certificate".to_owned()))?;
         let sans = shown.info.as_ref().map(sans).unwrap_or_default();
         // Envoy also takes an address that a certificate has as a name.
-        let names_host = shown.info.as_ref().is_some_and(|info| info.covers_host(host)) || sans.iter().any(|san| san.eq_ignore_ascii_case(host));
-        let certificate = ServerCertificate { pem: &shown.anchor_pem, sans, names_host };
+        let names_host = shown
+            .info
+            .as_ref()
+            .is_some_and(|info| info.covers_host(host))
+            || sans.iter().any(|san| san.eq_ignore_ascii_case(host));
+        let certificate = ServerCertificate {
+            pem: &shown.anchor_pem,
+            sans,
+            names_host,
+        };
         let required = self.proxies.required();
-        let params = BootstrapParams { dp_token_required: required.dataplane_token, zone_token_required: required.zone_token, ..self.params.clone() };
+        let params = BootstrapParams {
+            dp_token_required: required.dataplane_token,
+            zone_token_required: required.zone_token,
+            ..self.params.clone()
+        };
         bootstrap::check(&request, host, &params, &certificate, |pem| {
             let chain = ikada_pki::parse_chain(pem).ok()?;
             let first = chain.first()?;
@@ -171,8 +244,14 @@ impl DpServer {
         })?;
         let resource = self.resource(&request)?;
         let world = self.store.world();
-        let mesh = Some(resource.mesh()).filter(|m| !m.is_empty()).and_then(|m| world.mesh(m));
-        let xds_host = if self.params.xds_host.is_empty() { host } else { &self.params.xds_host };
+        let mesh = Some(resource.mesh())
+            .filter(|m| !m.is_empty())
+            .and_then(|m| world.mesh(m));
+        let xds_host = if self.params.xds_host.is_empty() {
+            host
+        } else {
+            &self.params.xds_host
+        };
         let subject = Subject {
             resource: &resource,
             mesh: mesh.map(|m| &**m),
@@ -194,16 +273,29 @@ impl DpServer {
             if kind == Kind::Dataplane && world.mesh(&request.mesh).is_none() {
                 return Err(BootstrapError::NotFound);
             }
-            return world.find(kind, &request.mesh, &request.name).cloned().ok_or(BootstrapError::NotFound);
+            return world
+                .find(kind, &request.mesh, &request.name)
+                .cloned()
+                .ok_or(BootstrapError::NotFound);
         };
         let decoded = decode::stored(kind, &body).map_err(|e| match e {
             DecodeError::Malformed(t) => BootstrapError::Invalid(t),
-            DecodeError::Invalid(v) => BootstrapError::invalid(v.iter().map(|v| (&v.field, &v.message))),
+            DecodeError::Invalid(v) => {
+                BootstrapError::invalid(v.iter().map(|v| (&v.field, &v.message)))
+            }
         })?;
         let mesh = decoded.mesh.clone().unwrap_or_default();
         let mut all = decoded.labels;
-        labels::compute(ikada_model::Mode::Zone { federated: false }, &self.zone, kind, &mesh, decoded.spec.value(), &mut all);
-        let resource = Resource::new(Key::new(kind, &mesh, &decoded.name), decoded.spec).with_labels(all);
+        labels::compute(
+            ikada_model::Mode::Zone { federated: false },
+            &self.zone,
+            kind,
+            &mesh,
+            decoded.spec.value(),
+            &mut all,
+        );
+        let resource =
+            Resource::new(Key::new(kind, &mesh, &decoded.name), decoded.spec).with_labels(all);
         if let Some(dataplane) = resource.view::<Dataplane>() {
             bootstrap::check_dataplane(request, &mesh, world.mesh(&mesh).is_some(), dataplane)?;
         }
@@ -213,7 +305,11 @@ impl DpServer {
 
 /// Addresses, then names, as Kuma lists them.
 fn sans(info: &CertInfo) -> Vec<String> {
-    info.ip_addresses.iter().map(ToString::to_string).chain(info.dns_names.iter().cloned()).collect()
+    info.ip_addresses
+        .iter()
+        .map(ToString::to_string)
+        .chain(info.dns_names.iter().cloned())
+        .collect()
 }
 
 fn rejected(rejection: Rejection) -> Reply {
@@ -231,9 +327,11 @@ where
     }
 }
 
-/// Whether a host is a name (other than `localhost`) whose addresses are all IPv4. A name that does not resolve in time is not.
+/// Whether a host is a name (other than `localhost`) whose addresses are all IPv4. A name that does
+/// not resolve in time is not.
 ///
-/// The names come from anybody, and each lookup holds a thread as long as the system's resolver likes: a permit goes with the thread.
+/// The names come from anybody, and each lookup holds a thread as long as the system's resolver
+/// likes: a permit goes with the thread.
 async fn resolves_to_ipv4_only(host: &str, lookups: &Arc<Semaphore>) -> bool {
     if host == "localhost" || host.parse::<std::net::IpAddr>().is_ok() {
         return false;
@@ -243,12 +341,16 @@ async fn resolves_to_ipv4_only(host: &str, lookups: &Arc<Semaphore>) -> bool {
         let host = host.to_owned();
         let found = tokio::spawn(async move {
             let _permit = permit;
-            tokio::net::lookup_host((host, 0)).await.map(Iterator::collect::<Vec<_>>)
+            tokio::net::lookup_host((host, 0))
+                .await
+                .map(Iterator::collect::<Vec<_>>)
         });
         found.await.ok()?.ok()
     };
     match tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await {
-        Ok(Some(addresses)) => !addresses.is_empty() && addresses.iter().all(std::net::SocketAddr::is_ipv4),
+        Ok(Some(addresses)) => {
+            !addresses.is_empty() && addresses.iter().all(std::net::SocketAddr::is_ipv4)
+        }
         _ => false,
     }
 }

@@ -18,7 +18,13 @@ impl ConfigInspector for Inspector {
     fn propagation(&self, last: Option<usize>) -> Option<PropagationReport> {
         Some(self.0.propagation_report(last))
     }
-    async fn config(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError> {
+    async fn config(
+        &self,
+        mesh: &str,
+        name: &str,
+        shadow: bool,
+        include_diff: bool,
+    ) -> Result<Value, InspectError> {
         self.0.inspect(mesh, name, shadow, include_diff).await
     }
 }

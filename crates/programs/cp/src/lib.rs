@@ -1,4 +1,5 @@
-//! One node of the control plane. This crate opens the ports, starts the store, and connects the other crates to each other.
+//! One node of the control plane. This crate opens the ports, starts the store, and connects the
+//! other crates to each other.
 //!
 //! [`main`] is the program `ikada-cp`. Tests call [`run_until`] to run a node in their own process.
 

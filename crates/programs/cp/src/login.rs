@@ -1,4 +1,5 @@
-//! The path of the data plane server at which a proxy exchanges an IAM role or a JWT for a token. Streams then never wait for a cloud.
+//! The path of the data plane server at which a proxy exchanges an IAM role or a JWT for a token.
+//! Streams then never wait for a cloud.
 
 use crate::{
     cluster::Agreement,
@@ -26,8 +27,18 @@ pub struct Logins {
 }
 
 impl Logins {
-    pub fn new(proxies: Arc<Proxies>, agreement: Arc<Agreement>, identity: Identity, failures: Arc<Failures>) -> Logins {
-        Logins { proxies, agreement, identity, verifier: Verifier::new(failures) }
+    pub fn new(
+        proxies: Arc<Proxies>,
+        agreement: Arc<Agreement>,
+        identity: Identity,
+        failures: Arc<Failures>,
+    ) -> Logins {
+        Logins {
+            proxies,
+            agreement,
+            identity,
+            verifier: Verifier::new(failures),
+        }
     }
 
     pub async fn answer(&self, request: Request<Incoming>) -> Reply {
@@ -35,17 +46,34 @@ impl Logins {
         let peer = parts.extensions.get::<Peer>().map(|peer| peer.address);
         let outcome = match parts.method {
             // It has no proof, so its failure is not worth a record.
-            Method::GET => match self.verifier.challenge(&self.agreement.current().cloud, self.agreement.cluster_id()) {
+            Method::GET => match self
+                .verifier
+                .challenge(&self.agreement.current().cloud, self.agreement.cluster_id())
+            {
                 Ok(challenge) => Ok(json!(challenge)),
                 Err(e) => return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n")),
             },
             Method::POST => {
-                let proof = match read_body(&self.proxies.load(), &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
+                let proof = match read_body(
+                    &self.proxies.load(),
+                    &parts.headers,
+                    body,
+                    MAX_BODY,
+                    BODY_TIMEOUT,
+                )
+                .await
+                {
                     Ok(received) => serde_json::from_slice(&received.bytes),
                     Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
                 };
                 // The parser's message could quote the credential.
-                let Ok(proof) = proof else { return reply(StatusCode::BAD_REQUEST, TEXT, "the body is not a proof that this version knows\n") };
+                let Ok(proof) = proof else {
+                    return reply(
+                        StatusCode::BAD_REQUEST,
+                        TEXT,
+                        "the body is not a proof that this version knows\n",
+                    );
+                };
                 self.log_in(proof, peer).await
             }
             _ => return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use GET or POST\n"),
@@ -55,26 +83,51 @@ impl Logins {
             Ok(body) => reply(StatusCode::OK, "application/json", body.to_string()),
             Err(Failure::Refused(reason)) => {
                 tracing::info!(from, reason, "refused the login of a proxy");
-                self.proxies.audit_refusal(None, None, peer, &tonic::Status::unauthenticated(&reason));
+                self.proxies.audit_refusal(
+                    None,
+                    None,
+                    peer,
+                    &tonic::Status::unauthenticated(&reason),
+                );
                 reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"))
             }
             Err(Failure::Unavailable(reason)) => {
                 tracing::warn!(from, reason, "cannot decide on the login of a proxy");
                 reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n"))
             }
-            Err(busy @ Failure::Busy) => reply(StatusCode::TOO_MANY_REQUESTS, TEXT, format!("{busy}\n")),
+            Err(busy @ Failure::Busy) => {
+                reply(StatusCode::TOO_MANY_REQUESTS, TEXT, format!("{busy}\n"))
+            }
         }
     }
 
     async fn log_in(&self, proof: Proof, peer: Option<SocketAddr>) -> Result<Value, Failure> {
-        let (config, certificate) = (self.agreement.current(), self.identity.current().ok_or(Failure::Busy)?);
+        let (config, certificate) = (
+            self.agreement.current(),
+            self.identity.current().ok_or(Failure::Busy)?,
+        );
         let audience = audience(self.agreement.cluster_id(), certificate.leaf());
-        let (principal, claims) = self.verifier.verify(&config, &proof, &audience, peer.map(|peer| peer.ip())).await?;
-        let valid_for = config.access_control.token_lifetimes.valid_for.shorten(config.cloud.token_lifetime);
-        match self.proxies.log_in(&principal, claims, valid_for, peer).await {
+        let (principal, claims) = self
+            .verifier
+            .verify(&config, &proof, &audience, peer.map(|peer| peer.ip()))
+            .await?;
+        let valid_for = config
+            .access_control
+            .token_lifetimes
+            .valid_for
+            .shorten(config.cloud.token_lifetime);
+        match self
+            .proxies
+            .log_in(&principal, claims, valid_for, peer)
+            .await
+        {
             Ok(token) => Ok(json!(Response { token })),
-            Err(e @ EnrollmentError::Rejected(_)) => Err(Failure::Refused(format!("{principal} may not join: {e}"))),
-            Err(e) => Err(Failure::Unavailable(format!("{principal} cannot get a token: {e}"))),
+            Err(e @ EnrollmentError::Rejected(_)) => {
+                Err(Failure::Refused(format!("{principal} may not join: {e}")))
+            }
+            Err(e) => Err(Failure::Unavailable(format!(
+                "{principal} cannot get a token: {e}"
+            ))),
         }
     }
 }

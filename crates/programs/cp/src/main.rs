@@ -1,6 +1,7 @@
 //! `ikada-cp`: the control plane.
 
-/// Commands are allocated by the thread that reads a request and freed by the one that applies it, which the system's allocator is slow at.
+/// Commands are allocated by the thread that reads a request and freed by the one that applies it,
+/// which the system's allocator is slow at.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: ikada_cp::Allocator = ikada_cp::Allocator;

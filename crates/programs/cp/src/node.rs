@@ -11,10 +11,14 @@ mod kubernetes;
 mod mads;
 mod outside;
 mod tasks;
-/// The address at which Pods call the API server. The kubelet gives it to every Pod in these variables.
+/// The address at which Pods call the API server. The kubelet gives it to every Pod in these
+/// variables.
 fn api_server_of_pods() -> Option<std::net::SocketAddr> {
     let variable = |name: &str| std::env::var(name).ok();
-    Some(std::net::SocketAddr::new(variable("KUBERNETES_SERVICE_HOST")?.parse().ok()?, variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?))
+    Some(std::net::SocketAddr::new(
+        variable("KUBERNETES_SERVICE_HOST")?.parse().ok()?,
+        variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?,
+    ))
 }
 
 #[cfg(test)]
@@ -55,13 +59,18 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 const API_GRACE: Duration = Duration::from_secs(5);
 
 /// What proxies get before the node has caught up.
-const NOT_YET: &str = "this control plane is not ready yet; GET /ready on its diagnostics port says why\n";
+const NOT_YET: &str =
+    "this control plane is not ready yet; GET /ready on its diagnostics port says why\n";
 
 /// Version of the contract that clients see.
 const KUMA_VERSION: &str = "2.14.3";
 
 fn hostname() -> String {
-    nix::unistd::gethostname().ok().and_then(|h| h.into_string().ok()).filter(|h| !h.is_empty()).unwrap_or_else(|| "localhost".into())
+    nix::unistd::gethostname()
+        .ok()
+        .and_then(|h| h.into_string().ok())
+        .filter(|h| !h.is_empty())
+        .unwrap_or_else(|| "localhost".into())
 }
 
 /// This node was removed, or its cluster was replaced: starting it again cannot help.
@@ -71,29 +80,44 @@ pub struct Removed(String);
 
 /// Whether that is why a run ended, or why a start is refused.
 pub fn is_removed(error: &anyhow::Error) -> bool {
-    error.is::<Removed>() || matches!(error.downcast_ref(), Some(ikada_cluster::StartError::Removed(_)))
+    error.is::<Removed>()
+        || matches!(
+            error.downcast_ref(),
+            Some(ikada_cluster::StartError::Removed(_))
+        )
 }
 
 /// Runs a control plane until SIGTERM, SIGINT or a fatal fault of the store.
 pub async fn run(args: &RunArgs) -> Result<()> {
-    let env = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+    let env = std::env::vars_os()
+        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
     // Signals come first, because a stop during a slow start must be orderly too.
     run_with(args, env.collect(), StopSignals::new()?).await
 }
 
-/// Runs a control plane with the variables `env` until `stop` is cancelled. It reads no variables of the process and handles no signals.
-pub async fn run_until(args: &RunArgs, env: Vec<(String, String)>, stop: CancellationToken) -> Result<()> {
+/// Runs a control plane with the variables `env` until `stop` is cancelled. It reads no variables
+/// of the process and handles no signals.
+pub async fn run_until(
+    args: &RunArgs,
+    env: Vec<(String, String)>,
+    stop: CancellationToken,
+) -> Result<()> {
     run_with(args, env, StopSignals::Token(stop)).await
 }
 
-async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: StopSignals) -> Result<()> {
+async fn run_with(
+    args: &RunArgs,
+    env: Vec<(String, String)>,
+    mut stop_signals: StopSignals,
+) -> Result<()> {
     let (mut config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
     if config.kubernetes.is_some() && !cfg!(feature = "kubernetes") {
         return Err(anyhow!(
-            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the packages, or the default features"
+            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the \
+             packages, or the default features"
         ));
     }
     if args.api_only {
@@ -105,18 +129,39 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
     if config.core_dumps {
         ikada_profiler::allow_core_dumps(true);
     }
-    ikada_issuers::Machine::install(&config.external_ca.allowed_addresses, config.external_ca.credentials_dir.clone());
+    ikada_issuers::Machine::install(
+        &config.external_ca.allowed_addresses,
+        config.external_ca.credentials_dir.clone(),
+    );
     let mut listeners = Listeners::bind(&config)?;
     let hostname = hostname();
     let (connections, certificates) = (listen::connection_budget(), Certificates::new(&config));
-    let outside = Outside { tracker: TaskTracker::new(), stop: CancellationToken::new(), connections, certificates };
+    let outside = Outside {
+        tracker: TaskTracker::new(),
+        stop: CancellationToken::new(),
+        connections,
+        certificates,
+    };
     // Before the store: a node may wait long for its cluster, and should say so.
-    let zone = if config.mode == Mode::Global { "Global" } else { &config.zone };
+    let zone = if config.mode == Mode::Global {
+        "Global"
+    } else {
+        &config.zone
+    };
     let diagnostics = Diagnostics::new(zone, config.debug.clone());
     if let Some(l) = listeners.diagnostics.take() {
         outside.diagnostics(l, diagnostics.clone(), config.diagnostics_tls.as_ref())?;
     }
-    let result = with_store(args, config, hostname, listeners, &outside, &diagnostics, &mut stop_signals).await;
+    let result = with_store(
+        args,
+        config,
+        hostname,
+        listeners,
+        &outside,
+        &diagnostics,
+        &mut stop_signals,
+    )
+    .await;
     outside.stop.cancel();
     outside.tracker.close();
     outside.tracker.wait().await;
@@ -137,7 +182,10 @@ async fn with_store(
     let audit = access::open_audit(&config, &hostname)?;
     let cluster = tokio::select! {
         started = cluster::start(&config, &hostname) => started?,
-        name = signals.wait() => { tracing::info!(signal = name, "stopping before the store was open"); return Ok(()) }
+        name = signals.wait() => { tracing::info!(
+            signal = name,
+            "stopping before the store was open"
+        ); return Ok(()) }
     };
     if config.raft.settings != *cluster.settings() {
         // Applied to the whole cluster: the name of a profile would say something else.
@@ -146,10 +194,25 @@ async fn with_store(
     }
     let store = cluster.store();
     diagnostics.opened(store.clone());
-    let recording = access::Recording::start(audit.clone(), store.clone(), &diagnostics.debug.tasks);
+    let recording =
+        access::Recording::start(audit.clone(), store.clone(), &diagnostics.debug.tasks);
     let config = Arc::new(config);
-    let instance_id = format!("{hostname}-{}", uuid::Uuid::new_v4().simple().to_string().get(..4).unwrap_or("0000"));
-    let telemetry = Telemetry::start(&config, (&hostname, &instance_id), &store, diagnostics, &outside.tracker, &outside.stop);
+    let instance_id = format!(
+        "{hostname}-{}",
+        uuid::Uuid::new_v4()
+            .simple()
+            .to_string()
+            .get(..4)
+            .unwrap_or("0000")
+    );
+    let telemetry = Telemetry::start(
+        &config,
+        (&hostname, &instance_id),
+        &store,
+        diagnostics,
+        &outside.tracker,
+        &outside.stop,
+    );
     diagnostics.identified(config.clone(), instance_id.clone());
     let node = Node {
         agreement: Agreement::new(store.clone(), config.clone(), instance_id),
@@ -165,7 +228,9 @@ async fn with_store(
         audit,
         telemetry,
     };
-    let result = node.serve(args, listeners, outside, diagnostics, signals).await;
+    let result = node
+        .serve(args, listeners, outside, diagnostics, signals)
+        .await;
     node.stop.cancel();
     node.tracker.close();
     node.tracker.wait().await;
@@ -205,7 +270,8 @@ struct Services<'a> {
     envoys: Arc<EnvoyAdmin>,
     monitor: Arc<Monitor>,
     reporter: Arc<Reporter>,
-    /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up would give them an older state.
+    /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up
+    /// would give them an older state.
     is_open: Arc<AtomicBool>,
     /// It is cancelled when the node opens.
     prepared: CancellationToken,
@@ -235,7 +301,11 @@ impl Node {
     }
 
     /// Waits for something of the start. `None`: the process is to stop.
-    async fn starting<T>(&self, what: impl Future<Output = Result<T>>, signals: &mut StopSignals) -> Result<Option<T>> {
+    async fn starting<T>(
+        &self,
+        what: impl Future<Output = Result<T>>,
+        signals: &mut StopSignals,
+    ) -> Result<Option<T>> {
         tokio::select! {
             done = what => done.map(Some),
             name = signals.wait() => { tracing::info!(signal = name, "stopping"); Ok(None) }
@@ -255,7 +325,9 @@ impl Node {
             if why != said && !said.is_empty() {
                 tracing::info!("not ready: {why}");
             }
-            diagnostics.readiness.send_replace(Readiness::waiting(why.clone()));
+            diagnostics
+                .readiness
+                .send_replace(Readiness::waiting(why.clone()));
             said = why;
             tokio::select! {
                 changed = ready.changed() => changed.context("the store ended")?,
@@ -265,7 +337,8 @@ impl Node {
         }
     }
 
-    /// Takes the node through the stages of its life. Their order decides what operators and proxies can reach while it starts.
+    /// Takes the node through the stages of its life. Their order decides what operators and
+    /// proxies can reach while it starts.
     async fn serve(
         &self,
         args: &RunArgs,
@@ -274,7 +347,11 @@ impl Node {
         diagnostics: &Diagnostics,
         signals: &mut StopSignals,
     ) -> Result<()> {
-        let proxies = Proxies::new(self.store.clone(), self.proxies_options(self.agreement.instance()), diagnostics.metrics.clone());
+        let proxies = Proxies::new(
+            self.store.clone(),
+            self.proxies_options(self.agreement.instance()),
+            diagnostics.metrics.clone(),
+        );
         proxies.trace_with(self.telemetry.tracer.clone());
         if let Some(audit) = &self.audit {
             proxies.audit_with(audit.clone());
@@ -284,25 +361,42 @@ impl Node {
         }
         self.run_certificate_issuer(outside, &diagnostics.debug.tasks)?;
         if self.config.raft.stateful_set.is_some() {
-            let lead = cluster::formation::lead(self.config.clone(), self.cluster.clone(), outside.certificates.for_clients(&self.config)?);
-            self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(lead));
+            let lead = cluster::formation::lead(
+                self.config.clone(),
+                self.cluster.clone(),
+                outside.certificates.for_clients(&self.config)?,
+            );
+            self.tracker
+                .spawn(self.stop.clone().run_until_cancelled_owned(lead));
         }
         if let Some(path) = &args.load
-            && self.starting(self.load_bundle(path, diagnostics), signals).await?.is_none()
+            && self
+                .starting(self.load_bundle(path, diagnostics), signals)
+                .await?
+                .is_none()
         {
             return Ok(());
         }
 
         // The ports answer before the node is ready, because an operator has to see why it is not.
         let prepared = CancellationToken::new();
-        let monitor = Monitor::start(self.cluster.clone(), self.agreement.clone(), diagnostics.metrics.clone());
+        let monitor = Monitor::start(
+            self.cluster.clone(),
+            self.agreement.clone(),
+            diagnostics.metrics.clone(),
+        );
         diagnostics.monitored(monitor.clone());
         let services = Services {
             outside,
             diagnostics,
             api_only: args.api_only,
             envoys: self.envoy_admin(&proxies),
-            reporter: self.run_checks_and_backups(diagnostics, &proxies, monitor.clone(), prepared.clone()),
+            reporter: self.run_checks_and_backups(
+                diagnostics,
+                &proxies,
+                monitor.clone(),
+                prepared.clone(),
+            ),
             monitor,
             proxies,
             is_open: Arc::default(),
@@ -314,7 +408,11 @@ impl Node {
         self.serve_api(listeners.api, &services)?;
         self.serve_proxies(listeners.dp, &services)?;
         self.serve_mads(listeners.mads, &services)?;
-        if self.starting(self.prepare_store(&services), signals).await?.is_none() {
+        if self
+            .starting(self.prepare_store(&services), signals)
+            .await?
+            .is_none()
+        {
             return Ok(());
         }
         services.is_open.store(true, Ordering::Relaxed);
@@ -323,11 +421,17 @@ impl Node {
         self.run_background_tasks(listeners.kds, &services)?;
         // This task ends after the streams, to record how they ended.
         let insights_stop = CancellationToken::new();
-        let insights = tokio::spawn(diagnostics.debug.tasks.named("insights", services.proxies.clone().run_insights(insights_stop.clone())));
+        let insights = tokio::spawn(diagnostics.debug.tasks.named(
+            "insights",
+            services.proxies.clone().run_insights(insights_stop.clone()),
+        ));
         self.become_ready(diagnostics, mads);
 
         let end = tokio::select! {
-            name = signals.wait() => { tracing::info!(signal = name, "stopping: waiting for open requests to finish"); Ok(()) }
+            name = signals.wait() => { tracing::info!(
+                signal = name,
+                "stopping: waiting for open requests to finish"
+            ); Ok(()) }
             why = self.ended() => Err(why),
         };
         self.drain(&services, end.is_ok()).await;
@@ -339,7 +443,10 @@ impl Node {
     /// Applies the settings of the other members to this node, now and whenever they change.
     fn follow_cluster_settings(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>) {
         self.agreement.refresh();
-        self.tracker.spawn(diagnostics.debug.tasks.named("settings of the cluster", self.agreement.clone().run(self.stop.clone())));
+        self.tracker.spawn(diagnostics.debug.tasks.named(
+            "settings of the cluster",
+            self.agreement.clone().run(self.stop.clone()),
+        ));
         let proxies = proxies.clone();
         self.agreement.follow(move |config| {
             proxies.require(config);
@@ -355,30 +462,61 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until the store has caught up and the members agree on their identity, then creates the default resources.
+    /// Waits until the store has caught up and the members agree on their identity, then creates
+    /// the default resources.
     async fn prepare_store(&self, services: &Services<'_>) -> Result<()> {
-        cluster::waiting("waiting for the cluster", self.caught_up(services.diagnostics)).await?;
+        cluster::waiting(
+            "waiting for the cluster",
+            self.caught_up(services.diagnostics),
+        )
+        .await?;
         if !services.api_only {
             self.run_announcement(services.tasks());
-            cluster::waiting("waiting for the settings of the other members", self.agree_on_identity(services.diagnostics)).await;
+            cluster::waiting(
+                "waiting for the settings of the other members",
+                self.agree_on_identity(services.diagnostics),
+            )
+            .await;
             self.defaults().await;
             self.access_defaults(services.tasks()).await;
         }
         Ok(())
     }
 
-    /// Starts what needs a store that has caught up: the configuration of proxies, the sync of zones, and the controllers.
-    fn run_background_tasks(&self, kds: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
-        if let Some(server) = self.config.multizone.server.as_ref().filter(|server| server.tls_rules.is_some()) {
-            services.reporter.watch_certificate("the KDS server", services.outside.certificates.of(server.tls.as_ref())?);
+    /// Starts what needs a store that has caught up: the configuration of proxies, the sync of
+    /// zones, and the controllers.
+    fn run_background_tasks(
+        &self,
+        kds: Option<TcpListener>,
+        services: &Services<'_>,
+    ) -> Result<()> {
+        if let Some(server) = self
+            .config
+            .multizone
+            .server
+            .as_ref()
+            .filter(|server| server.tls_rules.is_some())
+        {
+            services.reporter.watch_certificate(
+                "the KDS server",
+                services.outside.certificates.of(server.tls.as_ref())?,
+            );
         }
         if let Some(tls) = &self.config.diagnostics_tls {
-            services.reporter.watch_certificate("the diagnostics server", services.outside.certificates.of(tls.files.as_ref())?);
+            services.reporter.watch_certificate(
+                "the diagnostics server",
+                services.outside.certificates.of(tls.files.as_ref())?,
+            );
         }
         services.diagnostics.serving(services.proxies.clone());
         self.run_proxy_tasks(services.tasks(), &services.proxies);
         if !services.api_only {
-            self.run_sync(kds, services.outside, services.diagnostics, services.envoys.clone())?;
+            self.run_sync(
+                kds,
+                services.outside,
+                services.diagnostics,
+                services.envoys.clone(),
+            )?;
             self.run_leader_tasks(services.tasks(), &services.proxies);
         }
         Ok(())
@@ -387,14 +525,25 @@ impl Node {
     /// Tells probes, the log and systemd that the node serves.
     fn become_ready(&self, diagnostics: &Diagnostics, mads: Option<SocketAddr>) {
         let grace = self.config.raft.settings.derived().worst_failover;
-        let readiness = cluster::watch(self.store.clone(), diagnostics.readiness.clone(), grace, self.stop.clone());
-        self.tracker.spawn(diagnostics.debug.tasks.named("readiness", readiness));
+        let readiness = cluster::watch(
+            self.store.clone(),
+            diagnostics.readiness.clone(),
+            grace,
+            self.stop.clone(),
+        );
+        self.tracker
+            .spawn(diagnostics.debug.tasks.named("readiness", readiness));
         diagnostics.readiness.send_replace(Readiness::default());
         self.announce(mads);
-        sd_notify::notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status("serving")]).ok();
+        sd_notify::notify(&[
+            sd_notify::NotifyState::Ready,
+            sd_notify::NotifyState::Status("serving"),
+        ])
+        .ok();
     }
 
-    /// Stops the listeners and tasks, and waits for open requests. After a requested stop, a leader first transfers its leadership.
+    /// Stops the listeners and tasks, and waits for open requests. After a requested stop, a leader
+    /// first transfers its leadership.
     async fn drain(&self, services: &Services<'_>, is_requested: bool) {
         sd_notify::notify(&[sd_notify::NotifyState::Stopping]).ok();
         services.diagnostics.stopping();
@@ -422,7 +571,10 @@ impl Node {
             "serving"
         );
         if c.api.gui.enabled && !ikada_gui::is_built() {
-            tracing::info!("This program was built without the GUI. To get it, install the packages, or run `make gui` before you build.");
+            tracing::info!(
+                "This program was built without the GUI. To get it, install the packages, or run \
+                 `make gui` before you build."
+            );
         }
         if let Some(hint) = crate::first_steps::first_proxy(c) {
             tracing::info!("{hint}");
@@ -439,11 +591,19 @@ impl Node {
             control_plane_ports: c.locally_trusting_ports(),
             service_vip_port: c.service_vip_port,
             auto_reachable_services: c.auto_reachable_services,
-            virtual_ip_pools: [&c.legacy_cidr, &c.mesh_service_cidr, &c.mesh_external_service_cidr, &c.mesh_multi_zone_service_cidr]
-                .map(String::clone)
-                .into(),
+            virtual_ip_pools: [
+                &c.legacy_cidr,
+                &c.mesh_service_cidr,
+                &c.mesh_external_service_cidr,
+                &c.mesh_multi_zone_service_cidr,
+            ]
+            .map(String::clone)
+            .into(),
             api_server: c.kubernetes.as_ref().and_then(|_| api_server_of_pods()),
-            budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
+            budget: ikada_envoy::Budget {
+                bytes: c.generation_bytes,
+                steps: c.generation_steps,
+            },
             ..ikada_envoy::Settings::default()
         };
         if let Some(cidrs) = &c.known_internal_cidrs {
@@ -454,7 +614,11 @@ impl Node {
             zone: c.zone.clone(),
             instance_id: instance_id.to_owned(),
             require_token: c.dp.as_ref().is_none_or(|d| d.dp_auth == ProxyAuth::Token),
-            token_keys: c.dp.as_ref().map(|d| d.token_keys.clone()).unwrap_or_default(),
+            token_keys: c
+                .dp
+                .as_ref()
+                .map(|d| d.token_keys.clone())
+                .unwrap_or_default(),
             settings,
             refresh_interval: c.refresh_interval,
             batch_interval: ikada_proxies::BATCH_INTERVAL,

@@ -42,35 +42,64 @@ impl Drop for Socket {
     }
 }
 
-/// Listens at a path, for everybody who may enter its folder: what a client may do depends on who it is. A socket that a process left behind is
-/// replaced; anything else there is left alone.
+/// Listens at a path, for everybody who may enter its folder: what a client may do depends on who
+/// it is. A socket that a process left behind is replaced; anything else there is left alone.
 ///
 /// # Errors
 /// Somebody listens there, something else is there, or the path cannot be used.
 pub fn bind(path: &Path) -> Result<Socket> {
     const SETTING: &str = "see apiServer.unixSocket";
     if path.as_os_str().len() > MAX_PATH {
-        bail!("{} is too long for a socket: at most {MAX_PATH} bytes; {SETTING}", path.display());
+        bail!(
+            "{} is too long for a socket: at most {MAX_PATH} bytes; {SETTING}",
+            path.display()
+        );
     }
     match fs::symlink_metadata(path) {
-        Ok(m) if !m.file_type().is_socket() => bail!("cannot listen on {}: the path exists and is not a socket; {SETTING}", path.display()),
-        Ok(_) if Probe::connect(path).is_ok() => bail!("cannot listen on {}: another process does; {SETTING}", path.display()),
-        Ok(_) => fs::remove_file(path).with_context(|| format!("cannot replace {}, which a process left behind", path.display()))?,
+        Ok(m) if !m.file_type().is_socket() => bail!(
+            "cannot listen on {}: the path exists and is not a socket; {SETTING}",
+            path.display()
+        ),
+        Ok(_) if Probe::connect(path).is_ok() => bail!(
+            "cannot listen on {}: another process does; {SETTING}",
+            path.display()
+        ),
+        Ok(_) => fs::remove_file(path).with_context(|| {
+            format!(
+                "cannot replace {}, which a process left behind",
+                path.display()
+            )
+        })?,
         Err(_) => {}
     }
     let listener = UnixListener::bind(path).map_err(|e| match e.kind() {
-        io::ErrorKind::NotFound => anyhow!("cannot listen on {}: its folder does not exist; {SETTING}", path.display()),
+        io::ErrorKind::NotFound => anyhow!(
+            "cannot listen on {}: its folder does not exist; {SETTING}",
+            path.display()
+        ),
         _ => anyhow!("cannot listen on {}: {e}; {SETTING}", path.display()),
     })?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o666)).with_context(|| format!("cannot set the mode of {}", path.display()))?;
-    let inode = fs::symlink_metadata(path).with_context(|| format!("cannot look at {}", path.display()))?.ino();
-    Ok(Socket { listener, path: path.to_owned(), inode })
+    fs::set_permissions(path, fs::Permissions::from_mode(0o666))
+        .with_context(|| format!("cannot set the mode of {}", path.display()))?;
+    let inode = fs::symlink_metadata(path)
+        .with_context(|| format!("cannot look at {}", path.display()))?
+        .ino();
+    Ok(Socket {
+        listener,
+        path: path.to_owned(),
+        inode,
+    })
 }
 
 /// Whether the process at the other end runs as root or as our own user, and is no proxy.
 fn is_owner(stream: &UnixStream) -> bool {
-    let Ok(peer) = stream.peer_cred() else { return false };
-    (peer.uid() == 0 || peer.uid() == nix::unistd::geteuid().as_raw()) && !peer.pid().is_some_and(|pid| is_proxy_process(pid.unsigned_abs()))
+    let Ok(peer) = stream.peer_cred() else {
+        return false;
+    };
+    (peer.uid() == 0 || peer.uid() == nix::unistd::geteuid().as_raw())
+        && !peer
+            .pid()
+            .is_some_and(|pid| is_proxy_process(pid.unsigned_abs()))
 }
 
 /// Accepts and serves until `stop`, then lets open requests end for `grace`.
@@ -155,15 +184,27 @@ mod tests {
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let socket = bind(&path).expect("what a process left behind is replaced");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o666);
-        assert!(bind(&path).err().unwrap().to_string().contains("another process"));
+        assert!(
+            bind(&path)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("another process")
+        );
         let stop = CancellationToken::new();
         let handler = |request: Request<Incoming>| async move {
-            let owner = request.extensions().get::<OverSocket>().is_some_and(|s| s.owner);
+            let owner = request
+                .extensions()
+                .get::<OverSocket>()
+                .is_some_and(|s| s.owner);
             crate::listen::reply(StatusCode::OK, "text/plain", format!("owner: {owner}"))
         };
         let served = tokio::spawn(serve(socket, Duration::from_secs(5), handler, stop.clone()));
         let mut client = UnixStream::connect(&path).await.unwrap();
-        client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
+        client
+            .write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+            .await
+            .unwrap();
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
         assert!(answer.ends_with("owner: true"), "{answer}");
@@ -171,8 +212,26 @@ mod tests {
         served.await.unwrap();
         assert!(!path.exists());
         fs::write(&path, "text").unwrap();
-        assert!(bind(&path).err().unwrap().to_string().contains("not a socket"));
-        assert!(bind(&dir.path().join("missing/api.sock")).err().unwrap().to_string().contains("folder"));
-        assert!(bind(&dir.path().join("a".repeat(120))).err().unwrap().to_string().contains("too long"));
+        assert!(
+            bind(&path)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("not a socket")
+        );
+        assert!(
+            bind(&dir.path().join("missing/api.sock"))
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("folder")
+        );
+        assert!(
+            bind(&dir.path().join("a".repeat(120)))
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("too long")
+        );
     }
 }

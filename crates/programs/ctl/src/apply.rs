@@ -28,11 +28,15 @@ use std::{cell::LazyCell, process::ExitCode, time::Duration};
 
 /// `apply`.
 #[derive(Debug, Args)]
-#[command(after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. Subdirectories are not read.
+#[command(
+    after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. \
+                  Subdirectories are not read.
 A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
 Resources may be in Kubernetes' form. Other objects, such as Deployments, are skipped.
-With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.
-With --watch, the exit code is 2 if the change did harm, and 3 if that is unknown, for example with too little traffic.
+With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ \
+                  name }}} is not, dotted names nest.
+With --watch, the exit code is 2 if the change did harm, and 3 if that is unknown, for example \
+                  with too little traffic.
 
 Examples:
   ikadactl apply -f mesh.yaml
@@ -40,7 +44,8 @@ Examples:
   ikadactl apply -f policies/ --watch 2m --rollback-on-error
   ikadactl apply -f policies/ --prune repo=platform --dry-run
   ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
-  cat mesh.yaml | ikadactl apply -f -")]
+  cat mesh.yaml | ikadactl apply -f -"
+)]
 pub struct Apply {
     /// File, directory, http(s) URL, or - for standard input (repeatable)
     #[arg(short, long, value_name = "FILE|DIR|URL|-", required = true)]
@@ -48,13 +53,16 @@ pub struct Apply {
     /// Template variables (repeatable)
     #[arg(short = 'v', long = "var", value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub vars: Vec<Pairs>,
-    /// Print the resources instead of sending them. With --atomic, the control plane checks them and says what would change
+    /// Print the resources instead of sending them. With --atomic, the control plane checks them
+    /// and says what would change
     #[arg(long)]
     pub dry_run: bool,
-    /// Validate all resources together, and write all of them or none. --prune, --wait, --watch and --message imply it
+    /// Validate all resources together, and write all of them or none. --prune, --wait, --watch and
+    /// --message imply it
     #[arg(long)]
     pub atomic: bool,
-    /// Set this label on the resources, and delete those in any mesh that have it and are not among them
+    /// Set this label on the resources, and delete those in any mesh that have it and are not among
+    /// them
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub prune: Option<Pairs>,
     /// With --prune, also replace resources that have the label with another value
@@ -62,8 +70,8 @@ pub struct Apply {
     pub take_over: bool,
     #[command(flatten)]
     pub write: WriteFlags,
-    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h).
-    /// The proxies get 2 minutes, unless you add --wait --timeout
+    /// After the proxies have acknowledged the change, compare the affected calls with the time
+    /// before, for this long (up to 1h). The proxies get 2 minutes, unless you add --wait --timeout
     #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with = "dry_run")]
     pub watch: Option<Duration>,
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
@@ -93,27 +101,42 @@ struct Unreadable {
 }
 
 /// A document with its variables filled in, and its resources.
-fn resources(document: &Document, vars: &Value, aliases: &mut AliasBudget) -> Result<(Document, Vec<Value>), Unreadable> {
+fn resources(
+    document: &Document,
+    vars: &Value,
+    aliases: &mut AliasBudget,
+) -> Result<(Document, Vec<Value>), Unreadable> {
     let mut document = document.clone();
     let rendered = render_checked(&document.text, vars);
-    // Without -v nothing is rendered, as in kumactl. A name with a leading dot is then part of a Go template, such as a MeshIdentity's.
+    // Without -v nothing is rendered, as in kumactl. A name with a leading dot is then part of a Go
+    // template, such as a MeshIdentity's.
     let undefined = rendered
         .as_ref()
         .ok()
         .and_then(|text| text.undefined.clone())
         .filter(|name| !vars.is_null() || !name.starts_with(['.', '-']) && !name.contains(' '));
     if !vars.is_null() {
-        let failed = |e: MustacheError| Unreadable { line: Some(document.line + e.line - 1), text: format!("template: {}", e.reason) };
+        let failed = |e: MustacheError| Unreadable {
+            line: Some(document.line + e.line - 1),
+            text: format!("template: {}", e.reason),
+        };
         document.text = rendered.map_err(failed)?.text;
     }
-    let all =
-        document.resources_within(aliases).map_err(|e| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?;
-    let security_kind =
-        all.iter().filter_map(|body| kind_of(body).or_else(|| Kind::by_name(body["type"].as_str()?))).find(|kind| decides_access(*kind));
+    let all = document.resources_within(aliases).map_err(|e| Unreadable {
+        line: e.line,
+        text: invalid(&format!("error converting YAML to JSON: {e}")),
+    })?;
+    let security_kind = all
+        .iter()
+        .filter_map(|body| kind_of(body).or_else(|| Kind::by_name(body["type"].as_str()?)))
+        .find(|kind| decides_access(*kind));
     if let Some((name, kind)) = undefined.zip(security_kind) {
         return Err(Unreadable {
             line: None,
-            text: format!("template: the variable {name:?} has no value, which could open a {kind}: set it with -v"),
+            text: format!(
+                "template: the variable {name:?} has no value, which could open a {kind}: set it \
+                 with -v"
+            ),
         });
     }
     Ok((document, all))
@@ -121,9 +144,22 @@ fn resources(document: &Document, vars: &Value, aliases: &mut AliasBudget) -> Re
 
 /// Whether an empty value in such a resource can allow what its author meant to deny.
 fn decides_access(kind: Kind) -> bool {
-    use Kind::{AccessAudit, AccessRole, AccessRoleBinding, Mesh, MeshIdentity, MeshPassthrough, MeshTrust, TrafficPermission};
+    use Kind::{
+        AccessAudit, AccessRole, AccessRoleBinding, Mesh, MeshIdentity, MeshPassthrough, MeshTrust,
+        TrafficPermission,
+    };
     kind.guards_inbounds()
-        || matches!(kind, TrafficPermission | MeshPassthrough | Mesh | MeshIdentity | MeshTrust | AccessRole | AccessRoleBinding | AccessAudit)
+        || matches!(
+            kind,
+            TrafficPermission
+                | MeshPassthrough
+                | Mesh
+                | MeshIdentity
+                | MeshTrust
+                | AccessRole
+                | AccessRoleBinding
+                | AccessAudit
+        )
 }
 
 /// Begins what is said of a resource that does not decode.
@@ -135,23 +171,44 @@ fn invalid(e: &str) -> String {
 
 fn unknown_type(name: &str) -> String {
     let meant = ikada_model::spelling::closest(name.trim(), Kind::all().map(Kind::name));
-    let hint = meant.map(|kind| format!("; did you mean {kind}?")).unwrap_or_default();
+    let hint = meant
+        .map(|kind| format!("; did you mean {kind}?"))
+        .unwrap_or_default();
     format!("{UNPARSED}invalid resource type {}{hint}", go::quote(name))
 }
 
-/// A line for each violation, and for each misspelt field, which is often why another one seems to be missing.
+/// A line for each violation, and for each misspelt field, which is often why another one seems to
+/// be missing.
 fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> {
-    let is_misspelt = |field: &Violation| field.message.ends_with(" is known") && !violations.contains(field);
-    let misspelt = Vec::from_iter(ikada_model::kinds::spec_of(kind).unknown(body).violations().into_iter().filter(is_misspelt));
-    violations.iter().chain(&misspelt).map(ToString::to_string).collect()
+    let is_misspelt =
+        |field: &Violation| field.message.ends_with(" is known") && !violations.contains(field);
+    let misspelt = Vec::from_iter(
+        ikada_model::kinds::spec_of(kind)
+            .unknown(body)
+            .violations()
+            .into_iter()
+            .filter(is_misspelt),
+    );
+    violations
+        .iter()
+        .chain(&misspelt)
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// Checks a resource as kumactl does before it sends one. Each mistake is one line.
 fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let one = |line: String| vec![line];
-    let Some(fields) = body.as_object_mut() else { return Err(one(invalid("a resource must be an object"))) };
-    if fields.contains_key("kind") && fields.contains_key("metadata") && !fields.contains_key("name") {
-        return Err(one("apiVersion: must be defined, because the document has the form of a Kubernetes object".to_owned()));
+    let Some(fields) = body.as_object_mut() else {
+        return Err(one(invalid("a resource must be an object")));
+    };
+    if fields.contains_key("kind")
+        && fields.contains_key("metadata")
+        && !fields.contains_key("name")
+    {
+        return Err(one("apiVersion: must be defined, because the document \
+                        has the form of a Kubernetes object"
+            .to_owned()));
     }
     let type_name = text_field(fields, "type").map_err(one)?.to_owned();
     let Some(kind) = Kind::by_name(&type_name).filter(|k| !k.descriptor().path.is_empty()) else {
@@ -164,27 +221,57 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let mut mesh = String::new();
     if kind.is_mesh_scoped() {
         let given = text_field(fields, "mesh").map_err(one)?;
-        mesh = if given.is_empty() { default_mesh } else { given }.to_owned();
+        mesh = if given.is_empty() {
+            default_mesh
+        } else {
+            given
+        }
+        .to_owned();
         fields.insert("mesh".to_owned(), Value::String(mesh.clone()));
     }
     let warnings = match decode::decode(kind, &body) {
         Ok(decoded) => {
-            let admitted = admit_blocking(Context::offline(), WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded));
+            let admitted = admit_blocking(
+                Context::offline(),
+                WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded),
+            );
             let admitted = admitted.map_err(|e| described(kind, &body, &e.into_violations()))?;
-            admitted.warnings.into_iter().map(|warning| warning.message).collect()
+            admitted
+                .warnings
+                .into_iter()
+                .map(|warning| warning.message)
+                .collect()
         }
-        Err(DecodeError::Malformed(reason)) => return Err(one(format!("{UNPARSED}{}", blame::with_field(kind, &body, &reason)))),
+        Err(DecodeError::Malformed(reason)) => {
+            return Err(one(format!(
+                "{UNPARSED}{}",
+                blame::with_field(kind, &body, &reason)
+            )));
+        }
         Err(DecodeError::Invalid(violations)) => return Err(described(kind, &body, &violations)),
     };
-    Ok(Ready { kind, mesh, name, body, warnings, is_object: false })
+    Ok(Ready {
+        kind,
+        mesh,
+        name,
+        body,
+        warnings,
+        is_object: false,
+    })
 }
 
-/// Every resource of the sources, checked. What is wrong is printed with its place, numbered as kumactl does.
-/// Objects of Kubernetes are read for the control plane of `root`, which is asked only if there are any.
+/// Every resource of the sources, checked. What is wrong is printed with its place, numbered as
+/// kumactl does. Objects of Kubernetes are read for the control plane of `root`, which is asked
+/// only if there are any.
 ///
 /// # Errors
 /// A source cannot be read, or anything is wrong.
-pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Result<Vec<Ready>> {
+pub async fn gather(
+    root: Option<&Root>,
+    files: &[String],
+    vars: &[Pairs],
+    mesh: &str,
+) -> anyhow::Result<Vec<Ready>> {
     if let Err(unread) = sources::check_complete(files) {
         warn(&unread.to_string());
     }
@@ -193,10 +280,18 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
         all.extend(sources::read(source).await?);
     }
     if all.is_empty() {
-        let names = Vec::from_iter(files.iter().map(|file| if file == "-" { "standard input" } else { file.as_str() }));
+        let names = Vec::from_iter(files.iter().map(|file| {
+            if file == "-" {
+                "standard input"
+            } else {
+                file.as_str()
+            }
+        }));
         bail!("there are no resources in {}", names.join(", "));
     }
-    vars.iter().filter_map(|v| v.split_note("--var")).for_each(|note| warn(&note));
+    vars.iter()
+        .filter_map(|v| v.split_note("--var"))
+        .for_each(|note| warn(&note));
     let vars = match vars {
         [] => Value::Null,
         given => variables(Pairs::all(given)),
@@ -207,7 +302,11 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
         let first = written.document.first_line();
         let mut complain = |number: usize, line: usize, item: &str, text: &str| {
             failed = true;
-            output::note(format_args!("resource[{number}]: {} ({}, line {line}{item})\n", output::shown(text), output::shown(&written.source)));
+            output::note(format_args!(
+                "resource[{number}]: {} ({}, line {line}{item})\n",
+                output::shown(text),
+                output::shown(&written.source)
+            ));
         };
         match resources(&written.document, &vars, &mut aliases) {
             Err(e) => {
@@ -221,13 +320,28 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
                 let lines = LazyCell::new(|| document.lines());
                 let many = bodies.len() > 1;
                 for (i, body) in bodies.into_iter().enumerate() {
-                    let item = if many { format!(", item {}", i + 1) } else { String::new() };
-                    let prepared = match destination.as_ref().filter(|_| is_object(&body)).map(|destination| destination.convert(&body)) {
+                    let item = if many {
+                        format!(", item {}", i + 1)
+                    } else {
+                        String::new()
+                    };
+                    let prepared = match destination
+                        .as_ref()
+                        .filter(|_| is_object(&body))
+                        .map(|destination| destination.convert(&body))
+                    {
                         None => prepare(body, mesh),
-                        Some(Ok(Converted::Resource(body, warning))) => prepare(body, mesh).map(|resource| {
-                            warning.iter().for_each(|text| warn(&format!("{} {:?}: {text}", resource.kind, resource.name)));
-                            Ready { is_object: true, ..resource }
-                        }),
+                        Some(Ok(Converted::Resource(body, warning))) => {
+                            prepare(body, mesh).map(|resource| {
+                                warning.iter().for_each(|text| {
+                                    warn(&format!("{} {:?}: {text}", resource.kind, resource.name))
+                                });
+                                Ready {
+                                    is_object: true,
+                                    ..resource
+                                }
+                            })
+                        }
                         Some(Ok(Converted::Skipped(name))) => {
                             skipped.push(name);
                             number += 1;
@@ -238,8 +352,14 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
                     match prepared {
                         Ok(resource) => ready.push(resource),
                         Err(texts) => {
-                            let line = |text: &str| lines.get(i).map_or(first, |l| l.of(text.strip_prefix(UNPARSED).unwrap_or(text)));
-                            texts.iter().for_each(|text| complain(number, line(text), &item, text));
+                            let line = |text: &str| {
+                                lines.get(i).map_or(first, |l| {
+                                    l.of(text.strip_prefix(UNPARSED).unwrap_or(text))
+                                })
+                            };
+                            texts
+                                .iter()
+                                .for_each(|text| complain(number, line(text), &item, text));
                         }
                     }
                     number += 1;
@@ -248,7 +368,10 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
         }
     }
     if !skipped.is_empty() {
-        output::note(format_args!("{}\n", output::shown(&objects::skipped_note(&skipped))));
+        output::note(format_args!(
+            "{}\n",
+            output::shown(&objects::skipped_note(&skipped))
+        ));
     }
     if failed {
         bail!("failed to validate some resources");
@@ -262,27 +385,61 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
 /// `ikadactl apply`.
 ///
 /// # Errors
-/// Nothing is sent when any document is wrong, as far as this program can tell; the first refusal of the control plane ends the rest.
+/// Nothing is sent when any document is wrong, as far as this program can tell; the first refusal
+/// of the control plane ends the rest.
 pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
-    let is_atomic = args.atomic || args.prune.is_some() || args.write.wait || args.watch.is_some() || args.write.message.is_some();
-    let ready = gather(Some(root).filter(|_| is_atomic || !args.dry_run), &args.file, &args.vars, &args.mesh).await?;
+    let is_atomic = args.atomic
+        || args.prune.is_some()
+        || args.write.wait
+        || args.watch.is_some()
+        || args.write.message.is_some();
+    let ready = gather(
+        Some(root).filter(|_| is_atomic || !args.dry_run),
+        &args.file,
+        &args.vars,
+        &args.mesh,
+    )
+    .await?;
     if is_atomic {
         let prune = pruning(args.prune.as_ref(), args.take_over, &args.file)?;
-        let request = batch_request(ready.into_iter().map(|resource| resource.body).collect(), prune)?;
-        let request = BatchRequest { dry_run: args.dry_run, message: args.write.message.clone().unwrap_or_default(), ..request };
+        let request = batch_request(
+            ready.into_iter().map(|resource| resource.body).collect(),
+            prune,
+        )?;
+        let request = BatchRequest {
+            dry_run: args.dry_run,
+            message: args.write.message.clone().unwrap_or_default(),
+            ..request
+        };
         return match args.watch {
             Some(duration) => watch::run(&Client::new(root)?, request, duration, args).await,
-            None => batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await.map(|()| ExitCode::SUCCESS),
+            None => batch::write(
+                &Client::new(root)?,
+                "/_batch",
+                &request,
+                args.dry_run,
+                &args.write,
+            )
+            .await
+            .map(|()| ExitCode::SUCCESS),
         };
     }
-    one_by_one(root, args, ready).await.map(|()| ExitCode::SUCCESS)
+    one_by_one(root, args, ready)
+        .await
+        .map(|()| ExitCode::SUCCESS)
 }
 
 async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Result<()> {
     if args.dry_run {
         // Otherwise the control plane says so.
-        ready.iter().flat_map(|r| &r.warnings).for_each(|text| warn(text));
-        let parts = ready.iter().map(|d| output::resource_yaml(&d.body)).collect::<anyhow::Result<Vec<_>>>()?;
+        ready
+            .iter()
+            .flat_map(|r| &r.warnings)
+            .for_each(|text| warn(text));
+        let parts = ready
+            .iter()
+            .map(|d| output::resource_yaml(&d.body))
+            .collect::<anyhow::Result<Vec<_>>>()?;
         return output::write(parts.join("---\n").as_bytes());
     }
     let client = Client::new(root)?;
@@ -291,7 +448,9 @@ async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Res
         match send(&client, resource).await {
             Ok(warnings) => deferred.push(warnings),
             Err(e) => {
-                ready.iter().zip(&deferred).for_each(|(r, warnings)| warn_of_parts(r.kind, &r.name, warnings.iter().map(String::as_str)));
+                ready.iter().zip(&deferred).for_each(|(r, warnings)| {
+                    warn_of_parts(r.kind, &r.name, warnings.iter().map(String::as_str))
+                });
                 let (before, _) = ready.split_at(deferred.len());
                 if ready.len() > 1 {
                     warn(&progress(before, ready.len()));
@@ -301,7 +460,13 @@ async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Res
         }
     }
     // Only now: what a resource refers to may come after it.
-    for (Ready { kind, mesh, name, .. }, warnings) in ready.iter().zip(&deferred) {
+    for (
+        Ready {
+            kind, mesh, name, ..
+        },
+        warnings,
+    ) in ready.iter().zip(&deferred)
+    {
         warn_if_idle(&client, *kind, name, &item(*kind, mesh, name), warnings).await;
     }
     Ok(())
@@ -311,50 +476,110 @@ async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Res
 ///
 /// # Errors
 /// The files were not read completely, so a resource that is missing from them may still be wanted.
-pub fn pruning(labels: Option<&Pairs>, take_over: bool, files: &[String]) -> anyhow::Result<Option<Prune>> {
-    let Some(labels) = labels else { return Ok(None) };
-    sources::check_complete(files).map_err(|unread| anyhow!("nothing was written, because --prune would delete what it has not read: {unread}"))?;
-    Ok(Some(Prune { labels: labels.0.iter().cloned().collect(), mesh: None, take_over }))
+pub fn pruning(
+    labels: Option<&Pairs>,
+    take_over: bool,
+    files: &[String],
+) -> anyhow::Result<Option<Prune>> {
+    let Some(labels) = labels else {
+        return Ok(None);
+    };
+    sources::check_complete(files).map_err(|unread| {
+        anyhow!("nothing was written, because --prune would delete what it has not read: {unread}")
+    })?;
+    Ok(Some(Prune {
+        labels: labels.0.iter().cloned().collect(),
+        mesh: None,
+        take_over,
+    }))
 }
 
-/// The resources as one atomic write. With `--prune`, each gets the labels by which a later run finds it.
-pub fn batch_request(mut resources: Vec<Value>, prune: Option<Prune>) -> anyhow::Result<BatchRequest> {
+/// The resources as one atomic write. With `--prune`, each gets the labels by which a later run
+/// finds it.
+pub fn batch_request(
+    mut resources: Vec<Value>,
+    prune: Option<Prune>,
+) -> anyhow::Result<BatchRequest> {
     for (label, value) in prune.iter().flat_map(|prune| &prune.labels) {
         for resource in &mut resources {
-            if let Some(other) = resource["labels"][label].as_str().filter(|other| *other != value.as_str()) {
-                bail!("nothing was written: {} {} has the label {label}={other}, but --prune says {value}", resource["type"], resource["name"]);
+            if let Some(other) = resource["labels"][label]
+                .as_str()
+                .filter(|other| *other != value.as_str())
+            {
+                bail!(
+                    "nothing was written: {} {} has the label {label}={other}, but --prune says \
+                     {value}",
+                    resource["type"],
+                    resource["name"]
+                );
             }
             resource["labels"][label] = value.as_str().into();
         }
     }
-    Ok(BatchRequest { resources, prune, ..BatchRequest::default() })
+    Ok(BatchRequest {
+        resources,
+        prune,
+        ..BatchRequest::default()
+    })
 }
 
 /// Writes one resource. Returns the warnings that a later write may resolve, and prints the others.
 async fn send(client: &Client, resource: &Ready) -> anyhow::Result<Vec<String>> {
-    let Ready { kind, mesh, name, body, .. } = resource;
-    let what = format!("resource type={:?} mesh={mesh:?} name={name:?}", kind.name());
-    let answer = client.call(Method::PUT, &item(*kind, mesh, name), Some(body)).await?;
+    let Ready {
+        kind,
+        mesh,
+        name,
+        body,
+        ..
+    } = resource;
+    let what = format!(
+        "resource type={:?} mesh={mesh:?} name={name:?}",
+        kind.name()
+    );
+    let answer = client
+        .call(Method::PUT, &item(*kind, mesh, name), Some(body))
+        .await?;
     let created = answer.status == StatusCode::CREATED;
-    let answer = answer.ok().map_err(|e| anyhow!("{what}: failed server side: {e:#}"))?;
-    let warnings = answer.json().ok().and_then(|v| v["warnings"].as_array().cloned()).unwrap_or_default();
+    let answer = answer
+        .ok()
+        .map_err(|e| anyhow!("{what}: failed server side: {e:#}"))?;
+    let warnings = answer
+        .json()
+        .ok()
+        .and_then(|v| v["warnings"].as_array().cloned())
+        .unwrap_or_default();
     let (lasting, deferred) = split_warnings(&answer);
     for warning in warnings.iter().filter_map(Value::as_str).chain(lasting) {
         warn(warning);
     }
-    output::line(&format!("{what} {}", if created { "Created" } else { "Updated" }))?;
+    output::line(&format!(
+        "{what} {}",
+        if created { "Created" } else { "Updated" }
+    ))?;
     Ok(deferred)
 }
 
 /// What has become of resources when one fails.
 fn progress(applied: &[Ready], all: usize) -> String {
     const NAMED: usize = 20;
-    let mut names: Vec<String> = applied.iter().take(NAMED).map(|r| Key::new(r.kind, &r.mesh, &r.name).to_string()).collect();
+    let mut names: Vec<String> = applied
+        .iter()
+        .take(NAMED)
+        .map(|r| Key::new(r.kind, &r.mesh, &r.name).to_string())
+        .collect();
     if applied.len() > NAMED {
         names.push(format!("{} more", applied.len() - NAMED));
     }
-    let names = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
-    format!("{} of {all} resources have been applied{names}. The next one failed, and what comes after it was not sent", applied.len())
+    let names = if names.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", names.join(", "))
+    };
+    format!(
+        "{} of {all} resources have been applied{names}. The next one failed, and what comes \
+         after it was not sent",
+        applied.len()
+    )
 }
 
 #[cfg(test)]
@@ -363,7 +588,15 @@ mod tests {
     use serde_json::json;
 
     fn read(text: &str, vars: &Value) -> Result<Vec<Value>, Unreadable> {
-        resources(&Document { line: 10, text: text.to_owned() }, vars, &mut AliasBudget::default()).map(|(_, all)| all)
+        resources(
+            &Document {
+                line: 10,
+                text: text.to_owned(),
+            },
+            vars,
+            &mut AliasBudget::default(),
+        )
+        .map(|(_, all)| all)
     }
 
     fn ready(text: &str, mesh: &str) -> Result<Ready, Vec<String>> {
@@ -379,35 +612,80 @@ mod tests {
     #[test]
     fn resources_are_checked_before_they_are_sent() {
         let mesh = ready("type: Mesh\nname: a\n", "default").ok().unwrap();
-        assert_eq!((mesh.kind, mesh.mesh.as_str(), mesh.name.as_str()), (Kind::Mesh, "", "a"));
+        assert_eq!(
+            (mesh.kind, mesh.mesh.as_str(), mesh.name.as_str()),
+            (Kind::Mesh, "", "a")
+        );
         assert!(mesh.body.get("mesh").is_none());
-        let secret = ready("type: Secret\nname: a\ndata: dGVzdAo=\n", "demo").ok().unwrap();
+        let secret = ready("type: Secret\nname: a\ndata: dGVzdAo=\n", "demo")
+            .ok()
+            .unwrap();
         assert_eq!(secret.body["mesh"], "demo");
-        assert_eq!(errors("type: Foo\nname: bam\n"), ["failed to parse resource: invalid resource type \"Foo\""]);
-        assert!(errors("\"gewfew\n")[0].starts_with("failed to parse resource: invalid meta type: \"error converting YAML to JSON: yaml: line 1"));
+        assert_eq!(
+            errors("type: Foo\nname: bam\n"),
+            ["failed to parse resource: invalid resource type \"Foo\""]
+        );
+        assert!(errors("\"gewfew\n")[0].starts_with(
+            "failed to parse resource: invalid meta type: \"error converting YAML to JSON: yaml: \
+             line 1"
+        ));
         assert_eq!(errors("type: Mesh\n"), ["name: cannot be empty"]);
-        let timeout = "type: MeshTimeout\nname: a\nspec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: soon}}]}\n";
+        let timeout = "type: MeshTimeout\nname: a\nspec: {to: [{targetRef: {kind: Mesh}, default: \
+                       {idleTimeout: soon}}]}\n";
         assert!(!errors(timeout).is_empty());
-        assert!(errors(&timeout.replace("soon", "1h")).is_empty(), "{:?}", errors(&timeout.replace("soon", "1h")));
-        assert!(errors(&timeout.replace("soon", "1h").replace("name: a", "name: A b"))[0].starts_with("name: "));
-        let nothing = "type: MeshTimeout\nname: a\nspec: {to: [{targetRef: {kind: Mesh}, default: {}}]}\n";
-        assert!(errors(nothing)[0].starts_with("spec.to[0].default: "), "{:?}", errors(nothing));
+        assert!(
+            errors(&timeout.replace("soon", "1h")).is_empty(),
+            "{:?}",
+            errors(&timeout.replace("soon", "1h"))
+        );
+        assert!(
+            errors(
+                &timeout
+                    .replace("soon", "1h")
+                    .replace("name: a", "name: A b")
+            )[0]
+            .starts_with("name: ")
+        );
+        let nothing =
+            "type: MeshTimeout\nname: a\nspec: {to: [{targetRef: {kind: Mesh}, default: {}}]}\n";
+        assert!(
+            errors(nothing)[0].starts_with("spec.to[0].default: "),
+            "{:?}",
+            errors(nothing)
+        );
     }
 
     #[test]
     fn mistakes_that_would_go_unseen_are_told() {
-        assert_eq!(errors("type: mesh\nname: a\n"), ["failed to parse resource: invalid resource type \"mesh\"; did you mean Mesh?"]);
-        // Without quotes these are a boolean and a number, and the default mesh would take their place.
-        assert_eq!(errors("type: Secret\nname: a\nmesh: no\n"), ["mesh: must be a string, not false: put it in quotes"]);
-        assert_eq!(errors("type: Mesh\nname: 12\n"), ["name: must be a string, not 12: put it in quotes"]);
-        let extra = ready("type: Mesh\nname: a\nremarks: checked\n", "default").ok().unwrap();
+        assert_eq!(
+            errors("type: mesh\nname: a\n"),
+            ["failed to parse resource: invalid resource type \"mesh\"; did you mean Mesh?"]
+        );
+        // Without quotes these are a boolean and a number, and the default mesh would take their
+        // place.
+        assert_eq!(
+            errors("type: Secret\nname: a\nmesh: no\n"),
+            ["mesh: must be a string, not false: put it in quotes"]
+        );
+        assert_eq!(
+            errors("type: Mesh\nname: 12\n"),
+            ["name: must be a string, not 12: put it in quotes"]
+        );
+        let extra = ready("type: Mesh\nname: a\nremarks: checked\n", "default")
+            .ok()
+            .unwrap();
         assert_eq!(extra.warnings, ["remarks: unknown field, it has no effect"]);
     }
 
     #[test]
     fn variables_are_rendered() {
         let vars = variables([("dp.name", "web-1")]);
-        assert_eq!(read("type: Mesh\nname: {{ dp.name }}\n", &vars).ok().unwrap()[0]["name"], "web-1");
+        assert_eq!(
+            read("type: Mesh\nname: {{ dp.name }}\n", &vars)
+                .ok()
+                .unwrap()[0]["name"],
+            "web-1"
+        );
     }
 
     #[test]
@@ -422,14 +700,32 @@ mod tests {
     fn an_undefined_variable_is_an_error_only_where_it_decides_access() {
         let read = |text: &str, vars: &Value| {
             let document = ikada_model::yaml::documents(text).remove(0);
-            resources(&document, vars, &mut AliasBudget::default()).err().map(|e| e.text)
+            resources(&document, vars, &mut AliasBudget::default())
+                .err()
+                .map(|e| e.text)
         };
         let (none, some) = (Value::Null, variables([("team", "shop")]));
         for vars in [&none, &some] {
-            assert!(read("{type: MeshTrafficPermission, name: '{{ teem }}'}", vars).unwrap().contains("\"teem\" has no value"));
+            assert!(
+                read("{type: MeshTrafficPermission, name: '{{ teem }}'}", vars)
+                    .unwrap()
+                    .contains("\"teem\" has no value")
+            );
             assert_eq!(read("{type: MeshTimeout, name: 't{{ teem }}'}", vars), None);
         }
-        assert_eq!(read("{type: AccessRole, name: '{{ team }}{{#suffix}}-x{{/suffix}}'}", &some), None);
-        assert_eq!(read("{type: MeshIdentity, name: i, spec: {path: '{{ .Workload }}'}}", &none), None);
+        assert_eq!(
+            read(
+                "{type: AccessRole, name: '{{ team }}{{#suffix}}-x{{/suffix}}'}",
+                &some
+            ),
+            None
+        );
+        assert_eq!(
+            read(
+                "{type: MeshIdentity, name: i, spec: {path: '{{ .Workload }}'}}",
+                &none
+            ),
+            None
+        );
     }
 }

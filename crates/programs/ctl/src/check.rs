@@ -19,15 +19,19 @@ const MAX_CLOCK_OFFSET: i64 = 60;
 
 /// `check`.
 #[derive(Debug, Args)]
-#[command(after_help = "Any node checks the whole cluster, also without a quorum. Each finding comes with its fix.
+#[command(
+    after_help = "Any node checks the whole cluster, also without a quorum. Each finding comes \
+                  with its fix.
 The exit code is that of a Nagios plugin: 0 ok, 1 warning, 2 critical, 3 the checks could not run.
 
 Examples:
   ikadactl check
   ikadactl check --ignore backups,policies
-  ikadactl check -o json | jq '.checks[].findings[]'")]
+  ikadactl check -o json | jq '.checks[].findings[]'"
+)]
 pub struct Check {
-    /// Leave out these checks: quorum, disks, clocks, versions, settings, certificates, tokens, ports, backups, zones, proxies, policies, kubernetes
+    /// Leave out these checks: quorum, disks, clocks, versions, settings, certificates, tokens,
+    /// ports, backups, zones, proxies, policies, kubernetes
     #[arg(long, value_name = "CHECK[,CHECK]", value_delimiter = ',', value_parser = topic)]
     ignore: Vec<Topic>,
     #[command(flatten)]
@@ -44,54 +48,93 @@ fn optional_topics() -> impl Iterator<Item = Topic> {
 struct UnknownTopic;
 
 fn topic(name: &str) -> Result<Topic, UnknownTopic> {
-    optional_topics().find(|topic| topic.to_string() == name).ok_or(UnknownTopic)
+    optional_topics()
+        .find(|topic| topic.to_string() == name)
+        .ok_or(UnknownTopic)
 }
 
 fn unavailable(subject: &str, message: String, fix: &str) -> CheckReport {
     let mut report = CheckReport::new(ikada_model::now().to_string(), false);
-    report.add(Topic::Api, &[Cause::ApiUnreachable.finding(Severity::Critical, subject, message, fix)]);
+    report.add(
+        Topic::Api,
+        &[Cause::ApiUnreachable.finding(Severity::Critical, subject, message, fix)],
+    );
     report
 }
 
-/// The control plane's report with what only the client can see, or a report that says why there is none.
+/// The control plane's report with what only the client can see, or a report that says why there is
+/// none.
 pub async fn report(root: &Root) -> Result<CheckReport, CheckReport> {
-    let misconfigured = |e: anyhow::Error| unavailable("ikadactl", format!("{e:#}"), "Correct the flags, or see `ikadactl config view`.");
+    let misconfigured = |e: anyhow::Error| {
+        unavailable(
+            "ikadactl",
+            format!("{e:#}"),
+            "Correct the flags, or see `ikadactl config view`.",
+        )
+    };
     let client = Client::new(root).map_err(misconfigured)?;
     let asked = ikada_model::now();
     let answer = client.get("/_check").await.map_err(|e| {
-        let fix = "Check another node with --address. On this node's machine, read `journalctl -u ikada-cp`, and `curl localhost:5680/ready`, \
-                   which says what a starting node waits for. Proxies keep their configuration meanwhile.";
+        let fix = "Check another node with --address. On this node's machine, read `journalctl -u \
+                   ikada-cp`, and `curl localhost:5680/ready`, which says what a starting node \
+                   waits for. Proxies keep their configuration meanwhile.";
         unavailable(client.address(), format!("{e:#}"), fix)
     })?;
     let fix = match answer.status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "Pass an administrator's token with --token-file, or run the command on a node.",
-        StatusCode::NOT_FOUND => "Check the address. Kuma and earlier versions of Ikada have no checks; for those, run `ikadactl cluster status`.",
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            "Pass an administrator's token with --token-file, or run the command on a node."
+        }
+        StatusCode::NOT_FOUND => {
+            "Check the address. Kuma and earlier versions of Ikada have no checks; for those, run \
+             `ikadactl cluster status`."
+        }
         _ => "Read the node's log, or check another node with --address.",
     };
-    let read = answer.ok().and_then(|answer| Ok(serde_json::from_str::<CheckReport>(&answer.body)?));
-    let mut report = read.map_err(|e| unavailable(client.address(), format!("it did not run the checks: {e:#}"), fix))?;
+    let read = answer
+        .ok()
+        .and_then(|answer| Ok(serde_json::from_str::<CheckReport>(&answer.body)?));
+    let mut report = read.map_err(|e| {
+        unavailable(
+            client.address(),
+            format!("it did not run the checks: {e:#}"),
+            fix,
+        )
+    })?;
     let answered = ikada_model::now().seconds();
     if let Ok(time) = Timestamp::parse(&report.time).map(Timestamp::seconds) {
         let offset = (time - time.clamp(asked.seconds(), answered.max(asked.seconds()))).abs();
         let message = format!("its clock differs from the node's by {offset} s");
-        let finding = Cause::ClockOffset.finding(Severity::Warning, "this machine", message, "Synchronise both clocks with NTP.");
-        report.add(Topic::Clocks, &Vec::from_iter((offset > MAX_CLOCK_OFFSET).then_some(finding)));
+        let finding = Cause::ClockOffset.finding(
+            Severity::Warning,
+            "this machine",
+            message,
+            "Synchronise both clocks with NTP.",
+        );
+        report.add(
+            Topic::Clocks,
+            &Vec::from_iter((offset > MAX_CLOCK_OFFSET).then_some(finding)),
+        );
     }
     report.add(Topic::Tokens, &Vec::from_iter(own_token(root, answered)));
     Ok(report)
 }
 
 fn own_token(root: &Root, now: i64) -> Option<Finding> {
-    let (from, until) = ikada_pki::token::unverified_validity(config::target(root).ok()?.auth_conf.get("token")?)?;
+    let (from, until) =
+        ikada_pki::token::unverified_validity(config::target(root).ok()?.auth_conf.get("token")?)?;
     let left = until.saturating_sub(now);
-    let message = format!("the token of this command expires at {}", Timestamp(until.saturating_mul(1_000_000_000)));
+    let message = format!(
+        "the token of this command expires at {}",
+        Timestamp(until.saturating_mul(1_000_000_000))
+    );
     let is_ending = left < (until.saturating_sub(from) / 6).min(30 * 86_400);
     is_ending.then(|| {
         Cause::AdminTokenExpiring.finding(
             Severity::Warning,
             "this machine",
             message,
-            "Replace it: `ikadactl generate user-token --name NAME --group GROUP --valid-for 720h`.",
+            "Replace it: `ikadactl generate user-token --name NAME --group GROUP --valid-for \
+             720h`.",
         )
     })
 }
@@ -104,13 +147,22 @@ fn word(severity: Severity) -> &'static str {
     }
 }
 
-/// The report for people. The first line is the summary, because monitoring systems show only that one.
+/// The report for people. The first line is the summary, because monitoring systems show only that
+/// one.
 pub fn text(report: &CheckReport) -> String {
     let topics = |severity| {
-        let topics: Vec<String> = report.checks.iter().filter(|check| check.status == severity).map(|check| check.topic.to_string()).collect();
+        let topics: Vec<String> = report
+            .checks
+            .iter()
+            .filter(|check| check.status == severity)
+            .map(|check| check.topic.to_string())
+            .collect();
         (!topics.is_empty()).then(|| format!("{}: {}", word(severity), topics.join(", ")))
     };
-    let failed: Vec<String> = [Severity::Critical, Severity::Warning].into_iter().filter_map(topics).collect();
+    let failed: Vec<String> = [Severity::Critical, Severity::Warning]
+        .into_iter()
+        .filter_map(topics)
+        .collect();
     let mut out = match report.status {
         Severity::Ok => format!("OK: all {} checks passed\n\n", report.checks.len()),
         _ => format!("{}\n\n", failed.join("; ")),
@@ -118,8 +170,18 @@ pub fn text(report: &CheckReport) -> String {
     for check in &report.checks {
         writeln!(out, "{:<14}{}", check.topic, word(check.status)).ok();
         for (i, finding) in check.findings.iter().enumerate() {
-            writeln!(out, "  {}: {}", escape(&finding.subject), escape(&finding.message)).ok();
-            if check.findings.get(i + 1).is_none_or(|next| next.fix != finding.fix) {
+            writeln!(
+                out,
+                "  {}: {}",
+                escape(&finding.subject),
+                escape(&finding.message)
+            )
+            .ok();
+            if check
+                .findings
+                .get(i + 1)
+                .is_none_or(|next| next.fix != finding.fix)
+            {
                 writeln!(out, "    Fix: {}", escape(&finding.fix)).ok();
             }
         }
@@ -128,7 +190,10 @@ pub fn text(report: &CheckReport) -> String {
         }
     }
     if report.stale {
-        out.push_str("\nThis node has no quorum, so it checked zones, proxies and policies as it last knew them.\n");
+        out.push_str(
+            "\nThis node has no quorum, so it checked zones, proxies and policies as it last knew \
+             them.\n",
+        );
     }
     out
 }
@@ -166,7 +231,18 @@ mod tests {
     fn the_first_line_gives_each_topic_its_own_severity() {
         let mut report = unavailable("cp-1", "it does not answer".to_owned(), "Start it.");
         assert_eq!(text(&report).lines().next(), Some("CRITICAL: api"));
-        report.add(Topic::Clocks, &[Cause::ClockOffset.finding(Severity::Warning, "cp-2", "it is late".to_owned(), "Use NTP.")]);
-        assert_eq!(text(&report).lines().next(), Some("CRITICAL: api; WARNING: clocks"));
+        report.add(
+            Topic::Clocks,
+            &[Cause::ClockOffset.finding(
+                Severity::Warning,
+                "cp-2",
+                "it is late".to_owned(),
+                "Use NTP.",
+            )],
+        );
+        assert_eq!(
+            text(&report).lines().next(),
+            Some("CRITICAL: api; WARNING: clocks")
+        );
     }
 }

@@ -17,21 +17,35 @@ pub struct Cli {
 pub fn parse() -> Cli {
     let mut command = ikada_cli::environment(Cli::command(), false);
     let matches = command.try_get_matches_from_mut(std::env::args_os());
-    matches.and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command))).unwrap_or_else(|error| {
-        // The code is the same if the text cannot be written.
-        let _ = error.print();
-        // Clap's code is 2. It stays for the commands that do not use it for a result, because scripts may expect it.
-        let named = std::env::args_os().skip(1).find_map(|word| command.find_subcommand(word));
-        let is_ambiguous = named.is_none_or(|named| ["why", "diff", "check", "auth"].contains(&named.get_name()));
-        std::process::exit(if error.use_stderr() && is_ambiguous { exit::USAGE.into() } else { error.exit_code() })
-    })
+    matches
+        .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command)))
+        .unwrap_or_else(|error| {
+            // The code is the same if the text cannot be written.
+            let _ = error.print();
+            // Clap's code is 2. It stays for the commands that do not use it for a result, because
+            // scripts may expect it.
+            let named = std::env::args_os()
+                .skip(1)
+                .find_map(|word| command.find_subcommand(word));
+            let is_ambiguous = named
+                .is_none_or(|named| ["why", "diff", "check", "auth"].contains(&named.get_name()));
+            std::process::exit(if error.use_stderr() && is_ambiguous {
+                exit::USAGE.into()
+            } else {
+                error.exit_code()
+            })
+        })
 }
 
 const ROOT_EXAMPLES: &str = "Examples:
   ikadactl get meshes
-  ikadactl apply -f policies/ --address http://cp.example.org:5681
-  ikadactl generate dataplane-token --name web-1 --valid-for 24h > /tmp/web-1.token
-  ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token";
+  ikadactl apply -f policies/ --address \
+                             http://cp.example.org:5681
+  ikadactl generate dataplane-token --name web-1 \
+                             --valid-for 24h > /tmp/web-1.token
+  ikadactl config control-planes add \
+                             --name prod --address https://cp.example.org:5682 --ca-cert-file \
+                             ca.pem --token-file admin.token";
 
 /// Commands.
 #[derive(Debug, Subcommand)]
@@ -97,7 +111,9 @@ pub enum Command {
     /// Show the version of this program and of the control plane
     Version(crate::version::Version),
     /// Print a completion script
-    #[command(after_help = "Examples:\n  ikadactl completion bash > /etc/bash_completion.d/ikadactl\n  ikadactl completion zsh > ~/.zfunc/_ikadactl")]
+    #[command(after_help = "Examples:\n  ikadactl completion bash > \
+                            /etc/bash_completion.d/ikadactl\n  ikadactl completion zsh > \
+                            ~/.zfunc/_ikadactl")]
     Completion {
         /// Shell
         shell: Shell,
@@ -155,6 +171,17 @@ mod tests {
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
         }
-        assert!(Cli::try_parse_from(["ikadactl", "generate", "zone-token", "--zone", "a", "--valid-for", "-1h"]).is_err());
+        assert!(
+            Cli::try_parse_from([
+                "ikadactl",
+                "generate",
+                "zone-token",
+                "--zone",
+                "a",
+                "--valid-for",
+                "-1h"
+            ])
+            .is_err()
+        );
     }
 }

@@ -34,9 +34,11 @@ pub enum ConfigWhat {
 pub enum ControlPlanes {
     /// List the configured control planes
     List,
-    /// Add a control plane and switch to it. The entry stores --address, --ca-cert-file or --skip-verify, and --token or --token-file
+    /// Add a control plane and switch to it. The entry stores --address, --ca-cert-file or
+    /// --skip-verify, and --token or --token-file
     #[command(after_help = "Example:
-  ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token")]
+  ikadactl config control-planes add --name prod --address https://cp.example.org:5682 \
+                            --ca-cert-file ca.pem --token-file admin.token")]
     Add {
         /// Name
         #[arg(long)]
@@ -79,22 +81,43 @@ pub async fn run(root: &Root, args: &Config) -> anyhow::Result<()> {
     let path = config::path(root)?;
     let mut config = config::in_use(root)?;
     let what = match &args.what {
-        ConfigWhat::View => return output::write(output::yaml(&serde_json::to_value(&config)?)?.as_bytes()),
+        ConfigWhat::View => {
+            return output::write(output::yaml(&serde_json::to_value(&config)?)?.as_bytes());
+        }
         ConfigWhat::ControlPlanes { what } => what,
     };
     match what {
         ControlPlanes::List => return list(&config),
-        ControlPlanes::Add { name, overwrite, skip_check, headers, auth_type, auth_conf } => {
+        ControlPlanes::Add {
+            name,
+            overwrite,
+            skip_check,
+            headers,
+            auth_type,
+            auth_conf,
+        } => {
             if config.control_plane(name).is_some() && !overwrite {
-                bail!("control plane with name {name:?} already exists. Use --overwrite to replace an existing one");
+                bail!(
+                    "control plane with name {name:?} already exists. Use --overwrite to replace \
+                     an existing one"
+                );
             }
             if root.address.is_none() {
-                bail!("give the control plane's address with --address, e.g. --address http://localhost:5681");
+                bail!(
+                    "give the control plane's address with --address, e.g. --address http://localhost:5681"
+                );
             }
             let mut api = ApiServer {
-                headers: Pairs::all(headers).map(|(key, value)| Header { key: key.to_owned(), value: value.to_owned() }).collect(),
+                headers: Pairs::all(headers)
+                    .map(|(key, value)| Header {
+                        key: key.to_owned(),
+                        value: value.to_owned(),
+                    })
+                    .collect(),
                 auth_type: auth_type.clone().unwrap_or_default(),
-                auth_conf: Pairs::all(auth_conf).map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+                auth_conf: Pairs::all(auth_conf)
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .collect(),
                 ..ApiServer::default()
             };
             config::override_with(&mut api, root)?;
@@ -106,7 +129,11 @@ pub async fn run(root: &Root, args: &Config) -> anyhow::Result<()> {
             output::line(&format!("added Control Plane {name:?}"))?;
         }
         ControlPlanes::Switch { name } => {
-            let context = config.contexts.iter().find(|c| c.control_plane == *name).map(|c| c.name.clone());
+            let context = config
+                .contexts
+                .iter()
+                .find(|c| c.control_plane == *name)
+                .map(|c| c.name.clone());
             config.current_context = context.ok_or_else(|| unknown(name))?;
             config::save(&path, &config)?;
         }
@@ -116,18 +143,27 @@ pub async fn run(root: &Root, args: &Config) -> anyhow::Result<()> {
             }
             config.control_planes.retain(|cp| cp.name != *name);
             config.contexts.retain(|c| c.control_plane != *name);
-            if !config.contexts.iter().any(|c| c.name == config.current_context) {
+            if !config
+                .contexts
+                .iter()
+                .any(|c| c.name == config.current_context)
+            {
                 config.current_context.clear();
             }
             config::save(&path, &config)?;
             return output::line(&format!("removed Control Plane {name:?}"));
         }
     }
-    output::line(&format!("switched active Control Plane to {:?}", config.current().unwrap_or("")))
+    output::line(&format!(
+        "switched active Control Plane to {:?}",
+        config.current().unwrap_or("")
+    ))
 }
 
 fn unknown(name: &str) -> anyhow::Error {
-    anyhow!("there is no Control Plane with name {name:?}: see `ikadactl config control-planes list`")
+    anyhow!(
+        "there is no Control Plane with name {name:?}: see `ikadactl config control-planes list`"
+    )
 }
 
 fn list(config: &Configuration) -> anyhow::Result<()> {
@@ -137,7 +173,11 @@ fn list(config: &Configuration) -> anyhow::Result<()> {
         .iter()
         .map(|cp| {
             let active = if current == Some(&cp.name) { "*" } else { "" };
-            vec![active.to_owned(), cp.name.clone(), cp.coordinates.api_server.url.clone()]
+            vec![
+                active.to_owned(),
+                cp.name.clone(),
+                cp.coordinates.api_server.url.clone(),
+            ]
         })
         .collect();
     output::write(table::render(&["ACTIVE", "NAME", "ADDRESS"], &rows).as_bytes())
@@ -146,9 +186,18 @@ fn list(config: &Configuration) -> anyhow::Result<()> {
 /// Whether a control plane answers at this address.
 async fn check(client: &Client) -> anyhow::Result<()> {
     let hint = "check the address, or use --skip-check";
-    let index = client.get("/").await.map_err(|e| anyhow!("{e:#}: {hint}"))?.ok()?.json()?;
+    let index = client
+        .get("/")
+        .await
+        .map_err(|e| anyhow!("{e:#}: {hint}"))?
+        .ok()?
+        .json()?;
     match index["product"].as_str() {
         Some("Kuma" | "Ikada" | "Kong Mesh") => Ok(()),
-        other => bail!("{} does not answer as a control plane of Ikada or Kuma (product {:?}): {hint}", client.address(), other.unwrap_or("")),
+        other => bail!(
+            "{} does not answer as a control plane of Ikada or Kuma (product {:?}): {hint}",
+            client.address(),
+            other.unwrap_or("")
+        ),
     }
 }

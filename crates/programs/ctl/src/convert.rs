@@ -1,4 +1,5 @@
-//! `convert`: rewrites the legacy policies of a mesh as targetRef policies, and shows what that would change.
+//! `convert`: rewrites the legacy policies of a mesh as targetRef policies, and shows what that
+//! would change.
 
 use crate::{
     apply,
@@ -24,19 +25,24 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 /// `convert`.
 #[derive(Debug, Args)]
-#[command(after_help = "The new policies go to standard output. The report goes to standard error: what stays and why, and what each proxy
-would do differently. A kind stays if its successors would change traffic. Nothing is written without --apply.
+#[command(
+    after_help = "The new policies go to standard output. The report goes to standard error: what \
+                  stays and why, and what each proxy
+would do differently. A kind stays if its successors would change traffic. Nothing is written \
+                  without --apply.
 The new policies are in Kubernetes' form if the old ones are.
 
 Examples:
   ikadactl convert --mesh shop > policies.yaml
   ikadactl convert --mesh shop --apply --wait
-  ikadactl convert -f manifests/")]
+  ikadactl convert -f manifests/"
+)]
 pub struct Convert {
     /// The mesh whose policies are converted
     #[arg(short, long, default_value = "default")]
     mesh: String,
-    /// Convert the policies in this file, directory, http(s) URL, or - for standard input, without a control plane (repeatable)
+    /// Convert the policies in this file, directory, http(s) URL, or - for standard input, without
+    /// a control plane (repeatable)
     #[arg(short, long, value_name = "FILE|DIR|URL|-", conflicts_with_all = ["apply", "full"])]
     file: Vec<String>,
     /// Show every change of every proxy, not only the first ones
@@ -45,7 +51,8 @@ pub struct Convert {
     /// Create the new policies and delete the converted ones, in one atomic write
     #[arg(long)]
     apply: bool,
-    /// With --apply, write even if a call would be allowed or denied differently, or if that is not known
+    /// With --apply, write even if a call would be allowed or denied differently, or if that is not
+    /// known
     #[arg(long, requires = "apply")]
     accept_permission_changes: bool,
     /// Also convert the kinds whose successors change routes, timeouts, retries or limits
@@ -54,7 +61,8 @@ pub struct Convert {
     /// Also write the report to this file, as JSON
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Only print the new policies and what stays, without comparing traffic. This also works with a Kuma control plane
+    /// Only print the new policies and what stays, without comparing traffic. This also works with
+    /// a Kuma control plane
     #[arg(long, conflicts_with_all = ["apply", "full"])]
     dry_run: bool,
     #[command(flatten)]
@@ -62,8 +70,15 @@ pub struct Convert {
 }
 
 async fn read(client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Resource>> {
-    let items = inventory::list(client, kind, mesh).await?.unwrap_or_default();
-    items.iter().map(|item| rest::from_value_verbatim(item).map_err(|why| anyhow!("cannot read a {kind}: {why}"))).collect()
+    let items = inventory::list(client, kind, mesh)
+        .await?
+        .unwrap_or_default();
+    items
+        .iter()
+        .map(|item| {
+            rest::from_value_verbatim(item).map_err(|why| anyhow!("cannot read a {kind}: {why}"))
+        })
+        .collect()
 }
 
 fn report(text: &str) {
@@ -81,75 +96,146 @@ struct Conversion {
 
 impl Conversion {
     fn document(&self, policy: &Value) -> Result<String> {
-        let Some((zone, kind)) = self.kubernetes.as_ref().zip(policy["type"].as_str().and_then(Kind::by_name)) else {
+        let Some((zone, kind)) = self
+            .kubernetes
+            .as_ref()
+            .zip(policy["type"].as_str().and_then(Kind::by_name))
+        else {
             return output::resource_yaml(policy);
         };
         output::yaml(&from_rest(kind, policy.clone(), &zone.system_namespace))
     }
 }
 
-/// Converts the policies of the mesh that are in the files. Their Mesh is taken to be empty unless it is there too.
+/// Converts the policies of the mesh that are in the files. Their Mesh is taken to be empty unless
+/// it is there too.
 async fn of_files(args: &Convert) -> Result<Conversion> {
     let (mut all, mut has_objects, mut others) = (Vec::new(), false, BTreeSet::new());
     for ready in apply::gather(None, &args.file, &[], &args.mesh).await? {
         let decoded = decode::decode(ready.kind, &ready.body)?;
-        let resource = Resource::new(Key::new(ready.kind, &ready.mesh, &ready.name), decoded.spec).with_labels(decoded.labels);
-        let mesh = if ready.kind == Kind::Mesh { ready.name } else { ready.mesh };
+        let resource = Resource::new(Key::new(ready.kind, &ready.mesh, &ready.name), decoded.spec)
+            .with_labels(decoded.labels);
+        let mesh = if ready.kind == Kind::Mesh {
+            ready.name
+        } else {
+            ready.mesh
+        };
         if mesh == args.mesh {
             has_objects |= ready.is_object;
             all.push(resource);
         } else if !mesh.is_empty() && others.insert(mesh.clone()) {
-            output::warn(&format!("the files also have resources of the mesh {mesh:?}: convert them with --mesh"));
+            output::warn(&format!(
+                "the files also have resources of the mesh {mesh:?}: convert them with --mesh"
+            ));
         }
     }
     all.sort_by(|a, b| a.key.cmp(&b.key));
     let empty = Mesh::default();
-    let mesh = all.iter().find_map(Resource::view::<Mesh>).unwrap_or(&empty);
+    let mesh = all
+        .iter()
+        .find_map(Resource::view::<Mesh>)
+        .unwrap_or(&empty);
     let kubernetes = has_objects.then(Zone::default);
-    Ok(Conversion { plan: Plan::of(mesh, &all), impact: None, kubernetes })
+    Ok(Conversion {
+        plan: Plan::of(mesh, &all),
+        impact: None,
+        kubernetes,
+    })
 }
 
 /// Converts the stored policies. Unless `--dry-run` is set, it compares the traffic.
 async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
     let meshes = read(client, Kind::Mesh, "").await?;
-    let mesh = meshes.iter().find(|mesh| mesh.name() == args.mesh).and_then(|mesh| mesh.view::<Mesh>());
+    let mesh = meshes
+        .iter()
+        .find(|mesh| mesh.name() == args.mesh)
+        .and_then(|mesh| mesh.view::<Mesh>());
     let mesh = mesh.with_context(|| {
-        format!("there is no mesh {:?}{}", args.mesh, ikada_model::spelling::suggestion(&args.mesh, meshes.iter().map(|mesh| mesh.name())))
+        format!(
+            "there is no mesh {:?}{}",
+            args.mesh,
+            ikada_model::spelling::suggestion(&args.mesh, meshes.iter().map(|mesh| mesh.name()))
+        )
     })?;
     let mut all = Vec::new();
     for kind in convert::kinds() {
         all.extend(read(client, kind, &args.mesh).await?);
     }
-    let is_of_kubernetes = |r: &Resource| r.kubernetes_uid().is_some() && r.kind().descriptor().policy.is_some_and(|policy| !policy.target_ref);
-    let kubernetes = if all.iter().any(is_of_kubernetes) { Some(Zone::of_config(&client.get("/config").await?.ok()?.json()?)) } else { None };
+    let is_of_kubernetes = |r: &Resource| {
+        r.kubernetes_uid().is_some()
+            && r.kind()
+                .descriptor()
+                .policy
+                .is_some_and(|policy| !policy.target_ref)
+    };
+    let kubernetes = if all.iter().any(is_of_kubernetes) {
+        Some(Zone::of_config(&client.get("/config").await?.ok()?.json()?))
+    } else {
+        None
+    };
     if args.dry_run {
-        return Ok(Conversion { plan: Plan::of(mesh, &all), impact: None, kubernetes });
+        return Ok(Conversion {
+            plan: Plan::of(mesh, &all),
+            impact: None,
+            kubernetes,
+        });
     }
     let impact_of = async |batch: BatchRequest| -> Result<Impact> {
-        let mut preview = preview(client, &PreviewRequest { batch: Some(batch), ..Default::default() }).await?;
+        let mut preview = preview(
+            client,
+            &PreviewRequest {
+                batch: Some(batch),
+                ..Default::default()
+            },
+        )
+        .await?;
         hide_keys_of(&mut preview.impact);
         Ok(preview.impact)
     };
-    let (plan, impact) = convert::verified(mesh, &all, args.accept_traffic_changes, impact_of).await?;
-    Ok(Conversion { plan, impact: Some(impact), kubernetes })
+    let (plan, impact) =
+        convert::verified(mesh, &all, args.accept_traffic_changes, impact_of).await?;
+    Ok(Conversion {
+        plan,
+        impact: Some(impact),
+        kubernetes,
+    })
 }
 
 /// `ikadactl convert`.
 ///
 /// # Errors
-/// A list cannot be read, the control plane rejects the change, or `--apply` would change a permission.
+/// A list cannot be read, the control plane rejects the change, or `--apply` would change a
+/// permission.
 pub async fn run(root: &Root, args: &Convert) -> Result<()> {
     ensure!(args.apply || !args.write.wait, "--wait needs --apply");
-    let conversion = if args.file.is_empty() { of_store(&Client::new(root)?, args).await? } else { of_files(args).await? };
+    let conversion = if args.file.is_empty() {
+        of_store(&Client::new(root)?, args).await?
+    } else {
+        of_files(args).await?
+    };
     if !args.apply {
-        let documents: Vec<String> = conversion.plan.created.iter().map(|policy| conversion.document(policy)).collect::<Result<_>>()?;
+        let documents: Vec<String> = conversion
+            .plan
+            .created
+            .iter()
+            .map(|policy| conversion.document(policy))
+            .collect::<Result<_>>()?;
         output::write(documents.join("---\n").as_bytes())?;
     }
-    let Conversion { plan, impact, kubernetes } = conversion;
+    let Conversion {
+        plan,
+        impact,
+        kubernetes,
+    } = conversion;
     if let Some(path) = &args.report {
-        std::fs::write(path, serde_json::to_string_pretty(&plan)? + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+        std::fs::write(path, serde_json::to_string_pretty(&plan)? + "\n")
+            .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    report(&if args.full { format!("{plan:#}") } else { plan.to_string() });
+    report(&if args.full {
+        format!("{plan:#}")
+    } else {
+        plan.to_string()
+    });
     let Some(impact) = impact else {
         report("Nothing was compared, so it is unknown whether the traffic stays the same.");
         return Ok(());
@@ -159,20 +245,43 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
     }
     report(&impact_text(&impact, args.full)?);
     if !args.apply {
-        let how =
-            if kubernetes.is_some() { "Apply the new policies with kubectl, then delete the old ones" } else { "Add --apply to make this change" };
+        let how = if kubernetes.is_some() {
+            "Apply the new policies with kubectl, then delete the old ones"
+        } else {
+            "Add --apply to make this change"
+        };
         report(&format!("Nothing was written. {how}."));
         return Ok(());
     }
-    ensure!(impact.proxies.iter().all(|proxy| proxy.error.is_none()), "nothing was written, because some proxies could not be configured");
     ensure!(
-        args.accept_permission_changes || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
-        "nothing was written, because permissions would change, or that is unknown. Add --accept-permission-changes to write anyway"
+        impact.proxies.iter().all(|proxy| proxy.error.is_none()),
+        "nothing was written, because some proxies could not be configured"
+    );
+    ensure!(
+        args.accept_permission_changes
+            || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
+        "nothing was written, because permissions would change, or that is unknown. Add \
+         --accept-permission-changes to write anyway"
     );
     ensure!(
         args.accept_traffic_changes || impact.incomplete.is_empty(),
-        "nothing was written, because it is unknown whether the traffic stays the same. Add --accept-traffic-changes to write anyway"
+        "nothing was written, because it is unknown whether the traffic stays the same. Add \
+         --accept-traffic-changes to write anyway"
     );
-    let message = args.write.message.clone().unwrap_or_else(|| "Convert legacy policies".to_owned());
-    batch::write(&Client::new(root)?, "/_batch", &BatchRequest { message, ..plan.batch() }, false, &args.write).await
+    let message = args
+        .write
+        .message
+        .clone()
+        .unwrap_or_else(|| "Convert legacy policies".to_owned());
+    batch::write(
+        &Client::new(root)?,
+        "/_batch",
+        &BatchRequest {
+            message,
+            ..plan.batch()
+        },
+        false,
+        &args.write,
+    )
+    .await
 }

@@ -30,11 +30,17 @@ Examples:
 #[command(after_help = format!("{EXAMPLES}\n\n{}", types()))]
 pub struct Delete {
     /// Type, singular or plural (mesh, dataplanes, meshtimeouts, ...), or TYPE/NAME
-    #[arg(value_name = "TYPE", required_unless_present = "file", conflicts_with = "file")]
+    #[arg(
+        value_name = "TYPE",
+        required_unless_present = "file",
+        conflicts_with = "file"
+    )]
     pub kind: Option<String>,
-    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a
+    /// zone
     pub name: Option<String>,
-    /// Delete the resources of a file, a directory, an http(s) URL, or - for standard input (repeatable)
+    /// Delete the resources of a file, a directory, an http(s) URL, or - for standard input
+    /// (repeatable)
     #[arg(short, long, value_name = "FILE|DIR|URL|-")]
     pub file: Vec<String>,
     /// Template variables of the files (repeatable)
@@ -54,25 +60,41 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// `meshes` are deleted by the same command, so they may be gone too. Any other missing mesh may be misspelt.
+    /// `meshes` are deleted by the same command, so they may be gone too. Any other missing mesh
+    /// may be misspelt.
     async fn missing(&self, client: &Client, key: &Key, meshes: &[String]) -> Result<()> {
         if self.ignore_not_found {
-            let needs_mesh = key.kind.is_mesh_scoped() && !meshes.iter().any(|mesh| **mesh == *key.mesh);
-            return if needs_mesh { require_mesh(client, &key.mesh).await } else { Ok(()) };
+            let needs_mesh =
+                key.kind.is_mesh_scoped() && !meshes.iter().any(|mesh| **mesh == *key.mesh);
+            return if needs_mesh {
+                require_mesh(client, &key.mesh).await
+            } else {
+                Ok(())
+            };
         }
-        bail!("there is no {} with name {:?}{}", key.kind, &*key.name, absence(client, key.kind, &key.mesh, &key.name).await)
+        bail!(
+            "there is no {} with name {:?}{}",
+            key.kind,
+            &*key.name,
+            absence(client, key.kind, &key.mesh, &key.name).await
+        )
     }
 
     /// Deletes resources in one atomic write.
     async fn together(&self, client: &Client, all: Vec<(Key, String)>) -> Result<()> {
-        let meshes = Vec::from_iter(all.iter().filter(|(key, _)| key.kind == Kind::Mesh).map(|(key, _)| key.name.to_string()));
+        let meshes = Vec::from_iter(
+            all.iter()
+                .filter(|(key, _)| key.kind == Kind::Mesh)
+                .map(|(key, _)| key.name.to_string()),
+        );
         let mut delete = Vec::new();
         for (key, path) in all {
             let answer = client.get(&path).await?;
             if answer.is_absent() {
                 self.missing(client, &key, &meshes).await?;
             } else {
-                // A synced resource is stored under another name. Whoever may not read it can still delete it by that name.
+                // A synced resource is stored under another name. Whoever may not read it can still
+                // delete it by that name.
                 let stored = answer.ok().and_then(|answer| answer.decode::<ResourceId>());
                 delete.push(stored.unwrap_or_else(|_| ResourceId::from(&key)));
             }
@@ -80,7 +102,12 @@ impl Delete {
         if delete.is_empty() {
             return output::line("Nothing had to change.");
         }
-        let request = BatchRequest { delete, dry_run: self.dry_run, message: self.write.message.clone().unwrap_or_default(), ..Default::default() };
+        let request = BatchRequest {
+            delete,
+            dry_run: self.dry_run,
+            message: self.write.message.clone().unwrap_or_default(),
+            ..Default::default()
+        };
         batch::write(client, "/_batch", &request, self.dry_run, &self.write).await
     }
 }
@@ -92,13 +119,25 @@ impl Delete {
 pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let Some(kind) = &args.kind else {
         let all = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
-        let all = all.iter().map(|r| (Key::new(r.kind, &r.mesh, &r.name), item(r.kind, &r.mesh, &r.name))).collect();
+        let all = all
+            .iter()
+            .map(|r| {
+                (
+                    Key::new(r.kind, &r.mesh, &r.name),
+                    item(r.kind, &r.mesh, &r.name),
+                )
+            })
+            .collect();
         return args.together(&Client::new(root)?, all).await;
     };
     let (kind, name) = subject(kind, args.name.as_deref())?;
-    let name = name.context("name a resource, as in `delete meshtimeout slow`, or a file with -f")?;
+    let name =
+        name.context("name a resource, as in `delete meshtimeout slow`, or a file with -f")?;
     let client = Client::new(root)?;
-    let (key, path) = (Key::new(kind, &args.mesh, name), locate(&client, kind, &args.mesh, name).await?);
+    let (key, path) = (
+        Key::new(kind, &args.mesh, name),
+        locate(&client, kind, &args.mesh, name).await?,
+    );
     if args.dry_run || args.write.wait || args.write.message.is_some() {
         return args.together(&client, vec![(key, path)]).await;
     }
@@ -107,6 +146,11 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
         return args.missing(&client, &key, &[]).await;
     }
     let said = answer.ok()?.json().unwrap_or_default();
-    said["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
+    said["warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .for_each(output::warn);
     output::line(&format!("deleted {kind} {name:?}"))
 }

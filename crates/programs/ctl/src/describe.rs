@@ -27,7 +27,8 @@ pub struct Describe {
     /// Type, or TYPE/NAME
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a
+    /// zone
     pub name: Option<String>,
     /// Mesh of the resource
     #[arg(short, long, default_value = "default")]
@@ -38,14 +39,22 @@ pub struct Describe {
 fn section(out: &mut String, title: &str, body: Result<String>) -> std::fmt::Result {
     writeln!(out, "\n{title}:")?;
     let body = body.unwrap_or_else(|e| format!("unknown: {e:#}"));
-    if body.is_empty() { writeln!(out, "  none") } else { body.lines().try_for_each(|line| writeln!(out, "  {line}")) }
+    if body.is_empty() {
+        writeln!(out, "  none")
+    } else {
+        body.lines().try_for_each(|line| writeln!(out, "  {line}"))
+    }
 }
 
 async fn proxies(client: &Client, path: &str) -> Result<String> {
     let found = page(client, path, Some(LISTED), None).await?;
     let mut lines = Vec::new();
     for item in &found.items {
-        lines.extend(serde_json::from_str::<Value>(item.get())?["name"].as_str().map(str::to_owned));
+        lines.extend(
+            serde_json::from_str::<Value>(item.get())?["name"]
+                .as_str()
+                .map(str::to_owned),
+        );
     }
     let more = found.total.saturating_sub(lines.len() as u64);
     lines.extend((more > 0).then(|| format!("and {more} more")));
@@ -54,19 +63,54 @@ async fn proxies(client: &Client, path: &str) -> Result<String> {
 
 async fn warnings(client: &Client, path: &str) -> Result<String> {
     let effect = effect(client, path).await?;
-    Ok(effect.message.map(|why| format!("It has no effect now: {why}")).into_iter().chain(effect.warnings).collect::<Vec<_>>().join("\n"))
+    Ok(effect
+        .message
+        .map(|why| format!("It has no effect now: {why}"))
+        .into_iter()
+        .chain(effect.warnings)
+        .collect::<Vec<_>>()
+        .join("\n"))
 }
 
 async fn changes(client: &Client, kind: Kind, resource: &Value) -> Result<String> {
-    let filters = ["mesh", "name"].map(|field| resource[field].as_str().map(|value| format!("&{field}={}", encode(value))).unwrap_or_default());
-    let page: HistoryPage = client.get(&format!("/_history?size={LISTED}&content=false&type={kind}{}", filters.concat())).await?.ok()?.decode()?;
-    Ok(if page.items.is_empty() { String::new() } else { crate::history::table_of(&page.items) })
+    let filters = ["mesh", "name"].map(|field| {
+        resource[field]
+            .as_str()
+            .map(|value| format!("&{field}={}", encode(value)))
+            .unwrap_or_default()
+    });
+    let page: HistoryPage = client
+        .get(&format!(
+            "/_history?size={LISTED}&content=false&type={kind}{}",
+            filters.concat()
+        ))
+        .await?
+        .ok()?
+        .decode()?;
+    Ok(if page.items.is_empty() {
+        String::new()
+    } else {
+        crate::history::table_of(&page.items)
+    })
 }
 
 async fn connection(client: &Client, path: &str) -> Result<String> {
-    let overview: ikada_api_types::overview::Overview = client.get(&format!("{path}/_overview")).await?.ok()?.decode()?;
-    let state = if overview.insight.is_online() { "A stream is open." } else { "No stream is open." };
-    Ok([state.to_owned()].into_iter().chain(overview.insight.last_error).chain(overview.insight.warnings).collect::<Vec<_>>().join("\n"))
+    let overview: ikada_api_types::overview::Overview = client
+        .get(&format!("{path}/_overview"))
+        .await?
+        .ok()?
+        .decode()?;
+    let state = if overview.insight.is_online() {
+        "A stream is open."
+    } else {
+        "No stream is open."
+    };
+    Ok([state.to_owned()]
+        .into_iter()
+        .chain(overview.insight.last_error)
+        .chain(overview.insight.warnings)
+        .collect::<Vec<_>>()
+        .join("\n"))
 }
 
 /// `ikadactl describe`.
@@ -76,30 +120,66 @@ async fn connection(client: &Client, path: &str) -> Result<String> {
 pub async fn run(root: &Root, args: &Describe) -> Result<()> {
     let (kind, name) = subject(&args.kind, args.name.as_deref())?;
     let client = Client::new(root)?;
-    let (path, answer) = fetch(&client, kind, &args.mesh, name.context("name a resource, as in `describe meshtimeout slow`")?).await?;
+    let (path, answer) = fetch(
+        &client,
+        kind,
+        &args.mesh,
+        name.context("name a resource, as in `describe meshtimeout slow`")?,
+    )
+    .await?;
     let resource = answer.json()?;
-    let head = [("Name", "name"), ("Mesh", "mesh"), ("Created", "creationTime"), ("Modified", "modificationTime")];
-    let rows: Vec<_> = head.iter().filter_map(|(title, field)| Some(vec![format!("{title}:"), resource[field].as_str()?.to_owned()])).collect();
+    let head = [
+        ("Name", "name"),
+        ("Mesh", "mesh"),
+        ("Created", "creationTime"),
+        ("Modified", "modificationTime"),
+    ];
+    let rows: Vec<_> = head
+        .iter()
+        .filter_map(|(title, field)| {
+            Some(vec![
+                format!("{title}:"),
+                resource[field].as_str()?.to_owned(),
+            ])
+        })
+        .collect();
     let mut out = table::render(&["Type:", kind.name()], &rows);
 
     let mut content = without_read_only_fields(resource.clone());
-    content.as_object_mut().into_iter().for_each(|fields| fields.retain(|name, _| !["type", "mesh", "name", "labels"].contains(&name.as_str())));
+    content.as_object_mut().into_iter().for_each(|fields| {
+        fields.retain(|name, _| !["type", "mesh", "name", "labels"].contains(&name.as_str()))
+    });
     if matches!(kind, Kind::Secret | Kind::GlobalSecret) {
         content["data"] = "(`get -o yaml` shows it)".into();
     }
-    for (title, part) in [("Labels", &resource["labels"]), ("Spec", content.get("spec").unwrap_or(&content)), ("Status", &resource["status"])] {
+    for (title, part) in [
+        ("Labels", &resource["labels"]),
+        ("Spec", content.get("spec").unwrap_or(&content)),
+        ("Status", &resource["status"]),
+    ] {
         if part.as_object().is_some_and(|fields| !fields.is_empty()) {
             section(&mut out, title, output::yaml(part))?;
         }
     }
     if kind.is_target_ref_policy() {
         section(&mut out, "Warnings", warnings(&client, &path).await)?;
-        section(&mut out, "Proxies", proxies(&client, &format!("{path}/_resources/dataplanes")).await)?;
+        section(
+            &mut out,
+            "Proxies",
+            proxies(&client, &format!("{path}/_resources/dataplanes")).await,
+        )?;
     }
     if kind == Kind::MeshService {
-        section(&mut out, "Proxies", proxies(&client, &format!("{path}/_dataplanes")).await)?;
+        section(
+            &mut out,
+            "Proxies",
+            proxies(&client, &format!("{path}/_dataplanes")).await,
+        )?;
     }
-    if matches!(kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress | Kind::Zone) {
+    if matches!(
+        kind,
+        Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress | Kind::Zone
+    ) {
         section(&mut out, "Connection", connection(&client, &path).await)?;
     }
     if ikada_world::versions::is_versioned_kind(kind) {

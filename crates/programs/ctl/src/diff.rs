@@ -24,22 +24,30 @@ use std::process::ExitCode;
 
 /// `diff`.
 #[derive(Debug, Args)]
-#[command(after_help = "Nothing is written, but you need the permission to make the change.
+#[command(
+    after_help = "Nothing is written, but you need the permission to make the change.
 The exit code is 3 if it is unknown which permissions would change.
 
 Examples:
   ikadactl diff -f policies/
   ikadactl diff -f policies/ --prune repo=shop --exit-code
   ikadactl diff --revision 1204
-  ikadactl diff --revision 1204 meshtimeout slow-backend")]
+  ikadactl diff --revision 1204 meshtimeout slow-backend"
+)]
 pub struct Diff {
     /// With --revision, the type of one resource. Without it, the whole mesh is compared
     #[arg(value_name = "TYPE", requires_all = ["name", "revision"])]
     pub kind: Option<String>,
     /// Name of that resource
     pub name: Option<String>,
-    /// Show what applying this file, directory, http(s) URL, or - for standard input would do (repeatable)
-    #[arg(short, long, value_name = "FILE|DIR|URL|-", required_unless_present = "revision")]
+    /// Show what applying this file, directory, http(s) URL, or - for standard input would do
+    /// (repeatable)
+    #[arg(
+        short,
+        long,
+        value_name = "FILE|DIR|URL|-",
+        required_unless_present = "revision"
+    )]
     pub file: Vec<String>,
     /// Template variables (repeatable)
     #[arg(short = 'v', long = "var", value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
@@ -78,55 +86,122 @@ pub struct Diff {
 /// # Errors
 /// A document is not valid, or the control plane would reject the change.
 pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
-    let mut request = PreviewRequest { proxy: args.proxy.clone().unwrap_or_default(), skip_impact: args.no_impact, ..PreviewRequest::default() };
+    let mut request = PreviewRequest {
+        proxy: args.proxy.clone().unwrap_or_default(),
+        skip_impact: args.no_impact,
+        ..PreviewRequest::default()
+    };
     if args.revision.is_some() {
         let kind = args.kind.as_deref().map(client::kind).transpose()?;
-        let resource = kind.zip(args.name.as_deref()).map(|(kind, name)| ResourceId::from(&Key::new(kind, &args.mesh, name)));
+        let resource = kind
+            .zip(args.name.as_deref())
+            .map(|(kind, name)| ResourceId::from(&Key::new(kind, &args.mesh, name)));
         let mesh = resource.is_none().then(|| args.mesh.clone());
-        request.rollback = Some(RollbackRequest { resource, mesh, revision: args.revision, ..RollbackRequest::default() });
+        request.rollback = Some(RollbackRequest {
+            resource,
+            mesh,
+            revision: args.revision,
+            ..RollbackRequest::default()
+        });
     } else {
-        let resources = apply::gather(Some(root), &args.file, &args.vars, &args.mesh).await?.into_iter().map(|resource| resource.body).collect();
-        request.batch = Some(apply::batch_request(resources, apply::pruning(args.prune.as_ref(), args.take_over, &args.file)?)?);
+        let resources = apply::gather(Some(root), &args.file, &args.vars, &args.mesh)
+            .await?
+            .into_iter()
+            .map(|resource| resource.body)
+            .collect();
+        request.batch = Some(apply::batch_request(
+            resources,
+            apply::pruning(args.prune.as_ref(), args.take_over, &args.file)?,
+        )?);
     }
     let mut preview = preview(&Client::new(root)?, &request).await?;
     // The output often goes into the log of a CI job.
-    for value in preview.resources.iter_mut().flat_map(|resource| [&mut resource.before, &mut resource.after]).flatten() {
+    for value in preview
+        .resources
+        .iter_mut()
+        .flat_map(|resource| [&mut resource.before, &mut resource.after])
+        .flatten()
+    {
         hide_keys(value);
     }
     hide_keys_of(&mut preview.impact);
-    let changed: Vec<_> = preview.resources.iter().filter(|r| !matches!(r.item.outcome, ItemOutcome::Unchanged | ItemOutcome::Skipped)).collect();
-    preview.resources.iter().for_each(|r| r.item.warnings.iter().for_each(|text| warn(&format!("{}: {text}", r.item.id))));
+    let changed: Vec<_> = preview
+        .resources
+        .iter()
+        .filter(|r| {
+            !matches!(
+                r.item.outcome,
+                ItemOutcome::Unchanged | ItemOutcome::Skipped
+            )
+        })
+        .collect();
+    preview.resources.iter().for_each(|r| {
+        r.item
+            .warnings
+            .iter()
+            .for_each(|text| warn(&format!("{}: {text}", r.item.id)))
+    });
     let text = match args.output {
         Format::Json => output::pretty_json(&serde_json::to_string(&preview)?) + "\n",
         Format::Yaml => output::yaml(&serde_json::to_value(&preview)?)?,
         Format::Table if changed.is_empty() => "Nothing would change.\n".to_owned(),
         Format::Table => {
-            let resources = changed.iter().map(|resource| resource_diff(resource)).collect::<anyhow::Result<String>>()?;
-            let impact = if args.no_impact { String::new() } else { impact_text(&preview.impact, args.full)? };
+            let resources = changed
+                .iter()
+                .map(|resource| resource_diff(resource))
+                .collect::<anyhow::Result<String>>()?;
+            let impact = if args.no_impact {
+                String::new()
+            } else {
+                impact_text(&preview.impact, args.full)?
+            };
             let impact = if args.proxy.is_some() {
-                impact.replace("No permission would change.", "No permission would change at these proxies.")
+                impact.replace(
+                    "No permission would change.",
+                    "No permission would change at these proxies.",
+                )
             } else {
                 impact
             };
-            let scope = args.proxy.as_ref().map(|text| format!("Only the proxies whose names contain {text:?} were compared.\n"));
+            let scope = args.proxy.as_ref().map(|text| {
+                format!("Only the proxies whose names contain {text:?} were compared.\n")
+            });
             output::shown(&(resources + &impact + &scope.unwrap_or_default()))
         }
     };
     output::write(text.as_bytes())?;
-    Ok(match (changed.is_empty(), preview.impact.incomplete.is_empty()) {
-        (false, false) => ExitCode::from(exit::UNKNOWN),
-        (false, true) if args.exit_code => ExitCode::from(exit::NO),
-        _ => ExitCode::SUCCESS,
-    })
+    Ok(
+        match (changed.is_empty(), preview.impact.incomplete.is_empty()) {
+            (false, false) => ExitCode::from(exit::UNKNOWN),
+            (false, true) if args.exit_code => ExitCode::from(exit::NO),
+            _ => ExitCode::SUCCESS,
+        },
+    )
 }
 
-fn resource_diff(PreviewedResource { item, before, after }: &PreviewedResource) -> anyhow::Result<String> {
-    let heading = format!("{} would be {}", item.id, format!("{:?}", item.outcome).to_lowercase());
+fn resource_diff(
+    PreviewedResource {
+        item,
+        before,
+        after,
+    }: &PreviewedResource,
+) -> anyhow::Result<String> {
+    let heading = format!(
+        "{} would be {}",
+        item.id,
+        format!("{:?}", item.outcome).to_lowercase()
+    );
     if before.is_none() && after.is_none() {
         return Ok(format!("{heading}. Its content is not shown.\n\n"));
     }
-    let yaml = |resource: &Option<Value>| resource.as_ref().map_or(Ok(String::new()), output::resource_yaml);
+    let yaml = |resource: &Option<Value>| {
+        resource
+            .as_ref()
+            .map_or(Ok(String::new()), output::resource_yaml)
+    };
     let (before, after) = (yaml(before)?, yaml(after)?);
-    let diff = TextDiff::configure().timeout(std::time::Duration::from_secs(2)).diff_lines(&before, &after);
+    let diff = TextDiff::configure()
+        .timeout(std::time::Duration::from_secs(2))
+        .diff_lines(&before, &after);
     Ok(format!("{heading}:\n{}\n", diff.unified_diff()))
 }

@@ -1,4 +1,5 @@
-//! `edit`: changes a resource in an editor. The write is conditional, so it never overwrites somebody else's change.
+//! `edit`: changes a resource in an editor. The write is conditional, so it never overwrites
+//! somebody else's change.
 
 use crate::base::{
     args::Root,
@@ -24,12 +25,16 @@ const NOTE: &str = "#! ";
 
 /// `edit`.
 #[derive(Debug, Args)]
-#[command(after_help = "The editor is $VISUAL, $EDITOR or vi. If the control plane rejects the resource, the editor opens again with the reason.
-If somebody else has changed the resource meanwhile, nothing is written, and your version stays in a file.
+#[command(
+    after_help = "The editor is $VISUAL, $EDITOR or vi. If the control plane rejects the \
+                  resource, the editor opens again with the reason.
+If somebody else has changed the resource meanwhile, nothing is written, and your version stays in \
+                  a file.
 
 Examples:
   ikadactl edit mesh default
-  EDITOR=nano ikadactl edit meshtimeout slow -m demo")]
+  EDITOR=nano ikadactl edit meshtimeout slow -m demo"
+)]
 pub struct Edit {
     /// Type, singular or plural: mesh, dataplane, meshtimeout, ...
     #[arg(value_name = "TYPE")]
@@ -44,21 +49,38 @@ pub struct Edit {
 /// Runs the editor through the shell, because the variable may hold arguments, as in `code --wait`.
 fn run_editor(editor: &str, file: &Path) -> std::io::Result<ExitStatus> {
     #[cfg(unix)]
-    return Command::new("/bin/sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file).status();
+    return Command::new("/bin/sh")
+        .args(["-c", &format!("{editor} \"$1\""), "sh"])
+        .arg(file)
+        .status();
     #[cfg(windows)]
-    return std::os::windows::process::CommandExt::raw_arg(&mut Command::new("cmd"), format!("/S /C \"{editor} \"{}\"\"", file.display())).status();
+    return std::os::windows::process::CommandExt::raw_arg(
+        &mut Command::new("cmd"),
+        format!("/S /C \"{editor} \"{}\"\"", file.display()),
+    )
+    .status();
 }
 
 /// Opens the text in the editor, below the notes. Returns what was saved, without notes.
 fn in_editor(file: &Path, notes: &str, text: &str) -> Result<String> {
-    let notes: String = notes.lines().map(|line| format!("{NOTE}{line}\n")).collect();
+    let notes: String = notes
+        .lines()
+        .map(|line| format!("{NOTE}{line}\n"))
+        .collect();
     fs::write(file, notes + text).with_context(|| format!("cannot write {}", file.display()))?;
-    let editor = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| std::env::var(name).ok()).find(|editor| !editor.trim().is_empty());
+    let editor = ["VISUAL", "EDITOR"]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok())
+        .find(|editor| !editor.trim().is_empty());
     let editor = editor.unwrap_or_else(|| if cfg!(windows) { "notepad" } else { "vi" }.to_owned());
     let status = run_editor(&editor, file).context("cannot start the editor")?;
     ensure!(status.success(), "the editor {editor:?} failed ({status})");
-    let saved = ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    Ok(saved.split_inclusive('\n').skip_while(|line| line.starts_with(NOTE)).collect())
+    let saved =
+        ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    Ok(saved
+        .split_inclusive('\n')
+        .skip_while(|line| line.starts_with(NOTE))
+        .collect())
 }
 
 /// The resource in the edited text. It is `None` if the text is empty.
@@ -66,9 +88,14 @@ fn parse(text: &str, original: &Value) -> Result<Option<Value>> {
     let mut documents = ikada_model::yaml::parse_documents(text).map_err(|e| anyhow!("{e}"))?;
     documents.retain(|document| !document.is_null());
     ensure!(documents.len() <= 1, "the file must hold one resource");
-    let Some(edited) = documents.pop() else { return Ok(None) };
+    let Some(edited) = documents.pop() else {
+        return Ok(None);
+    };
     for field in ["type", "mesh", "name"] {
-        ensure!(edited[field] == original[field], "{field} cannot be changed; use `ikadactl apply` to create another resource");
+        ensure!(
+            edited[field] == original[field],
+            "{field} cannot be changed; use `ikadactl apply` to create another resource"
+        );
     }
     Ok(Some(edited))
 }
@@ -76,27 +103,49 @@ fn parse(text: &str, original: &Value) -> Result<Option<Value>> {
 /// `ikadactl edit`.
 ///
 /// # Errors
-/// The resource cannot be read or written. Changes that were not written stay in a file, which the error names.
+/// The resource cannot be read or written. Changes that were not written stay in a file, which the
+/// error names.
 pub async fn run(root: &Root, args: &Edit) -> Result<()> {
     let (kind, client) = (kind(&args.kind)?, Client::new(root)?);
     let path = locate_existing(&client, kind, &args.mesh, &args.name).await?;
-    let response = client.stream(&path).await.with_context(|| format!("cannot read {kind} {:?}", args.name))?;
+    let response = client
+        .stream(&path)
+        .await
+        .with_context(|| format!("cannot read {kind} {:?}", args.name))?;
     let mut api = config::target(root)?;
     // Kuma sends no ETag, and there the last writer wins.
-    let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok());
-    api.headers.extend(etag.map(|etag| Header { key: "if-match".to_owned(), value: etag.to_owned() }));
+    let etag = response
+        .headers()
+        .get("etag")
+        .and_then(|etag| etag.to_str().ok());
+    api.headers.extend(etag.map(|etag| Header {
+        key: "if-match".to_owned(),
+        value: etag.to_owned(),
+    }));
     let conditional = Client::to(api, root.api_timeout)?;
-    let original = without_read_only_fields(response.json().await.context("the control plane's answer is not a resource")?);
+    let original = without_read_only_fields(
+        response
+            .json()
+            .await
+            .context("the control plane's answer is not a resource")?,
+    );
 
     let mut directory = tempfile::Builder::new();
-    // The resource may be a secret, so only this user can enter the directory. On Windows each user has a temporary folder.
+    // The resource may be a secret, so only this user can enter the directory. On Windows each user
+    // has a temporary folder.
     #[cfg(unix)]
     directory.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-    let directory = directory.prefix("ikadactl-edit-").tempdir().context("cannot create a temporary directory")?;
+    let directory = directory
+        .prefix("ikadactl-edit-")
+        .tempdir()
+        .context("cannot create a temporary directory")?;
     let file = directory.path().join("resource.yaml");
     let (mut text, mut rejection) = (output::resource_yaml(&original)?, None::<anyhow::Error>);
     let failure = loop {
-        let notes = rejection.as_ref().map_or_else(|| "Save and quit to apply. An empty or unchanged file cancels.".to_owned(), |e| format!("{e:#}"));
+        let notes = rejection.as_ref().map_or_else(
+            || "Save and quit to apply. An empty or unchanged file cancels.".to_owned(),
+            |e| format!("{e:#}"),
+        );
         let saved = match in_editor(&file, &notes, &text) {
             Ok(saved) => saved,
             Err(e) => break e,
@@ -123,8 +172,15 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
         let is_invalid = answer.status == StatusCode::BAD_REQUEST;
         match answer.ok() {
             Ok(answer) => {
-                let (body, (lasting, deferred)) = (answer.json().unwrap_or_default(), split_warnings(&answer));
-                body["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).chain(lasting).for_each(output::warn);
+                let (body, (lasting, deferred)) =
+                    (answer.json().unwrap_or_default(), split_warnings(&answer));
+                body["warnings"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(Value::as_str)
+                    .chain(lasting)
+                    .for_each(output::warn);
                 warn_if_idle(&client, kind, &args.name, &path, &deferred).await;
                 return output::line(&format!("edited {kind} {:?}", args.name));
             }

@@ -9,7 +9,9 @@ use reqwest::Method;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["service", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"]))]
-#[command(after_help = "The token carries the addresses of the nodes and identifies their CA. Any number of proxies can join with one token.
+#[command(
+    after_help = "The token carries the addresses of the nodes and identifies their CA. Any \
+                  number of proxies can join with one token.
 
 Examples:
   ikadactl enroll web --port 8080                # then: ikada-dp join TOKEN
@@ -18,7 +20,8 @@ Examples:
   ikadactl enroll edge --gateway
   ikadactl enroll --ingress
   ikadactl enroll --node                         # then: ikada-cp join TOKEN
-  ikadactl enroll --zone west                    # on a global; then: ikada-cp init TOKEN")]
+  ikadactl enroll --zone west                    # on a global; then: ikada-cp init TOKEN"
+)]
 pub struct Enroll {
     /// Enroll sidecars of this service, or gateways with --gateway
     service: Option<String>,
@@ -49,22 +52,27 @@ pub struct Enroll {
     /// Give the proxies these tags too (repeatable)
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     tag: Vec<Pairs>,
-    /// Give the proxies these labels too (repeatable). With the value *, each may choose a label or tag of that name. They can have no others
+    /// Give the proxies these labels too (repeatable). With the value *, each may choose a label or
+    /// tag of that name. They can have no others
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     label: Vec<Pairs>,
     /// Let this many nodes join with the token [default: 1]
     #[arg(long, value_name = "COUNT")]
     uses: Option<u32>,
-    /// Let the token expire after this long [default: 1h, and 8760h for a zone, which keeps using it]
+    /// Let the token expire after this long [default: 1h, and 8760h for a zone, which keeps using
+    /// it]
     #[arg(long, value_name = "DURATION")]
     valid_for: Option<String>,
-    /// Give each proxy or zone a token with this lifetime, which it renews by itself [default: 720h; for a zone, --valid-for]
+    /// Give each proxy or zone a token with this lifetime, which it renews by itself [default:
+    /// 720h; for a zone, --valid-for]
     #[arg(long, value_name = "DURATION")]
     renew_for: Option<String>,
-    /// Make proxies or zones dial these URLs instead of the nodes, such as a load balancer's; general.tlsNames must have their hosts
+    /// Make proxies or zones dial these URLs instead of the nodes, such as a load balancer's;
+    /// general.tlsNames must have their hosts
     #[arg(long, value_name = "URL[,URL]", value_delimiter = ',')]
     cp_address: Vec<String>,
-    /// Create a new key for the tokens of this zone's ingresses and egresses, which move to it by themselves
+    /// Create a new key for the tokens of this zone's ingresses and egresses, which move to it by
+    /// themselves
     #[arg(long)]
     rotate_key: bool,
     /// Delete all of those keys but the newest, which ends the tokens that they signed
@@ -74,20 +82,36 @@ pub struct Enroll {
 
 async fn change_keys(root: &Root, method: Method) -> anyhow::Result<()> {
     let body = (method == Method::POST).then(|| serde_json::json!({}));
-    let answer = Client::new(root)?.call(method, "/enrollments/keys", body.as_ref()).await?;
-    anyhow::ensure!(![404, 405].contains(&answer.status.as_u16()), "this control plane has no such key: it is Kuma, or an earlier version of Ikada");
-    let EnrollmentKeys { keys } = serde_json::from_str(&answer.ok()?.body).context("the control plane's answer cannot be read")?;
+    let answer = Client::new(root)?
+        .call(method, "/enrollments/keys", body.as_ref())
+        .await?;
+    anyhow::ensure!(
+        ![404, 405].contains(&answer.status.as_u16()),
+        "this control plane has no such key: it is Kuma, or an earlier version of Ikada"
+    );
+    let EnrollmentKeys { keys } = serde_json::from_str(&answer.ok()?.body)
+        .context("the control plane's answer cannot be read")?;
     output::line(&output::shown(&match keys.split_last() {
         None => "There is no key, because no ingress or egress was enrolled.".to_owned(),
-        Some((newest, [])) => format!("The key {newest} signs the tokens, and no other is accepted."),
-        Some((newest, old)) => format!("The key {newest} signs the tokens. These are accepted until `--delete-old-keys`: {}.", old.join(", ")),
+        Some((newest, [])) => {
+            format!("The key {newest} signs the tokens, and no other is accepted.")
+        }
+        Some((newest, old)) => format!(
+            "The key {newest} signs the tokens. These are accepted until `--delete-old-keys`: {}.",
+            old.join(", ")
+        ),
     }))
 }
 
 pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
     let (enrollee, command) = match args {
-        Enroll { rotate_key: true, .. } => return change_keys(root, Method::POST).await,
-        Enroll { delete_old_keys: true, .. } => return change_keys(root, Method::DELETE).await,
+        Enroll {
+            rotate_key: true, ..
+        } => return change_keys(root, Method::POST).await,
+        Enroll {
+            delete_old_keys: true,
+            ..
+        } => return change_keys(root, Method::DELETE).await,
         Enroll { node: true, .. } => (Enrollee::Node, "ikada-cp join"),
         Enroll { zone: Some(_), .. } => (Enrollee::Zone, "ikada-cp init"),
         Enroll { ingress: true, .. } => (Enrollee::Ingress, "ikada-dp join"),
@@ -97,21 +121,46 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
     };
     let request = EnrollmentRequest {
         enrollee,
-        name: args.service.clone().or_else(|| args.zone.clone()).unwrap_or_default(),
+        name: args
+            .service
+            .clone()
+            .or_else(|| args.zone.clone())
+            .unwrap_or_default(),
         mesh: args.mesh.clone(),
         port: args.port,
         protocol: args.protocol.clone(),
-        tags: Pairs::all(&args.tag).map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
-        labels: Pairs::all(&args.label).map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        tags: Pairs::all(&args.tag)
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
+        labels: Pairs::all(&args.label)
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
         uses: args.uses,
         valid_for: args.valid_for.clone(),
         renew_for: args.renew_for.clone(),
         addresses: args.cp_address.clone(),
     };
-    let answer = Client::new(root)?.call(Method::POST, "/enrollments", Some(&serde_json::to_value(request)?)).await?;
-    anyhow::ensure!(![404, 405].contains(&answer.status.as_u16()), "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada");
-    let Enrollment { token, id, valid_for } = serde_json::from_str(&answer.ok()?.body).context("the control plane's answer cannot be read")?;
-    let advice = format!("Run `{command} TOKEN` as root on the machine. The token is a secret, is valid for {valid_for}, and has the id {id}.");
+    let answer = Client::new(root)?
+        .call(
+            Method::POST,
+            "/enrollments",
+            Some(&serde_json::to_value(request)?),
+        )
+        .await?;
+    anyhow::ensure!(
+        ![404, 405].contains(&answer.status.as_u16()),
+        "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada"
+    );
+    let Enrollment {
+        token,
+        id,
+        valid_for,
+    } = serde_json::from_str(&answer.ok()?.body)
+        .context("the control plane's answer cannot be read")?;
+    let advice = format!(
+        "Run `{command} TOKEN` as root on the machine. The token is a secret, is valid for \
+         {valid_for}, and has the id {id}."
+    );
     output::note(format_args!("{}\n", output::shown(&advice)));
     output::line(&token)
 }

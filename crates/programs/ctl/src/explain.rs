@@ -1,4 +1,5 @@
-//! `explain`: the description of a type or a field, from its JSON Schema. It needs no control plane.
+//! `explain`: the description of a type or a field, from its JSON Schema. It needs no control
+//! plane.
 
 use crate::base::{client::kind, output};
 use anyhow::{Result, anyhow};
@@ -26,17 +27,25 @@ pub struct Explain {
 
 /// The schema of a list's items or a map's values, at any depth.
 fn element(schema: &Value) -> &Value {
-    [&schema["items"], &schema["additionalProperties"]].into_iter().find(|inner| inner.is_object()).map_or(schema, element)
+    [&schema["items"], &schema["additionalProperties"]]
+        .into_iter()
+        .find(|inner| inner.is_object())
+        .map_or(schema, element)
 }
 
 fn fields(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    element(schema)["properties"].as_object().into_iter().flatten()
+    element(schema)["properties"]
+        .as_object()
+        .into_iter()
+        .flatten()
 }
 
 fn type_name(schema: &Value) -> String {
     match &schema["type"] {
         _ if schema["items"].is_object() => format!("list of {}", type_name(&schema["items"])),
-        _ if schema["additionalProperties"].is_object() => format!("map of {}", type_name(&schema["additionalProperties"])),
+        _ if schema["additionalProperties"].is_object() => {
+            format!("map of {}", type_name(&schema["additionalProperties"]))
+        }
         Value::String(name) => name.clone(),
         Value::Array(names) => names.iter().map(plain).collect::<Vec<_>>().join(" or "),
         _ => "any".to_owned(),
@@ -44,12 +53,17 @@ fn type_name(schema: &Value) -> String {
 }
 
 fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// The description, followed by the values that the field takes.
 fn description(schema: &Value) -> String {
-    let mut text = schema["description"].as_str().unwrap_or_default().to_owned();
+    let mut text = schema["description"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     let inner = element(schema);
     for (title, value) in [
         ("Values", &inner["enum"]),
@@ -59,9 +73,13 @@ fn description(schema: &Value) -> String {
         ("Example", &inner["examples"]),
     ] {
         // The limits of an unsigned 32-bit number say nothing about the field.
-        let is_obvious = title == "Minimum" && *value == 0 || title == "Maximum" && *value == u32::MAX;
+        let is_obvious =
+            title == "Minimum" && *value == 0 || title == "Maximum" && *value == u32::MAX;
         if !value.is_null() && !is_obvious {
-            let shown = value.as_array().map_or_else(|| plain(value), |all| all.iter().map(plain).collect::<Vec<_>>().join(", "));
+            let shown = value.as_array().map_or_else(
+                || plain(value),
+                |all| all.iter().map(plain).collect::<Vec<_>>().join(", "),
+            );
             write!(text, " {title}: {shown}.").ok();
         }
     }
@@ -72,7 +90,13 @@ fn wrap(text: &str, indent: usize, out: &mut String) {
     let mut line = String::new();
     for word in text.split_whitespace() {
         if !line.is_empty() && indent + line.len() + word.len() >= WIDTH {
-            writeln!(out, "{:indent$}{}", "", std::mem::take(&mut line).trim_end()).ok();
+            writeln!(
+                out,
+                "{:indent$}{}",
+                "",
+                std::mem::take(&mut line).trim_end()
+            )
+            .ok();
         }
         line.extend([word, " "]);
     }
@@ -83,7 +107,9 @@ fn wrap(text: &str, indent: usize, out: &mut String) {
 
 fn list_fields(schema: &Value, indent: usize, recursive: bool, out: &mut String) {
     for (name, field) in fields(schema) {
-        let is_required = element(schema)["required"].as_array().is_some_and(|all| all.iter().any(|required| required == name));
+        let is_required = element(schema)["required"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|required| required == name));
         let note = if is_required {
             ", required"
         } else if field["readOnly"] == true {
@@ -101,15 +127,26 @@ fn list_fields(schema: &Value, indent: usize, recursive: bool, out: &mut String)
 }
 
 fn explain(path: &str, recursive: bool) -> Result<String> {
-    let mut names = path.split('.').map(|name| name.split('[').next().unwrap_or(name));
+    let mut names = path
+        .split('.')
+        .map(|name| name.split('[').next().unwrap_or(name));
     let kind = kind(names.next().unwrap_or_default())?;
     let root = kind.json_schema();
     let (mut schema, mut at) = (&root, kind.name().to_owned());
     for name in names {
-        let (found, field) = fields(schema).find(|(field, _)| field.eq_ignore_ascii_case(name)).ok_or_else(|| {
-            let known: Vec<&str> = fields(schema).map(|(field, _)| field.as_str()).collect();
-            anyhow!("{at} has no field {name:?}; it has {}", if known.is_empty() { "no fields".to_owned() } else { known.join(", ") })
-        })?;
+        let (found, field) = fields(schema)
+            .find(|(field, _)| field.eq_ignore_ascii_case(name))
+            .ok_or_else(|| {
+                let known: Vec<&str> = fields(schema).map(|(field, _)| field.as_str()).collect();
+                anyhow!(
+                    "{at} has no field {name:?}; it has {}",
+                    if known.is_empty() {
+                        "no fields".to_owned()
+                    } else {
+                        known.join(", ")
+                    }
+                )
+            })?;
         (schema, at) = (field, format!("{at}.{found}"));
     }
     let mut out = format!("{at} ({})\n", type_name(schema));
@@ -137,12 +174,28 @@ mod tests {
     #[test]
     fn a_path_leads_through_lists_and_a_wrong_one_names_the_fields() {
         let text = explain("meshtimeout.spec.to[0].default", false).unwrap();
-        assert!(text.starts_with("MeshTimeout.spec.to.default (object)\n") && text.contains("\n  idleTimeout (string)\n      "), "{text}");
-        assert!(explain("mtp.spec.from.default.action", false).unwrap().contains("Deny"));
+        assert!(
+            text.starts_with("MeshTimeout.spec.to.default (object)\n")
+                && text.contains("\n  idleTimeout (string)\n      "),
+            "{text}"
+        );
+        assert!(
+            explain("mtp.spec.from.default.action", false)
+                .unwrap()
+                .contains("Deny")
+        );
         let error = explain("mesh.mtls.backend", false).unwrap_err().to_string();
-        assert!(error.starts_with("Mesh.mtls has no field \"backend\"") && error.contains("backends"), "{error}");
+        assert!(
+            error.starts_with("Mesh.mtls has no field \"backend\"") && error.contains("backends"),
+            "{error}"
+        );
         for kind in Kind::all().filter(|kind| !kind.descriptor().path.is_empty()) {
-            assert!(explain(kind.name(), true).unwrap().contains("\n  name (string, required)\n"), "{kind}");
+            assert!(
+                explain(kind.name(), true)
+                    .unwrap()
+                    .contains("\n  name (string, required)\n"),
+                "{kind}"
+            );
         }
     }
 }

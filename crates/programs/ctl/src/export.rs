@@ -17,8 +17,10 @@ use serde_json::{Value, json};
 /// `export`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The output has no times, status or computed labels, so two exports of the same state are equal. It leaves out what the control plane
-generated, and what it got from its global or its zones. To move a whole control plane with its keys, use `migrate`.
+    after_help = "The output has no times, status or computed labels, so two exports of the same \
+                  state are equal. It leaves out what the control plane
+generated, and what it got from its global or its zones. To move a whole control plane with its \
+                  keys, use `migrate`.
 
 Examples:
   ikadactl export > mesh.yaml
@@ -31,7 +33,8 @@ pub struct Export {
     /// Export only resources with these labels, as in `get`
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<Selector>,
-    /// Also export Secrets and GlobalSecrets, which include the keys of all CAs, and the keys that are written into other resources
+    /// Also export Secrets and GlobalSecrets, which include the keys of all CAs, and the keys that
+    /// are written into other resources
     #[arg(long)]
     include_secrets: bool,
     /// Also export Dataplanes, ZoneIngresses and ZoneEgresses
@@ -43,13 +46,23 @@ fn portable(kind: Kind, resource: Value) -> Value {
     let mut resource = without_read_only_fields(resource);
     if let Some(all) = resource.get_mut("labels").and_then(Value::as_object_mut) {
         // The origin stays, because a zone with a global requires it.
-        all.retain(|name, _| ![labels::MESH, labels::ZONE, labels::ENV, labels::PROXY_TYPE, labels::KUBERNETES_UID].contains(&name.as_str()));
+        all.retain(|name, _| {
+            ![
+                labels::MESH,
+                labels::ZONE,
+                labels::ENV,
+                labels::PROXY_TYPE,
+                labels::KUBERNETES_UID,
+            ]
+            .contains(&name.as_str())
+        });
     }
     if let Some(fields) = resource.as_object_mut() {
         fields.retain(|name, value| name != "labels" || *value != json!({}));
     }
     if kind == Kind::Mesh {
-        // The export has the default policies that still exist, and a deleted one must not come back.
+        // The export has the default policies that still exist, and a deleted one must not come
+        // back.
         resource["skipCreatingInitialPolicies"] = json!(["*"]);
     }
     resource
@@ -63,15 +76,26 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
     let client = Client::new(root)?;
     let mut meshes = inventory::meshes(&client).await?;
     if let Some(mesh) = &args.mesh {
-        ensure!(meshes.contains(mesh), "there is no mesh {mesh:?}{}", ikada_model::spelling::suggestion(mesh, &meshes));
+        ensure!(
+            meshes.contains(mesh),
+            "there is no mesh {mesh:?}{}",
+            ikada_model::spelling::suggestion(mesh, &meshes)
+        );
         meshes.retain(|name| name == mesh);
     }
     let is_global = client.get("/config").await?.ok()?.json()?["mode"] == "global";
     let synced = if is_global { "zone" } else { "global" };
     let is_wanted = |kind: &Kind| {
-        let (known, is_secret) = (kind.descriptor(), matches!(kind, Kind::Secret | Kind::GlobalSecret));
+        let (known, is_secret) = (
+            kind.descriptor(),
+            matches!(kind, Kind::Secret | Kind::GlobalSecret),
+        );
         let is_in_scope = args.mesh.is_none() || kind.is_mesh_scoped() || *kind == Kind::Mesh;
-        is_copied(*kind) && *kind != Kind::Zone && is_in_scope && (args.include_secrets || !is_secret) && (args.include_proxies || !known.is_proxy())
+        is_copied(*kind)
+            && *kind != Kind::Zone
+            && is_in_scope
+            && (args.include_secrets || !is_secret)
+            && (args.include_proxies || !known.is_proxy())
     };
     let mut kinds: Vec<Kind> = Kind::all().filter(is_wanted).collect();
     kinds.sort_by_key(|kind| write_order(*kind));
@@ -85,14 +109,28 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
             resources => resources?,
         };
         for mut resource in resources.into_iter().flatten() {
-            let is_generated = resource["labels"][labels::MANAGED_BY].as_str().is_some_and(|by| by.ends_with("-generator") || by == "k8s-controller")
+            let is_generated = resource["labels"][labels::MANAGED_BY]
+                .as_str()
+                .is_some_and(|by| by.ends_with("-generator") || by == "k8s-controller")
                 || kind == Kind::MeshTrust && resource["status"]["origin"]["kri"].is_string();
-            let is_other_mesh = kind == Kind::Mesh && !meshes.iter().any(|mesh| resource["name"] == *mesh);
-            let is_selected = args.selector.as_ref().is_none_or(|selector| selector.matches(&resource));
-            if is_selected && !is_generated && !is_other_mesh && resource["labels"][labels::ORIGIN] != synced {
+            let is_other_mesh =
+                kind == Kind::Mesh && !meshes.iter().any(|mesh| resource["name"] == *mesh);
+            let is_selected = args
+                .selector
+                .as_ref()
+                .is_none_or(|selector| selector.matches(&resource));
+            if is_selected
+                && !is_generated
+                && !is_other_mesh
+                && resource["labels"][labels::ORIGIN] != synced
+            {
                 if !args.include_secrets && hide_keys(&mut resource) {
-                    let advice = "only this control plane accepts its stand-in; move the key into a Secret, or pass --include-secrets";
-                    output::warn(&format!("the key in {kind} {} is left out, and {advice}", resource["name"]));
+                    let advice = "only this control plane accepts its stand-in; move the key into \
+                                  a Secret, or pass --include-secrets";
+                    output::warn(&format!(
+                        "the key in {kind} {} is left out, and {advice}",
+                        resource["name"]
+                    ));
                 }
                 documents.push(output::resource_yaml(&portable(kind, resource))?);
             }

@@ -11,7 +11,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use ikada_cli::{Items, Pairs};
 use ikada_model::go::format_duration;
-use ikada_pki::token::{Claims, DataplaneClaims, SigningKey, UserClaims, ZoneClaims, generate_signing_key, issue, unverified_claims};
+use ikada_pki::token::{
+    Claims, DataplaneClaims, SigningKey, UserClaims, ZoneClaims, generate_signing_key, issue,
+    unverified_claims,
+};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -21,8 +24,20 @@ use std::{collections::BTreeMap, time::SystemTime};
 /// The control plane refuses, or the signing key cannot be used.
 pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
     match &args.what {
-        What::DataplaneToken { name, mesh, proxy_type, tag, label, bind_labels, workload, life } => {
-            let (tags, labels) = (values_by_name(tag), (*bind_labels || !label.is_empty()).then(|| values_by_name(label)));
+        What::DataplaneToken {
+            name,
+            mesh,
+            proxy_type,
+            tag,
+            label,
+            bind_labels,
+            workload,
+            life,
+        } => {
+            let (tags, labels) = (
+                values_by_name(tag),
+                (*bind_labels || !label.is_empty()).then(|| values_by_name(label)),
+            );
             let body = DataplaneTokenRequest {
                 name: name.clone(),
                 mesh: mesh.clone(),
@@ -32,31 +47,76 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
                 labels: labels.clone(),
                 valid_for: valid_for(life),
             };
-            let claims =
-                DataplaneClaims { name: name.clone(), mesh: mesh.clone(), tags, proxy_type: proxy_type.clone(), workload: workload.clone(), labels };
+            let claims = DataplaneClaims {
+                name: name.clone(),
+                mesh: mesh.clone(),
+                tags,
+                proxy_type: proxy_type.clone(),
+                workload: workload.clone(),
+                labels,
+            };
             token(root, life, "/tokens/dataplane", body, &claims).await
         }
-        What::ZoneToken { zone, scope, renewable, life } => {
+        What::ZoneToken {
+            zone,
+            scope,
+            renewable,
+            life,
+        } => {
             let scope: Vec<String> = Items::all(scope).map(str::to_owned).collect();
-            for unknown in scope.iter().filter(|s| !["cp", "ingress", "egress"].contains(&s.as_str())) {
-                output::warn(&format!("--scope: {unknown:?} is not a scope; the scopes are cp, ingress and egress"));
+            for unknown in scope
+                .iter()
+                .filter(|s| !["cp", "ingress", "egress"].contains(&s.as_str()))
+            {
+                output::warn(&format!(
+                    "--scope: {unknown:?} is not a scope; the scopes are cp, ingress and egress"
+                ));
             }
-            anyhow::ensure!(!renewable || scope == ["cp"], "--renewable needs --scope cp");
-            let claims = ZoneClaims { zone: zone.clone(), scope: scope.clone(), renew_for: renewable.then_some(life.valid_for.as_secs()) };
+            anyhow::ensure!(
+                !renewable || scope == ["cp"],
+                "--renewable needs --scope cp"
+            );
+            let claims = ZoneClaims {
+                zone: zone.clone(),
+                scope: scope.clone(),
+                renew_for: renewable.then_some(life.valid_for.as_secs()),
+            };
             token(
                 root,
                 life,
                 "/tokens/zone",
-                ZoneTokenRequest { zone: zone.clone(), scope: Some(scope), renewable: *renewable, valid_for: valid_for(life) },
+                ZoneTokenRequest {
+                    zone: zone.clone(),
+                    scope: Some(scope),
+                    renewable: *renewable,
+                    valid_for: valid_for(life),
+                },
                 &claims,
             )
             .await
         }
         What::UserToken { name, group, life } => {
-            group.iter().filter_map(|g| g.split_note("--group")).for_each(|note| output::warn(&note));
+            group
+                .iter()
+                .filter_map(|g| g.split_note("--group"))
+                .for_each(|note| output::warn(&note));
             let group: Vec<String> = Items::all(group).map(str::to_owned).collect();
-            let claims = UserClaims { name: name.clone(), groups: group.clone() };
-            token(root, life, "/tokens/user", UserTokenRequest { name: name.clone(), groups: group, valid_for: valid_for(life) }, &claims).await
+            let claims = UserClaims {
+                name: name.clone(),
+                groups: group.clone(),
+            };
+            token(
+                root,
+                life,
+                "/tokens/user",
+                UserTokenRequest {
+                    name: name.clone(),
+                    groups: group,
+                    valid_for: valid_for(life),
+                },
+                &claims,
+            )
+            .await
         }
         What::SigningKey { format } => {
             let pem = generate_signing_key()?;
@@ -72,7 +132,9 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
 fn values_by_name(pairs: &[Pairs]) -> BTreeMap<String, Vec<String>> {
     let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (key, values) in Pairs::all(pairs) {
-        all.entry(key.to_owned()).or_default().extend(values.split(',').map(str::to_owned));
+        all.entry(key.to_owned())
+            .or_default()
+            .extend(values.split(',').map(str::to_owned));
     }
     all
 }
@@ -81,33 +143,62 @@ fn values_by_name(pairs: &[Pairs]) -> BTreeMap<String, Vec<String>> {
 fn encryption_key(id: Option<&str>) -> anyhow::Result<String> {
     let random = || format!("key-{:08x}", u32::from_be_bytes(ikada_pki::random()));
     let id = id.map_or_else(random, str::to_owned);
-    if !(1..=32).contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
+    if !(1..=32).contains(&id.len())
+        || !id
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+    {
         anyhow::bail!("--id: {id:?} must have 1 to 32 letters, digits, '-', '_' or '.'");
     }
-    Ok(format!("{id}:{}", STANDARD.encode(ikada_pki::random::<32>())))
+    Ok(format!(
+        "{id}:{}",
+        STANDARD.encode(ikada_pki::random::<32>())
+    ))
 }
 
 /// The key of a file as PEM or DER. It may be in base64, as `generate signing-key` prints it.
 fn key_data(file: Vec<u8>) -> Vec<u8> {
-    let Ok(text) = ikada_model::text::decode(file.clone()) else { return file };
+    let Ok(text) = ikada_model::text::decode(file.clone()) else {
+        return file;
+    };
     let packed: String = text.split_whitespace().collect();
-    STANDARD.decode(packed).unwrap_or_else(|_| text.into_bytes())
+    STANDARD
+        .decode(packed)
+        .unwrap_or_else(|_| text.into_bytes())
 }
 
 fn valid_for(life: &Life) -> String {
     format_duration(i64::try_from(life.valid_for.as_nanos()).unwrap_or(i64::MAX))
 }
 
-async fn token<C: Claims>(root: &Root, life: &Life, path: &str, body: impl Serialize, claims: &C) -> anyhow::Result<()> {
+async fn token<C: Claims>(
+    root: &Root,
+    life: &Life,
+    path: &str,
+    body: impl Serialize,
+    claims: &C,
+) -> anyhow::Result<()> {
     if let (Some(file), Some(kid)) = (&life.signing_key_path, &life.kid) {
-        let data = key_data(std::fs::read(file).with_context(|| format!("cannot read the signing key {}", file.display()))?);
-        let key = SigningKey::parse(kid, &data).with_context(|| format!("cannot use the signing key {}", file.display()))?;
+        let data = key_data(
+            std::fs::read(file)
+                .with_context(|| format!("cannot read the signing key {}", file.display()))?,
+        );
+        let key = SigningKey::parse(kid, &data)
+            .with_context(|| format!("cannot use the signing key {}", file.display()))?;
         return output::write(issue(claims, &key, life.valid_for, SystemTime::now())?.as_bytes());
     }
-    let answer = Client::new(root)?.post(path, &body).await?.ok().context("failed to generate a token")?;
+    let answer = Client::new(root)?
+        .post(path, &body)
+        .await?
+        .ok()
+        .context("failed to generate a token")?;
     let has_labels = |claims: serde_json::Value| claims["Labels"].is_object();
-    let drops_labels = has_labels(serde_json::to_value(claims)?) && !unverified_claims(&answer.body).is_some_and(has_labels);
-    anyhow::ensure!(!drops_labels, "this control plane cannot bind labels: it is Kuma, or an earlier version of Ikada");
+    let drops_labels = has_labels(serde_json::to_value(claims)?)
+        && !unverified_claims(&answer.body).is_some_and(has_labels);
+    anyhow::ensure!(
+        !drops_labels,
+        "this control plane cannot bind labels: it is Kuma, or an earlier version of Ikada"
+    );
     output::write(answer.body.as_bytes())
 }
 
@@ -120,10 +211,20 @@ mod tests {
         let pem = generate_signing_key().unwrap();
         let packed = STANDARD.encode(&pem);
         let (start, end) = packed.split_at(76);
-        for file in [pem.clone(), pem.replace('\n', "\r\n"), format!("\u{feff}{pem}"), format!("{packed}\n"), format!("{start}\r\n{end}\r\n")] {
-            SigningKey::parse("1", &key_data(file.clone().into_bytes())).unwrap_or_else(|e| panic!("{e}: {file:?}"));
+        for file in [
+            pem.clone(),
+            pem.replace('\n', "\r\n"),
+            format!("\u{feff}{pem}"),
+            format!("{packed}\n"),
+            format!("{start}\r\n{end}\r\n"),
+        ] {
+            SigningKey::parse("1", &key_data(file.clone().into_bytes()))
+                .unwrap_or_else(|e| panic!("{e}: {file:?}"));
         }
-        let wide: Vec<u8> = [0xff, 0xfe].into_iter().chain(pem.encode_utf16().flat_map(u16::to_le_bytes)).collect();
+        let wide: Vec<u8> = [0xff, 0xfe]
+            .into_iter()
+            .chain(pem.encode_utf16().flat_map(u16::to_le_bytes))
+            .collect();
         SigningKey::parse("1", &key_data(wide)).unwrap();
         let binary = vec![0x30, 0x82, 0xff, 0x00];
         assert_eq!(key_data(binary.clone()), binary);
@@ -131,10 +232,18 @@ mod tests {
 
     #[test]
     fn the_store_takes_an_encryption_key() {
-        let (a, b) = (encryption_key(None).unwrap(), encryption_key(Some("2027-01")).unwrap());
+        let (a, b) = (
+            encryption_key(None).unwrap(),
+            encryption_key(Some("2027-01")).unwrap(),
+        );
         assert_ne!(a, encryption_key(None).unwrap());
         let keys = ikada_store::Keys::parse(&format!("{b}\n{a}\n")).unwrap();
         assert_eq!(keys.ids(), ["2027-01", a.split(':').next().unwrap()]);
-        assert!(encryption_key(Some("a b")).unwrap_err().to_string().contains("--id"));
+        assert!(
+            encryption_key(Some("a b"))
+                .unwrap_err()
+                .to_string()
+                .contains("--id")
+        );
     }
 }

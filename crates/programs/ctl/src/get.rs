@@ -26,29 +26,61 @@ use time::OffsetDateTime;
 
 /// The state of each zone that has ever connected. A table can do without it.
 async fn zone_connections(client: &Client) -> BTreeMap<String, Value> {
-    let all = all_items(client, "/zones/_overview").await.and_then(|(_, items)| decode_items::<Overview>(&items)).unwrap_or_default();
+    let all = all_items(client, "/zones/_overview")
+        .await
+        .and_then(|(_, items)| decode_items::<Overview>(&items))
+        .unwrap_or_default();
     let connection = |zone: &Overview| {
-        let status = [(zone.is_disabled(), "Disabled"), (zone.insight.is_online(), "Online"), (true, "Offline")].iter().find(|it| it.0)?.1;
-        Some((zone.name.clone(), json!({"status": status, "version": zone.insight.subscriptions.last()?.version.kuma_cp.version})))
+        let status = [
+            (zone.is_disabled(), "Disabled"),
+            (zone.insight.is_online(), "Online"),
+            (true, "Offline"),
+        ]
+        .iter()
+        .find(|it| it.0)?
+        .1;
+        Some((
+            zone.name.clone(),
+            json!({
+                "status": status,
+                "version": zone.insight.subscriptions.last()?.version.kuma_cp.version,
+            }),
+        ))
     };
     all.iter().filter_map(connection).collect()
 }
 
 async fn list(client: &Client, kind: Kind, args: &Get) -> anyhow::Result<Page> {
-    let path = if args.all_meshes { format!("/{}", kind.descriptor().path) } else { collection(kind, &args.mesh) };
+    let path = if args.all_meshes {
+        format!("/{}", kind.descriptor().path)
+    } else {
+        collection(kind, &args.mesh)
+    };
     let list = if args.size.is_some() || args.offset.is_some() {
         page(client, &path, args.size, args.offset.as_deref()).await
     } else {
-        all_items(client, &path).await.map(|(total, items)| Page { total, items, next: None })
+        all_items(client, &path).await.map(|(total, items)| Page {
+            total,
+            items,
+            next: None,
+        })
     };
-    let mut list = if kind.is_mesh_scoped() && !args.all_meshes { in_mesh(client, &args.mesh, list).await? } else { list? };
+    let mut list = if kind.is_mesh_scoped() && !args.all_meshes {
+        in_mesh(client, &args.mesh, list).await?
+    } else {
+        list?
+    };
     if let Some(selector) = &args.selector {
-        let parsed = |item: &RawValue| serde_json::from_str::<Value>(item.get()).unwrap_or_default();
+        let parsed =
+            |item: &RawValue| serde_json::from_str::<Value>(item.get()).unwrap_or_default();
         let had_items = !list.items.is_empty();
         list.items.retain(|item| selector.matches(&parsed(item)));
         list.total = list.items.len() as u64;
         if had_items && list.items.is_empty() && kind == Kind::Dataplane {
-            output::note(format_args!("No Dataplane has these labels, which --show-labels prints. `inspect dataplanes --tag` selects by tags.\n"));
+            output::note(format_args!(
+                "No Dataplane has these labels, which --show-labels prints. `inspect dataplanes \
+                 --tag` selects by tags.\n"
+            ));
         }
     }
     Ok(list)
@@ -60,12 +92,22 @@ async fn list(client: &Client, kind: Kind, args: &Get) -> anyhow::Result<Page> {
 /// The type, the mesh or the resource does not exist, or a call fails.
 pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
     let (kind, name) = subject(&args.kind, args.name.as_deref())?;
-    let is_list = args.all_meshes || args.selector.is_some() || args.size.is_some() || args.offset.is_some();
-    anyhow::ensure!(name.is_none() || !is_list, "-A, -l, --size and --offset are for lists, so leave out the name");
+    let is_list =
+        args.all_meshes || args.selector.is_some() || args.size.is_some() || args.offset.is_some();
+    anyhow::ensure!(
+        name.is_none() || !is_list,
+        "-A, -l, --size and --offset are for lists, so leave out the name"
+    );
     let client = Client::new(root)?;
     if args.watch {
         let stored = match name {
-            Some(name) if name.contains('/') => Some(text(&fetch(&client, kind, &args.mesh, name).await?.1.json()?, "/name").to_owned()),
+            Some(name) if name.contains('/') => Some(
+                text(
+                    &fetch(&client, kind, &args.mesh, name).await?.1.json()?,
+                    "/name",
+                )
+                .to_owned(),
+            ),
             name => name.map(str::to_owned),
         };
         // A watch may wait for a mesh that is about to be created.
@@ -77,14 +119,22 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
         }
         return watch::run(&client, kind, stored.as_deref(), args).await;
     }
-    let zones = if kind == Kind::Zone && args.output.is_table() { zone_connections(&client).await } else { BTreeMap::new() };
+    let zones = if kind == Kind::Zone && args.output.is_table() {
+        zone_connections(&client).await
+    } else {
+        BTreeMap::new()
+    };
     let columns = |items: &[Value]| {
         let mut items = items.to_vec();
         for item in items.iter_mut().filter(|item| item.is_object()) {
             item["connection"] = zones.get(text(item, "/name")).cloned().unwrap_or_default();
         }
         let table = resources_table(kind, &items, args.layout(), OffsetDateTime::now_utc());
-        table.lines().skip(usize::from(args.no_headers)).flat_map(|line| [line, "\n"]).collect::<String>()
+        table
+            .lines()
+            .skip(usize::from(args.no_headers))
+            .flat_map(|line| [line, "\n"])
+            .collect::<String>()
     };
     let Some(name) = name else {
         let list = list(&client, kind, args).await?;
@@ -94,8 +144,19 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
             GetFormat::Json => Format::Json,
             GetFormat::Name | GetFormat::JsonPath(_) => {
                 let list: Value = serde_json::from_str(&serde_json::to_string(&list)?)?;
-                let names = || list["items"].as_array().into_iter().flatten().map(|item| format!("{}\n", text(item, "/name"))).collect::<String>();
-                let out = if let GetFormat::JsonPath(template) = &args.output { template.render(&list) } else { names() };
+                let names = || {
+                    list["items"]
+                        .as_array()
+                        .into_iter()
+                        .flatten()
+                        .map(|item| format!("{}\n", text(item, "/name")))
+                        .collect::<String>()
+                };
+                let out = if let GetFormat::JsonPath(template) = &args.output {
+                    template.render(&list)
+                } else {
+                    names()
+                };
                 return output::write(out.as_bytes());
             }
         };

@@ -50,17 +50,25 @@ pub struct History {
 
 /// `rollback`.
 #[derive(Debug, Args)]
-#[command(after_help = "A rollback is one atomic write and gets a new revision, so it can be rolled back too.
-With --all, policies that were created after the revision are deleted. Secrets and proxies are never changed.
+#[command(
+    after_help = "A rollback is one atomic write and gets a new revision, so it can be rolled \
+                  back too.
+With --all, policies that were created after the revision are deleted. Secrets and proxies are \
+                  never changed.
 
 Examples:
   ikadactl rollback meshtimeout slow-backend
   ikadactl rollback meshtimeout slow-backend --revision 1204
   ikadactl rollback --all --mesh shop --revision 1204 --dry-run
-  ikadactl rollback --all --mesh shop --revision 1204 --wait")]
+  ikadactl rollback --all --mesh shop --revision 1204 --wait"
+)]
 pub struct Rollback {
     /// Type of the resource
-    #[arg(value_name = "TYPE", required_unless_present = "all", requires = "name")]
+    #[arg(
+        value_name = "TYPE",
+        required_unless_present = "all",
+        requires = "name"
+    )]
     pub kind: Option<String>,
     /// Name of the resource
     pub name: Option<String>,
@@ -90,14 +98,31 @@ fn row(entry: &HistoryEntry) -> Vec<String> {
         HistorySource::ControlPlane => "(control plane)".to_owned(),
         HistorySource::Unknown => "(unknown)".to_owned(),
     };
-    let seconds = entry.time.split_once('.').map_or_else(|| entry.time.clone(), |(seconds, _)| format!("{seconds}Z"));
-    let (change, id) = (format!("{:?}", entry.change).to_lowercase(), entry.id.clone());
-    vec![entry.revision.to_string(), seconds, author, change, id.kind, id.mesh, id.name, entry.message.clone()]
+    let seconds = entry
+        .time
+        .split_once('.')
+        .map_or_else(|| entry.time.clone(), |(seconds, _)| format!("{seconds}Z"));
+    let (change, id) = (
+        format!("{:?}", entry.change).to_lowercase(),
+        entry.id.clone(),
+    );
+    vec![
+        entry.revision.to_string(),
+        seconds,
+        author,
+        change,
+        id.kind,
+        id.mesh,
+        id.name,
+        entry.message.clone(),
+    ]
 }
 
 /// The table of changes.
 pub fn table_of(entries: &[HistoryEntry]) -> String {
-    let header = ["REVISION", "TIME", "AUTHOR", "CHANGE", "TYPE", "MESH", "NAME", "MESSAGE"];
+    let header = [
+        "REVISION", "TIME", "AUTHOR", "CHANGE", "TYPE", "MESH", "NAME", "MESSAGE",
+    ];
     table::render(&header, &entries.iter().map(row).collect::<Vec<_>>())
 }
 
@@ -117,16 +142,38 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
     let kind = args.kind.as_deref().map(client::kind).transpose()?;
     if let (Some(kind), Some(name), Some(revision)) = (kind, &args.name, args.revision) {
         // An older control plane would ignore the parameter and return the current version.
-        batch::call::<HistoryPage>(&client, Method::GET, &format!("/_history?size=1&type={kind}&name={}", encode(name)), None).await?;
-        let path = format!("{}?revision={revision}", client::item(kind, &args.mesh, name));
+        batch::call::<HistoryPage>(
+            &client,
+            Method::GET,
+            &format!("/_history?size=1&type={kind}&name={}", encode(name)),
+            None,
+        )
+        .await?;
+        let path = format!(
+            "{}?revision={revision}",
+            client::item(kind, &args.mesh, name)
+        );
         return print(&client.get(&path).await?.ok()?.json()?, args.output);
     }
     let is_table = matches!(args.output, Format::Table);
-    let mesh = (!args.all_meshes && kind.is_none_or(Kind::is_mesh_scoped)).then(|| args.mesh.clone());
-    let filters =
-        [("type", kind.map(|k| k.to_string())), ("name", args.name.clone()), ("mesh", mesh.clone()), ("before", args.before.map(|r| r.to_string()))];
-    let filters: Vec<String> = filters.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", encode(&value?)))).collect();
-    let path = format!("/_history?size={}&content={}{}", args.limit, !is_table, filters.concat());
+    let mesh =
+        (!args.all_meshes && kind.is_none_or(Kind::is_mesh_scoped)).then(|| args.mesh.clone());
+    let filters = [
+        ("type", kind.map(|k| k.to_string())),
+        ("name", args.name.clone()),
+        ("mesh", mesh.clone()),
+        ("before", args.before.map(|r| r.to_string())),
+    ];
+    let filters: Vec<String> = filters
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("&{name}={}", encode(&value?))))
+        .collect();
+    let path = format!(
+        "/_history?size={}&content={}{}",
+        args.limit,
+        !is_table,
+        filters.concat()
+    );
     let page: HistoryPage = batch::call(&client, Method::GET, &path, None).await?;
     // A deleted mesh or resource still has its history.
     if page.items.is_empty() && args.before.is_none() {
@@ -142,10 +189,14 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
     }
     output::write(table_of(&page.items).as_bytes())?;
     if let Some(before) = page.next_before {
-        output::note(format_args!("There are older changes: run the same command with --before {before}.\n"));
+        output::note(format_args!(
+            "There are older changes: run the same command with --before {before}.\n"
+        ));
     }
     if page.oldest_revision.is_none() {
-        output::warn("there is no history yet: it begins when every member of the cluster is upgraded");
+        output::warn(
+            "there is no history yet: it begins when every member of the cluster is upgraded",
+        );
     }
     Ok(())
 }
@@ -157,15 +208,27 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
 pub async fn rollback(root: &Root, args: &Rollback) -> anyhow::Result<()> {
     let kind = args.kind.as_deref().map(client::kind).transpose()?;
     if let (Some(Kind::Mesh), Some(name)) = (kind, &args.name) {
-        output::warn(&format!("this covers only the Mesh resource; for its policies too, use `ikadactl rollback --all --mesh {name} --revision N`"));
+        output::warn(&format!(
+            "this covers only the Mesh resource; for its policies too, use `ikadactl rollback \
+             --all --mesh {name} --revision N`"
+        ));
     }
     let request = RollbackRequest {
-        resource: kind.zip(args.name.as_deref()).map(|(kind, name)| ResourceId::from(&Key::new(kind, &args.mesh, name))),
+        resource: kind
+            .zip(args.name.as_deref())
+            .map(|(kind, name)| ResourceId::from(&Key::new(kind, &args.mesh, name))),
         mesh: args.all.then(|| args.mesh.clone()),
         keep_mesh: args.keep_mesh,
         revision: args.revision,
         dry_run: args.dry_run,
         message: args.write.message.clone().unwrap_or_default(),
     };
-    batch::write(&Client::new(root)?, "/_rollback", &request, args.dry_run, &args.write).await
+    batch::write(
+        &Client::new(root)?,
+        "/_rollback",
+        &request,
+        args.dry_run,
+        &args.write,
+    )
+    .await
 }

@@ -40,9 +40,16 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
     let now = OffsetDateTime::now_utc();
     let overview = |kind: Kind| format!("{}/_overview", collection(kind, ""));
     let shown = match &args.what {
-        Inspected::Dataplanes { mesh, tag, gateway, output } => {
+        Inspected::Dataplanes {
+            mesh,
+            tag,
+            gateway,
+            output,
+        } => {
             crate::base::names::require_mesh(client, mesh).await?;
-            let mut query: Vec<String> = Pairs::all(tag).map(|(k, v)| format!("tag={}", encode(&format!("{k}:{v}")))).collect();
+            let mut query: Vec<String> = Pairs::all(tag)
+                .map(|(k, v)| format!("tag={}", encode(&format!("{k}:{v}"))))
+                .collect();
             if *gateway {
                 query.push("gateway=true".to_owned());
             }
@@ -51,53 +58,142 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
                 path.push('?');
                 path.push_str(&query.join("&"));
             }
-            show(client, &path, *output, |items: &[Overview]| dataplanes::table(items, now)).await
+            show(client, &path, *output, |items: &[Overview]| {
+                dataplanes::table(items, now)
+            })
+            .await
         }
-        Inspected::Dataplane { name, mesh, part, eds, shadow, include } => {
+        Inspected::Dataplane {
+            name,
+            mesh,
+            part,
+            eds,
+            shadow,
+            include,
+        } => {
             let proxy = locate_existing(client, Kind::Dataplane, mesh, name).await?;
             match part {
                 Aspect::Policies => {
-                    let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.decode()?;
+                    let reply = client
+                        .get(&format!("{proxy}/policies"))
+                        .await?
+                        .ok()?
+                        .decode()?;
                     dataplane::kinds(&reply).for_each(crate::base::effect::warn_if_inert);
                     if dataplane::limits_outbound(&reply) {
                         crate::base::effect::warn_of_outbound_limits();
                     }
                     output::write(dataplane::matched(&reply).as_bytes())
                 }
-                Aspect::ConfigDump => raw(client, &format!("{proxy}/xds?include_eds={}", eds.include_eds)).await,
+                Aspect::ConfigDump => {
+                    raw(
+                        client,
+                        &format!("{proxy}/xds?include_eds={}", eds.include_eds),
+                    )
+                    .await
+                }
                 Aspect::Stats => raw(client, &format!("{proxy}/stats")).await,
                 Aspect::Clusters => raw(client, &format!("{proxy}/clusters")).await,
                 Aspect::Loaded => {
-                    let loaded = client.get(&format!("{proxy}/_loaded")).await?.ok()?.decode()?;
-                    output::write(loaded::outbounds(&client.get(&format!("{proxy}/_ports")).await?.ok()?.decode()?, &loaded).as_bytes())
+                    let loaded = client
+                        .get(&format!("{proxy}/_loaded"))
+                        .await?
+                        .ok()?
+                        .decode()?;
+                    output::write(
+                        loaded::outbounds(
+                            &client
+                                .get(&format!("{proxy}/_ports"))
+                                .await?
+                                .ok()?
+                                .decode()?,
+                            &loaded,
+                        )
+                        .as_bytes(),
+                    )
                 }
                 Aspect::Config => {
-                    let include: String = include.iter().map(|what| format!("&include={what}")).collect();
+                    let include: String = include
+                        .iter()
+                        .map(|what| format!("&include={what}"))
+                        .collect();
                     raw(client, &format!("{proxy}/_config?shadow={shadow}{include}")).await
                 }
             }
         }
-        Inspected::IdlePolicies { mesh, output } => idle_policies::list(client, mesh, output.output).await,
-        Inspected::Meshes(o) => show(client, &collection(Kind::MeshInsight, ""), o.output, insights::meshes).await,
-        Inspected::Services { mesh, output } => show(client, &collection(Kind::ServiceInsight, mesh), output.output, insights::services).await,
-        Inspected::Zones { check: is_check, output } => {
+        Inspected::IdlePolicies { mesh, output } => {
+            idle_policies::list(client, mesh, output.output).await
+        }
+        Inspected::Meshes(o) => {
+            show(
+                client,
+                &collection(Kind::MeshInsight, ""),
+                o.output,
+                insights::meshes,
+            )
+            .await
+        }
+        Inspected::Services { mesh, output } => {
+            show(
+                client,
+                &collection(Kind::ServiceInsight, mesh),
+                output.output,
+                insights::services,
+            )
+            .await
+        }
+        Inspected::Zones {
+            check: is_check,
+            output,
+        } => {
             let (total, items) = all_items(client, &overview(Kind::Zone)).await?;
             let all: Vec<Overview> = decode_items(&items)?;
-            print_items(total, items, output.output, |items: &[Overview]| zones::zones(items, now) + &links(items))?;
-            return Ok(if *is_check { check(&all) } else { ExitCode::SUCCESS });
+            print_items(total, items, output.output, |items: &[Overview]| {
+                zones::zones(items, now) + &links(items)
+            })?;
+            return Ok(if *is_check {
+                check(&all)
+            } else {
+                ExitCode::SUCCESS
+            });
         }
-        Inspected::Zoneingresses(o) => show(client, &overview(Kind::ZoneIngress), o.output, |items: &[Overview]| zones::proxies(items, now)).await,
-        Inspected::Zoneegresses(o) => show(client, &overview(Kind::ZoneEgress), o.output, |items: &[Overview]| zones::proxies(items, now)).await,
+        Inspected::Zoneingresses(o) => {
+            show(
+                client,
+                &overview(Kind::ZoneIngress),
+                o.output,
+                |items: &[Overview]| zones::proxies(items, now),
+            )
+            .await
+        }
+        Inspected::Zoneegresses(o) => {
+            show(
+                client,
+                &overview(Kind::ZoneEgress),
+                o.output,
+                |items: &[Overview]| zones::proxies(items, now),
+            )
+            .await
+        }
         Inspected::Zoneingress(proxy) => zone_proxy(client, Kind::ZoneIngress, proxy).await,
         Inspected::Zoneegress(proxy) => zone_proxy(client, Kind::ZoneEgress, proxy).await,
-        Inspected::Propagation { last, revision, output } => propagation::run(client, *last, *revision, *output).await,
+        Inspected::Propagation {
+            last,
+            revision,
+            output,
+        } => propagation::run(client, *last, *revision, *output).await,
         Inspected::Holders(holders) => holders::run(client, holders).await,
     };
     shown.map(|()| ExitCode::SUCCESS)
 }
 
 /// Prints a complete list.
-async fn show<T: DeserializeOwned>(client: &Client, path: &str, format: Format, table: impl Fn(&[T]) -> String) -> anyhow::Result<()> {
+async fn show<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    format: Format,
+    table: impl Fn(&[T]) -> String,
+) -> anyhow::Result<()> {
     let (total, items) = all_items(client, path).await?;
     print_items(total, items, format, table)
 }
@@ -117,5 +213,12 @@ async fn zone_proxy(client: &Client, kind: Kind, proxy: &ZoneProxy) -> anyhow::R
         ZonePart::Stats => "stats".to_owned(),
         ZonePart::Clusters => "clusters".to_owned(),
     };
-    raw(client, &format!("{}/{what}", locate_existing(client, kind, "", &proxy.name).await?)).await
+    raw(
+        client,
+        &format!(
+            "{}/{what}",
+            locate_existing(client, kind, "", &proxy.name).await?
+        ),
+    )
+    .await
 }

@@ -1,4 +1,5 @@
-//! `ikadactl`: the command line for operators. It has kumactl's commands, and adds those for clusters and zones.
+//! `ikadactl`: the command line for operators. It has kumactl's commands, and adds those for
+//! clusters and zones.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -40,7 +41,10 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let cli = cli::parse();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let runtime = match tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    {
         Ok(runtime) => runtime,
         Err(e) => {
             output::note(format_args!("Error: cannot start: {e}\n"));
@@ -50,7 +54,10 @@ fn main() -> ExitCode {
     match runtime.block_on(run(cli)) {
         Ok(code) => code,
         Err(e) => {
-            output::note(format_args!("Error: {}\n", output::shown(&format!("{e:#}"))));
+            output::note(format_args!(
+                "Error: {}\n",
+                output::shown(&format!("{e:#}"))
+            ));
             ExitCode::FAILURE
         }
     }
@@ -92,7 +99,12 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Version(args) => version::run(root, &args).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell.generator(), &mut Cli::command(), "ikadactl", &mut script);
+            clap_complete::generate(
+                shell.generator(),
+                &mut Cli::command(),
+                "ikadactl",
+                &mut script,
+            );
             output::write(&script)
         }
     };

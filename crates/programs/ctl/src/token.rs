@@ -32,7 +32,9 @@ const MAX_FILE_BYTES: u64 = 128 << 10;
 
 /// `token`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  ikadactl token list\n  ikadactl token revoke --file jane.token")]
+#[command(
+    after_help = "Examples:\n  ikadactl token list\n  ikadactl token revoke --file jane.token"
+)]
 pub struct Token {
     #[command(subcommand)]
     what: What,
@@ -41,20 +43,30 @@ pub struct Token {
 #[derive(Debug, Subcommand)]
 enum What {
     /// List the join tokens of nodes, and the revoked tokens of all other kinds
-    #[command(after_help = "The control plane stores no other token. If the audit log is on, it has the id of each that was issued.
+    #[command(
+        after_help = "The control plane stores no other token. If the audit log is on, it has the \
+                      id of each that was issued.
 
-Example:\n  ikadactl token list")]
+Example:\n  ikadactl token list"
+    )]
     List(Output),
     /// Revoke a token, and close its connections
-    #[command(after_help = "With zones, revoke the tokens of proxies and zones on the global, and any other where it was issued.
+    #[command(
+        after_help = "With zones, revoke the tokens of proxies and zones on the global, and any \
+                      other where it was issued.
 An enrollment token shares its id with all machines that joined with it.
 
 Examples:
   ikadactl token revoke --file jane.token
-  ikadactl token revoke 0e120ec9-6b42-495d-9758-07b59fe86fb9 --kind dataplane --mesh shop")]
+  ikadactl token revoke 0e120ec9-6b42-495d-9758-07b59fe86fb9 --kind dataplane --mesh shop"
+    )]
     Revoke {
         /// Id of the token
-        #[arg(required_unless_present = "file", conflicts_with = "file", requires = "kind")]
+        #[arg(
+            required_unless_present = "file",
+            conflicts_with = "file",
+            requires = "kind"
+        )]
         id: Option<String>,
         /// Kind of the token with that id
         #[arg(long, value_enum, conflicts_with = "file")]
@@ -103,30 +115,65 @@ async fn read_list(client: &Client, key: &Key) -> Result<Option<(Value, String, 
     }
     let answer = answer.ok()?;
     let secret = answer.json()?;
-    let data = STANDARD.decode(secret["data"].as_str().unwrap_or_default()).with_context(|| format!("cannot read {key}"))?;
-    Ok(Some((secret, String::from_utf8_lossy(&data).into_owned(), answer.etag)))
+    let data = STANDARD
+        .decode(secret["data"].as_str().unwrap_or_default())
+        .with_context(|| format!("cannot read {key}"))?;
+    Ok(Some((
+        secret,
+        String::from_utf8_lossy(&data).into_owned(),
+        answer.etag,
+    )))
 }
 
 async fn list(client: &Client) -> Result<Vec<Row>> {
-    let row = |kind: &str, mesh: &str, id: &str, state: String| Row { kind: kind.to_owned(), mesh: mesh.to_owned(), id: id.to_owned(), state };
+    let row = |kind: &str, mesh: &str, id: &str, state: String| Row {
+        kind: kind.to_owned(),
+        mesh: mesh.to_owned(),
+        id: id.to_owned(),
+        state,
+    };
     let mut rows = Vec::new();
     match batch::call::<Value>(client, Method::GET, "/cluster/join-tokens", None).await {
         Ok(all) => rows.extend(
             typed::decode::<Vec<TokenInfo>>(&all["items"])?
                 .into_iter()
-                .map(|token| row("join", "", &token.id, if token.spent { "spent".to_owned() } else { format!("valid until {}", token.expires) })),
+                .map(|token| {
+                    row(
+                        "join",
+                        "",
+                        &token.id,
+                        if token.spent {
+                            "spent".to_owned()
+                        } else {
+                            format!("valid until {}", token.expires)
+                        },
+                    )
+                }),
         ),
         Err(e) => output::warn(&format!("join tokens are not listed: {e:#}")),
     }
-    let mut lists = vec![("user", String::new(), list_key(&KeyScope::User)), ("zone", String::new(), list_key(&KeyScope::Zone))];
+    let mut lists = vec![
+        ("user", String::new(), list_key(&KeyScope::User)),
+        ("zone", String::new(), list_key(&KeyScope::Zone)),
+    ];
     for mesh in typed::decode_items::<ResourceId>(&all_items(client, "/meshes").await?.1)? {
-        let key = list_key(&KeyScope::Dataplane { mesh: mesh.name.clone() });
+        let key = list_key(&KeyScope::Dataplane {
+            mesh: mesh.name.clone(),
+        });
         // Kuma's documentation has also shown the list of a mesh as a GlobalSecret.
-        lists.extend([Key::new(Kind::GlobalSecret, "", &key.name), key].map(|key| ("dataplane", mesh.name.clone(), key)));
+        lists.extend(
+            [Key::new(Kind::GlobalSecret, "", &key.name), key]
+                .map(|key| ("dataplane", mesh.name.clone(), key)),
+        );
     }
     for (kind, mesh, key) in lists {
-        let Some((_, text, _)) = read_list(client, &key).await? else { continue };
-        for entry in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|entry| !entry.is_empty()) {
+        let Some((_, text, _)) = read_list(client, &key).await? else {
+            continue;
+        };
+        for entry in text
+            .split(|c: char| c == ',' || c.is_whitespace())
+            .filter(|entry| !entry.is_empty())
+        {
             let id = match Revocations::entries(entry).next() {
                 Some(RevocationEntry::Reformatted { id }) => id,
                 Some(RevocationEntry::Token { id, .. }) => id.unwrap_or_default(),
@@ -154,32 +201,66 @@ fn unwrapped(text: &str) -> String {
 fn identify(text: &str) -> Result<(Option<KeyScope>, String)> {
     let token = unwrapped(text);
     if let Some(encoded) = token.strip_prefix("ikada-join-") {
-        // The id follows the version, the cluster's id and the hash of its CA (`ikada_cluster::token`).
+        // The id follows the version, the cluster's id and the hash of its CA
+        // (`ikada_cluster::token`).
         let bytes = URL_SAFE_NO_PAD.decode(encoded).unwrap_or_default();
-        return Ok((None, bytes.get(49..57).context("the join token is incomplete")?.iter().map(|byte| format!("{byte:02x}")).collect()));
+        return Ok((
+            None,
+            bytes
+                .get(49..57)
+                .context("the join token is incomplete")?
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+        ));
     }
     let claims = unverified_claims(&token).context("the file does not have one complete token")?;
-    let scope = KeyScope::of_claims(&claims).context("the token is not one of a user, a proxy or a zone")?;
-    Ok((Some(scope), claims["jti"].as_str().filter(|id| !id.is_empty()).context("the token has no id: delete the key that signed it")?.to_owned()))
+    let scope = KeyScope::of_claims(&claims)
+        .context("the token is not one of a user, a proxy or a zone")?;
+    Ok((
+        Some(scope),
+        claims["jti"]
+            .as_str()
+            .filter(|id| !id.is_empty())
+            .context("the token has no id: delete the key that signed it")?
+            .to_owned(),
+    ))
 }
 
 /// Adds an id to a list, without losing one that somebody else adds meanwhile.
 async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
     for _ in 0..ATTEMPTS {
         let resource = ResourceId::from(key);
-        let (secret, text, etag) = read_list(client, key).await?.unwrap_or((json!(resource), String::new(), None));
+        let (secret, text, etag) =
+            read_list(client, key)
+                .await?
+                .unwrap_or((json!(resource), String::new(), None));
         let mut revoked = Revocations::default();
         revoked.add(&text);
         if revoked.contains(id) {
             return output::line(&format!("{key} has the id {id} already"));
         }
         let mut secret = crate::base::fields::without_read_only_fields(secret);
-        secret["data"] = STANDARD.encode(if text.is_empty() { id.to_owned() } else { format!("{},{id}", text.trim_end()) }).into();
-        let request = BatchRequest { resources: vec![secret], preconditions: vec![Precondition { id: resource, etag }], ..Default::default() };
+        secret["data"] = STANDARD
+            .encode(if text.is_empty() {
+                id.to_owned()
+            } else {
+                format!("{},{id}", text.trim_end())
+            })
+            .into();
+        let request = BatchRequest {
+            resources: vec![secret],
+            preconditions: vec![Precondition { id: resource, etag }],
+            ..Default::default()
+        };
         let answer = client.post("/_batch", &request).await?;
         if answer.status != StatusCode::PRECONDITION_FAILED {
             let result: ikada_api_types::batch::BatchResult = answer.ok()?.decode()?;
-            result.items.iter().flat_map(|item| &item.warnings).for_each(|warning| output::warn(warning));
+            result
+                .items
+                .iter()
+                .flat_map(|item| &item.warnings)
+                .for_each(|warning| output::warn(warning));
             return output::line(&format!("added the id {id} to {key}"));
         }
     }
@@ -193,33 +274,65 @@ async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
 pub async fn run(root: &Root, args: &Token) -> Result<()> {
     let client = Client::new(root)?;
     let (id, kind, file, mesh) = match &args.what {
-        What::Revoke { id, kind, file, mesh } => (id, kind, file, mesh),
+        What::Revoke {
+            id,
+            kind,
+            file,
+            mesh,
+        } => (id, kind, file, mesh),
         What::List(output) => {
-            let cells =
-                |row: &Row| [&row.kind, &row.mesh, &row.id, &row.state].map(|cell| if cell.is_empty() { "-".into() } else { cell.clone() }).to_vec();
-            let show = |rows: &Vec<Row>| table::render(&["KIND", "MESH", "ID", "STATE"], &rows.iter().map(cells).collect::<Vec<_>>());
-            output::note(format_args!("Valid tokens of users, proxies and zones are not stored. The audit log has their ids.\n"));
+            let cells = |row: &Row| {
+                [&row.kind, &row.mesh, &row.id, &row.state]
+                    .map(|cell| {
+                        if cell.is_empty() {
+                            "-".into()
+                        } else {
+                            cell.clone()
+                        }
+                    })
+                    .to_vec()
+            };
+            let show = |rows: &Vec<Row>| {
+                table::render(
+                    &["KIND", "MESH", "ID", "STATE"],
+                    &rows.iter().map(cells).collect::<Vec<_>>(),
+                )
+            };
+            output::note(format_args!(
+                "Valid tokens of users, proxies and zones are not stored. The audit log has their \
+                 ids.\n"
+            ));
             return typed::print(output.output, &json!(list(&client).await?), show);
         }
     };
     let (mut scope, id) = match (file, kind) {
         (Some(file), _) => {
             let unreadable = || format!("cannot read {}", file.display());
-            let source: Box<dyn Read> =
-                if file.as_os_str() == "-" { Box::new(std::io::stdin()) } else { Box::new(std::fs::File::open(file).with_context(unreadable)?) };
-            identify(&std::io::read_to_string(source.take(MAX_FILE_BYTES)).with_context(unreadable)?)?
+            let source: Box<dyn Read> = if file.as_os_str() == "-" {
+                Box::new(std::io::stdin())
+            } else {
+                Box::new(std::fs::File::open(file).with_context(unreadable)?)
+            };
+            identify(
+                &std::io::read_to_string(source.take(MAX_FILE_BYTES)).with_context(unreadable)?,
+            )?
         }
         (None, kind) => {
             let scope = match kind.context("an id needs --kind")? {
                 TokenKind::User => Some(KeyScope::User),
                 TokenKind::Zone => Some(KeyScope::Zone),
-                TokenKind::Dataplane => Some(KeyScope::Dataplane { mesh: String::new() }),
+                TokenKind::Dataplane => Some(KeyScope::Dataplane {
+                    mesh: String::new(),
+                }),
                 TokenKind::Join => None,
             };
             (scope, id.clone().unwrap_or_default())
         }
     };
-    ensure!(!id.is_empty() && !id.contains("eyJ") && !id.starts_with("ikada"), "this is not an id: give a whole token with --file");
+    ensure!(
+        !id.is_empty() && !id.contains("eyJ") && !id.starts_with("ikada"),
+        "this is not an id: give a whole token with --file"
+    );
     if let Some(KeyScope::Dataplane { mesh: own }) = &mut scope {
         if own.is_empty() {
             own.clone_from(mesh.as_ref().context("name the token's mesh with --mesh")?);
@@ -227,17 +340,31 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         require_mesh(&client, own).await?;
     }
     let Some(scope) = scope else {
-        client.call(Method::DELETE, &format!("/cluster/join-tokens/{}", encode(&id)), None).await?.ok()?;
+        client
+            .call(
+                Method::DELETE,
+                &format!("/cluster/join-tokens/{}", encode(&id)),
+                None,
+            )
+            .await?
+            .ok()?;
         return output::line(&format!("revoked join token {id}"));
     };
     if file.is_some() {
         return revoke(&client, &list_key(&scope), &id).await;
     }
     ensure!(
-        matches!(Vec::from_iter(Revocations::entries(&id))[..], [RevocationEntry::Id | RevocationEntry::Reformatted { .. }]),
-        "{id:?} is not the id of a token, which is a UUID. For a token with another kind of id, use --file"
+        matches!(
+            Vec::from_iter(Revocations::entries(&id))[..],
+            [RevocationEntry::Id | RevocationEntry::Reformatted { .. }]
+        ),
+        "{id:?} is not the id of a token, which is a UUID. For a token with another kind of id, \
+         use --file"
     );
     revoke(&client, &list_key(&scope), &id).await?;
-    output::warn("such tokens are not stored, so it is unknown whether one has this id and kind. Compare them with the audit log, or use --file");
+    output::warn(
+        "such tokens are not stored, so it is unknown whether one has this id and kind. Compare \
+         them with the audit log, or use --file",
+    );
     Ok(())
 }

@@ -13,12 +13,16 @@ use std::collections::BTreeSet;
 
 /// `validate`.
 #[derive(Debug, Args)]
-#[command(after_help = "The command needs no control plane. It checks each resource as a write would, and finds resources that are defined twice.
-It cannot check what depends on stored resources or on permissions; `apply --atomic --dry-run` does.
+#[command(
+    after_help = "The command needs no control plane. It checks each resource as a write would, \
+                  and finds resources that are defined twice.
+It cannot check what depends on stored resources or on permissions; `apply --atomic --dry-run` \
+                  does.
 
 Examples:
   ikadactl validate -f policies/
-  ikadactl validate -f policies/ --strict")]
+  ikadactl validate -f policies/ --strict"
+)]
 pub struct Validate {
     /// File, directory, http(s) URL, or - for standard input (repeatable)
     #[arg(short, long, value_name = "FILE|DIR|URL|-", required = true)]
@@ -37,10 +41,28 @@ pub struct Validate {
 /// The errors and the warnings of a resource.
 fn problems(key: &Key, resource: &Ready) -> Result<(Vec<String>, Vec<String>)> {
     let decoded = decode::decode(resource.kind, &resource.body)?;
-    Ok(match admit_blocking(Context::offline(), WriteRequest::decoded(Origin::File, key, &decoded)) {
-        Ok(admitted) => (Vec::new(), admitted.warnings.into_iter().map(|warning| warning.message).collect()),
-        Err(e) => (e.into_violations().iter().map(ToString::to_string).collect(), resource.warnings.clone()),
-    })
+    Ok(
+        match admit_blocking(
+            Context::offline(),
+            WriteRequest::decoded(Origin::File, key, &decoded),
+        ) {
+            Ok(admitted) => (
+                Vec::new(),
+                admitted
+                    .warnings
+                    .into_iter()
+                    .map(|warning| warning.message)
+                    .collect(),
+            ),
+            Err(e) => (
+                e.into_violations()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                resource.warnings.clone(),
+            ),
+        },
+    )
 }
 
 /// `ikadactl validate`.
@@ -53,13 +75,36 @@ pub async fn run(args: &Validate) -> Result<()> {
     for resource in &resources {
         let key = Key::new(resource.kind, &resource.mesh, &resource.name);
         let (mut errors, warnings) = problems(&key, resource)?;
-        errors.extend((!seen.insert(key.clone())).then(|| "it is defined more than once".to_owned()));
-        errors.iter().for_each(|error| output::note(format_args!("{}\n", output::shown(&format!("{key}: {error}")))));
-        warnings.iter().for_each(|warning| output::warn(&format!("{key}: {warning}")));
+        errors
+            .extend((!seen.insert(key.clone())).then(|| "it is defined more than once".to_owned()));
+        errors.iter().for_each(|error| {
+            output::note(format_args!(
+                "{}\n",
+                output::shown(&format!("{key}: {error}"))
+            ))
+        });
+        warnings
+            .iter()
+            .for_each(|warning| output::warn(&format!("{key}: {warning}")));
         failed += usize::from(!errors.is_empty());
         warned += usize::from(!warnings.is_empty());
     }
-    ensure!(failed == 0, "{failed} of {} resources are invalid", resources.len());
-    ensure!(warned == 0 || !args.strict, "{warned} of {} resources have warnings, which --strict rejects", resources.len());
-    output::line(&format!("{} valid", if resources.len() == 1 { "1 resource is".to_owned() } else { format!("{} resources are", resources.len()) }))
+    ensure!(
+        failed == 0,
+        "{failed} of {} resources are invalid",
+        resources.len()
+    );
+    ensure!(
+        warned == 0 || !args.strict,
+        "{warned} of {} resources have warnings, which --strict rejects",
+        resources.len()
+    );
+    output::line(&format!(
+        "{} valid",
+        if resources.len() == 1 {
+            "1 resource is".to_owned()
+        } else {
+            format!("{} resources are", resources.len())
+        }
+    ))
 }

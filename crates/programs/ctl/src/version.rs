@@ -16,7 +16,14 @@ pub struct Version {
 /// # Errors
 /// Standard output cannot be written; an unreachable control plane is only told.
 pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
-    output::write(format!("Client: Ikada {}\n{}", env!("CARGO_PKG_VERSION"), ikada_pki::fips_line()).as_bytes())?;
+    output::write(
+        format!(
+            "Client: Ikada {}\n{}",
+            env!("CARGO_PKG_VERSION"),
+            ikada_pki::fips_line()
+        )
+        .as_bytes(),
+    )?;
     let index = match Client::new(root) {
         Ok(client) => match client.get("/").await {
             Ok(answer) => answer.ok().and_then(|a| Ok((a.json()?, a.body))),
@@ -25,13 +32,18 @@ pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
         Err(e) => Err(e),
     };
     match index {
-        Ok((_, body)) if args.detailed => output::line(&format!("Server: {}", output::pretty_json(body.trim()))),
+        Ok((_, body)) if args.detailed => {
+            output::line(&format!("Server: {}", output::pretty_json(body.trim())))
+        }
         Ok((index, _)) => {
             let text = |field: &str| index[field].as_str().unwrap_or("unknown").to_owned();
             output::line(&format!("Server: {} {}", text("product"), text("version")))
         }
         Err(e) => {
-            output::note(format_args!("Unable to connect to control plane: {}\n", output::shown(&format!("{e:#}"))));
+            output::note(format_args!(
+                "Unable to connect to control plane: {}\n",
+                output::shown(&format!("{e:#}"))
+            ));
             Ok(())
         }
     }

@@ -15,13 +15,17 @@ use std::{fmt::Write, process::ExitCode};
 
 /// `why`.
 #[derive(Debug, Args)]
-#[command(after_help = "The answer comes from the configuration that the control plane generates. No request is sent.
-The exit code is 0 if the call reaches the service on every port that was asked about, 2 if it does not, and 3 if that is unknown.
+#[command(
+    after_help = "The answer comes from the configuration that the control plane generates. No \
+                  request is sent.
+The exit code is 0 if the call reaches the service on every port that was asked about, 2 if it \
+                  does not, and 3 if that is unknown.
 
 Examples:
   ikadactl why web backend
   ikadactl why web-1 backend:8080 --method POST --path /orders -H x-canary:true
-  ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart")]
+  ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart"
+)]
 pub struct Why {
     /// Name of a Dataplane, or of a service or workload
     pub client: String,
@@ -37,7 +41,8 @@ pub struct Why {
     /// Method of the request
     #[arg(long, default_value = "GET")]
     pub method: String,
-    /// Path and query of the request [default: /, or for a gateway a path that leads to the service]
+    /// Path and query of the request [default: /, or for a gateway a path that leads to the
+    /// service]
     #[arg(long)]
     pub path: Option<String>,
     /// Port of one listener of the client, such as a gateway's
@@ -56,85 +61,248 @@ pub struct Why {
 /// # Errors
 /// The call fails, or the client or the service does not exist.
 pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
-    let (service, port) = args.service.rsplit_once(':').map_or((args.service.as_str(), None), |(service, port)| (service, Some(port)));
-    let fixed = [("client", args.client.as_str()), ("service", service), ("method", &args.method)];
+    let (service, port) = args
+        .service
+        .rsplit_once(':')
+        .map_or((args.service.as_str(), None), |(service, port)| {
+            (service, Some(port))
+        });
+    let fixed = [
+        ("client", args.client.as_str()),
+        ("service", service),
+        ("method", &args.method),
+    ];
     let listener = args.listener.map(|port| port.to_string());
-    let optional = [("port", port), ("zone", args.zone.as_deref()), ("path", args.path.as_deref()), ("listener", listener.as_deref())];
-    let optional = optional.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    let all = fixed.into_iter().chain(optional).chain(args.header.iter().map(|header| ("header", header.as_str())));
-    let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", encode(value))).collect();
+    let optional = [
+        ("port", port),
+        ("zone", args.zone.as_deref()),
+        ("path", args.path.as_deref()),
+        ("listener", listener.as_deref()),
+    ];
+    let optional = optional
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)));
+    let all = fixed
+        .into_iter()
+        .chain(optional)
+        .chain(args.header.iter().map(|header| ("header", header.as_str())));
+    let query: Vec<String> = all
+        .map(|(name, value)| format!("{name}={}", encode(value)))
+        .collect();
     let client = Client::new(root)?;
-    let answer = client.get(&format!("/meshes/{}/_why?{}", encode(&args.mesh), query.join("&"))).await?;
+    let answer = client
+        .get(&format!(
+            "/meshes/{}/_why?{}",
+            encode(&args.mesh),
+            query.join("&")
+        ))
+        .await?;
     let body = names::in_mesh(&client, &args.mesh, answer.ok()).await?.body;
-    let answer: Answer = serde_json::from_str(&body).context("the control plane's answer cannot be read")?;
+    let answer: Answer =
+        serde_json::from_str(&body).context("the control plane's answer cannot be read")?;
     let text = match args.output {
         Format::Json => output::pretty_json(&body) + "\n",
         Format::Yaml => output::yaml(&serde_json::to_value(&answer)?)?,
-        Format::Table => output::shown(&answer.calls.iter().map(|call| call_text(&answer, call)).collect::<Result<Vec<_>, _>>()?.join("\n")),
+        Format::Table => output::shown(
+            &answer
+                .calls
+                .iter()
+                .map(|call| call_text(&answer, call))
+                .collect::<Result<Vec<_>, _>>()?
+                .join("\n"),
+        ),
     };
     output::write(text.as_bytes())?;
-    let all_are = |verdicts: &[Verdict]| answer.calls.iter().all(|call| verdicts.contains(&call.verdict));
-    Ok(match (all_are(&[Verdict::Allowed]), all_are(&[Verdict::Allowed, Verdict::Unknown])) {
-        (true, _) => ExitCode::SUCCESS,
-        (false, true) => ExitCode::from(exit::UNKNOWN),
-        (false, false) => ExitCode::from(exit::NO),
-    })
+    let all_are = |verdicts: &[Verdict]| {
+        answer
+            .calls
+            .iter()
+            .all(|call| verdicts.contains(&call.verdict))
+    };
+    Ok(
+        match (
+            all_are(&[Verdict::Allowed]),
+            all_are(&[Verdict::Allowed, Verdict::Unknown]),
+        ) {
+            (true, _) => ExitCode::SUCCESS,
+            (false, true) => ExitCode::from(exit::UNKNOWN),
+            (false, false) => ExitCode::from(exit::NO),
+        },
+    )
 }
 
 fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error> {
     let verdict = format!("{:?}", call.verdict).to_uppercase();
-    let mut out = format!("{} -> {}: {verdict}\n{}\n\n", answer.client, call.destination, call.reason);
+    let mut out = format!(
+        "{} -> {}: {verdict}\n{}\n\n",
+        answer.client, call.destination, call.reason
+    );
     let mut row = |label: &str, text: &str| writeln!(out, "  {label:<11} {text}");
-    let ids: Vec<&str> = answer.identities.iter().map(String::as_str).filter(|name| name.starts_with("spiffe://")).collect();
-    row("Identity", &if ids.is_empty() { "none, because mTLS is off".to_owned() } else { ids.join(", ") })?;
-    call.listener.iter().try_for_each(|address| row("Listener", address))?;
-    call.request.iter().try_for_each(|request| row("Request", request))?;
-    call.route.iter().flat_map(route_rows).try_for_each(|(label, text)| row(label, &text))?;
-    call.policies.iter().try_for_each(|policy| row("Policy", &format!("{} {}", policy.kind, policy.name)))?;
+    let ids: Vec<&str> = answer
+        .identities
+        .iter()
+        .map(String::as_str)
+        .filter(|name| name.starts_with("spiffe://"))
+        .collect();
+    row(
+        "Identity",
+        &if ids.is_empty() {
+            "none, because mTLS is off".to_owned()
+        } else {
+            ids.join(", ")
+        },
+    )?;
+    call.listener
+        .iter()
+        .try_for_each(|address| row("Listener", address))?;
+    call.request
+        .iter()
+        .try_for_each(|request| row("Request", request))?;
+    call.route
+        .iter()
+        .flat_map(route_rows)
+        .try_for_each(|(label, text)| row(label, &text))?;
+    call.policies
+        .iter()
+        .try_for_each(|policy| row("Policy", &format!("{} {}", policy.kind, policy.name)))?;
     let weights: u64 = call.backends.iter().map(|backend| backend.weight).sum();
     for backend in &call.backends {
-        let timeout = backend.connect_timeout.as_ref().map(|timeout| format!(", connect timeout {timeout}")).unwrap_or_default();
-        row("Cluster", &format!("{} ({}% of calls{timeout})", backend.cluster, backend.weight * 100 / weights.max(1)))?;
+        let timeout = backend
+            .connect_timeout
+            .as_ref()
+            .map(|timeout| format!(", connect timeout {timeout}"))
+            .unwrap_or_default();
+        row(
+            "Cluster",
+            &format!(
+                "{} ({}% of calls{timeout})",
+                backend.cluster,
+                backend.weight * 100 / weights.max(1)
+            ),
+        )?;
         for endpoint in &backend.endpoints {
-            let proxy = endpoint.proxy.as_ref().map(|proxy| format!("{} {}", proxy.kind, proxy.name));
+            let proxy = endpoint
+                .proxy
+                .as_ref()
+                .map(|proxy| format!("{} {}", proxy.kind, proxy.name));
             let zone = (!endpoint.zone.is_empty()).then(|| format!("zone {}", endpoint.zone));
-            let priority = (endpoint.priority > 0).then(|| format!("priority {}", endpoint.priority));
-            row("Endpoint", &[Some(endpoint.address.clone()), proxy, zone, priority].into_iter().flatten().collect::<Vec<_>>().join(", "))?;
+            let priority =
+                (endpoint.priority > 0).then(|| format!("priority {}", endpoint.priority));
+            row(
+                "Endpoint",
+                &[Some(endpoint.address.clone()), proxy, zone, priority]
+                    .into_iter()
+                    .flatten()
+                    .collect::<Vec<_>>()
+                    .join(", "),
+            )?;
         }
         if backend.total_endpoints > backend.endpoints.len() {
-            row("Endpoint", &format!("and {} more", backend.total_endpoints - backend.endpoints.len()))?;
+            row(
+                "Endpoint",
+                &format!(
+                    "and {} more",
+                    backend.total_endpoints - backend.endpoints.len()
+                ),
+            )?;
         }
     }
     for decision in &call.permissions {
-        let proxies = if decision.proxies.is_empty() { String::new() } else { format!("{}: ", decision.proxies.join(", ")) };
-        let label = if matches!(decision.verdict, Verdict::Allowed | Verdict::Denied) { "Permission" } else { "Outcome" };
+        let proxies = if decision.proxies.is_empty() {
+            String::new()
+        } else {
+            format!("{}: ", decision.proxies.join(", "))
+        };
+        let label = if matches!(decision.verdict, Verdict::Allowed | Verdict::Denied) {
+            "Permission"
+        } else {
+            "Outcome"
+        };
         row(label, &format!("{proxies}{}", decision.reason))?;
-        let CallEnd { status, path, host, timeout, .. } = &decision.end;
-        status.iter().filter(|_| decision.verdict == Verdict::Denied).try_for_each(|status| row("Status", &status.to_string()))?;
-        path.iter().try_for_each(|path| row("Arrives as", &format!("{}{path}", host.as_deref().unwrap_or_default())))?;
-        timeout.iter().try_for_each(|timeout| row("Timeout", &format!("{timeout} in the server's proxy")))?;
-        decision.candidates.iter().try_for_each(|policy| row("Candidate", &format!("{} {}", policy.kind, policy.name)))?;
+        let CallEnd {
+            status,
+            path,
+            host,
+            timeout,
+            ..
+        } = &decision.end;
+        status
+            .iter()
+            .filter(|_| decision.verdict == Verdict::Denied)
+            .try_for_each(|status| row("Status", &status.to_string()))?;
+        path.iter().try_for_each(|path| {
+            row(
+                "Arrives as",
+                &format!("{}{path}", host.as_deref().unwrap_or_default()),
+            )
+        })?;
+        timeout
+            .iter()
+            .try_for_each(|timeout| row("Timeout", &format!("{timeout} in the server's proxy")))?;
+        decision
+            .candidates
+            .iter()
+            .try_for_each(|policy| row("Candidate", &format!("{} {}", policy.kind, policy.name)))?;
     }
     Ok(out)
 }
 
 fn route_rows(route: &CallRoute) -> Vec<(&'static str, String)> {
-    let source = route.policy.as_ref().map_or("the default route".to_owned(), |policy| format!("{} {}", policy.kind, policy.name));
-    let timeout = |timeout: &String| if timeout == "0s" { "none".to_owned() } else { timeout.clone() };
-    let set_by = |policy: &Option<ResourceId>| policy.as_ref().map(|policy| format!(" (set by {} {})", policy.kind, policy.name)).unwrap_or_default();
-    let (on, each) =
-        (route.retry_on.as_ref().map(|on| format!(" on {on}")), route.per_try_timeout.as_ref().map(|t| format!(", {t} for each attempt")));
+    let source = route
+        .policy
+        .as_ref()
+        .map_or("the default route".to_owned(), |policy| {
+            format!("{} {}", policy.kind, policy.name)
+        });
+    let timeout = |timeout: &String| {
+        if timeout == "0s" {
+            "none".to_owned()
+        } else {
+            timeout.clone()
+        }
+    };
+    let set_by = |policy: &Option<ResourceId>| {
+        policy
+            .as_ref()
+            .map(|policy| format!(" (set by {} {})", policy.kind, policy.name))
+            .unwrap_or_default()
+    };
+    let (on, each) = (
+        route.retry_on.as_ref().map(|on| format!(" on {on}")),
+        route
+            .per_try_timeout
+            .as_ref()
+            .map(|t| format!(", {t} for each attempt")),
+    );
     let rows = [
-        ("Route", Some(route.matches.as_ref().map_or("TCP".to_owned(), |matches| format!("{source}, matching {matches}")))),
-        ("Timeout", route.timeout.as_ref().map(|value| timeout(value) + &set_by(&route.timeout_policy))),
+        (
+            "Route",
+            Some(route.matches.as_ref().map_or("TCP".to_owned(), |matches| {
+                format!("{source}, matching {matches}")
+            })),
+        ),
+        (
+            "Timeout",
+            route
+                .timeout
+                .as_ref()
+                .map(|value| timeout(value) + &set_by(&route.timeout_policy)),
+        ),
         ("Idle limit", route.idle_timeout.as_ref().map(timeout)),
         (
             "Retries",
-            route
-                .response
-                .is_none()
-                .then(|| format!("{}{}{}{}", route.retries, set_by(&route.retry_policy), on.unwrap_or_default(), each.unwrap_or_default())),
+            route.response.is_none().then(|| {
+                format!(
+                    "{}{}{}{}",
+                    route.retries,
+                    set_by(&route.retry_policy),
+                    on.unwrap_or_default(),
+                    each.unwrap_or_default()
+                )
+            }),
         ),
     ];
-    rows.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
+    rows.into_iter()
+        .filter_map(|(label, text)| Some((label, text?)))
+        .collect()
 }

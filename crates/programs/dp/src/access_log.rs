@@ -1,4 +1,5 @@
-//! Forwards access logs over TCP. Envoy writes lines into a FIFO, and each line names its destination address.
+//! Forwards access logs over TCP. Envoy writes lines into a FIFO, and each line names its
+//! destination address.
 
 use crate::{logging::ThrottledWarning, net::within};
 use anyhow::Context;
@@ -65,14 +66,30 @@ struct Queued {
 impl Queue {
     fn new() -> (Queue, mpsc::Receiver<Queued>) {
         let (lines, receiver) = mpsc::channel(QUEUE);
-        (Queue { lines, bytes: Arc::new(Semaphore::new(QUEUE_BYTES)) }, receiver)
+        (
+            Queue {
+                lines,
+                bytes: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            },
+            receiver,
+        )
     }
 
     /// Returns `None` if this queue, or all queues together, are full.
     fn push(&self, text: String, all_queues: &Arc<Semaphore>) -> Option<()> {
-        let reserve = |bytes: &Arc<Semaphore>| bytes.clone().try_acquire_many_owned(text.len().try_into().ok()?).ok();
+        let reserve = |bytes: &Arc<Semaphore>| {
+            bytes
+                .clone()
+                .try_acquire_many_owned(text.len().try_into().ok()?)
+                .ok()
+        };
         let reserved = [reserve(&self.bytes)?, reserve(all_queues)?];
-        self.lines.try_send(Queued { text, _reserved: reserved }).ok()
+        self.lines
+            .try_send(Queued {
+                text,
+                _reserved: reserved,
+            })
+            .ok()
     }
 }
 
@@ -81,7 +98,10 @@ fn parse(line: &str) -> Option<(String, String)> {
     if line.starts_with('{') {
         let line: Line = serde_json::from_str(line).ok()?;
         let message = line.message.get();
-        return Some((line.address, serde_json::from_str(message).unwrap_or_else(|_| format!("{message}\n"))));
+        return Some((
+            line.address,
+            serde_json::from_str(message).unwrap_or_else(|_| format!("{message}\n")),
+        ));
     }
     let (address, text) = line.split_once(';')?;
     Some((address.to_owned(), format!("{text}\n")))
@@ -103,21 +123,34 @@ impl Streamer {
             // The umask may have taken bits.
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
             // Open for writing too: the pipe does not end when Envoy closes it.
-            std::fs::OpenOptions::new().read(true).write(true).open(path)
+            std::fs::OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(path)
         };
-        let file = crate::handover::descriptor(&path.to_string_lossy(), create).with_context(failed)?;
+        let file =
+            crate::handover::descriptor(&path.to_string_lossy(), create).with_context(failed)?;
         let receiver = pipe::Receiver::from_file(file).with_context(failed)?;
-        Ok(Streamer { path: path.to_owned(), receiver })
+        Ok(Streamer {
+            path: path.to_owned(),
+            receiver,
+        })
     }
 
     /// Streams until dropped.
     pub async fn run(mut self) {
-        let (mut queues, all_queues) = (HashMap::<String, Queue>::new(), Arc::new(Semaphore::new(ALL_QUEUES_BYTES)));
+        let (mut queues, all_queues) = (
+            HashMap::<String, Queue>::new(),
+            Arc::new(Semaphore::new(ALL_QUEUES_BYTES)),
+        );
         let mut reader = BufReader::with_capacity(MAX_LINE, &mut self.receiver);
         let (mut line, mut is_cut, warning) = (Vec::new(), false, ThrottledWarning::default());
         loop {
             line.clear();
-            match tokio::io::AsyncReadExt::take(&mut reader, MAX_LINE as u64).read_until(b'\n', &mut line).await {
+            match tokio::io::AsyncReadExt::take(&mut reader, MAX_LINE as u64)
+                .read_until(b'\n', &mut line)
+                .await
+            {
                 // Cannot be: this process holds the pipe open for writing.
                 Ok(0) => return,
                 Ok(_) => {}
@@ -129,10 +162,14 @@ impl Streamer {
             // The rest of a long line is what a client sent: it must not pass for an address.
             let was_cut = std::mem::replace(&mut is_cut, !line.ends_with(b"\n"));
             if was_cut || is_cut {
-                warning.log(format_args!("an access log line is dropped: it is longer than {MAX_LINE} bytes"));
+                warning.log(format_args!(
+                    "an access log line is dropped: it is longer than {MAX_LINE} bytes"
+                ));
                 continue;
             }
-            let Some((address, text)) = parse(String::from_utf8_lossy(&line).trim_end_matches('\n')) else {
+            let Some((address, text)) =
+                parse(String::from_utf8_lossy(&line).trim_end_matches('\n'))
+            else {
                 tracing::debug!("an access log line cannot be read");
                 continue;
             };
@@ -146,7 +183,9 @@ impl Streamer {
                 queue
             });
             if queue.push(text, &all_queues).is_none() {
-                warning.log(format_args!("access log lines are dropped: their receiver is unreachable or too slow"));
+                warning.log(format_args!(
+                    "access log lines are dropped: their receiver is unreachable or too slow"
+                ));
             }
             // Envoy writes thousands of lines at once; the senders get their turn in between.
             tokio::task::coop::consume_budget().await;
@@ -154,14 +193,16 @@ impl Streamer {
     }
 }
 
-/// Writes the lines of one address over one connection. While its receiver is away they wait; after a long silence or outage this ends, and the
-/// next line starts a new task.
+/// Writes the lines of one address over one connection. While its receiver is away they wait; after
+/// a long silence or outage this ends, and the next line starts a new task.
 async fn stream(address: String, mut lines: mpsc::Receiver<Queued>) {
     let (mut connection, warning) = (None, ThrottledWarning::default());
     while let Ok(Some(line)) = timeout(GIVE_UP_AFTER, lines.recv()).await {
         let start = Instant::now();
         while let Err(e) = within(SEND_TIMEOUT, send(&address, &mut connection, &line.text)).await {
-            warning.log(format_args!("access logs cannot be sent to {address}: {e:#}"));
+            warning.log(format_args!(
+                "access logs cannot be sent to {address}: {e:#}"
+            ));
             if start.elapsed() > GIVE_UP_AFTER {
                 return;
             }
@@ -172,7 +213,12 @@ async fn stream(address: String, mut lines: mpsc::Receiver<Queued>) {
 
 async fn send(address: &str, kept: &mut Option<TcpStream>, text: &str) -> anyhow::Result<()> {
     // A write to a connection that the receiver has closed succeeds, and is lost.
-    let is_open = |stream: &TcpStream| stream.try_read(&mut [0; 1024]).map_or_else(|e| e.kind() == std::io::ErrorKind::WouldBlock, |read| read > 0);
+    let is_open = |stream: &TcpStream| {
+        stream.try_read(&mut [0; 1024]).map_or_else(
+            |e| e.kind() == std::io::ErrorKind::WouldBlock,
+            |read| read > 0,
+        )
+    };
     let mut stream = match kept.take().filter(is_open) {
         Some(stream) => stream,
         None => ikada_tcp_connect::connect(address).await?,
@@ -190,9 +236,15 @@ mod tests {
 
     #[test]
     fn lines_of_both_forms() {
-        assert_eq!(parse(r#"{"address":"a:1","message":"x;y\n"}"#), Some(("a:1".into(), "x;y\n".into())));
+        assert_eq!(
+            parse(r#"{"address":"a:1","message":"x;y\n"}"#),
+            Some(("a:1".into(), "x;y\n".into()))
+        );
         assert_eq!(parse("a:1;x;y"), Some(("a:1".into(), "x;y\n".into())));
-        assert_eq!(parse(r#"{"address":"a:1","message":{"b":1}}"#), Some(("a:1".into(), "{\"b\":1}\n".into())));
+        assert_eq!(
+            parse(r#"{"address":"a:1","message":{"b":1}}"#),
+            Some(("a:1".into(), "{\"b\":1}\n".into()))
+        );
         assert_eq!(parse("nothing"), None);
         assert_eq!(parse("{broken"), None);
     }
@@ -208,15 +260,25 @@ mod tests {
         // Envoy opens, writes and closes; then again, as after its restart.
         for text in ["one", "two"] {
             let mut pipe = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-            writeln!(pipe, "{}", serde_json::json!({"address": address.to_string(), "message": format!("{text}\n")})).unwrap();
+            writeln!(
+                pipe,
+                "{}",
+                serde_json::json!({"address": address.to_string(), "message": format!("{text}\n")})
+            )
+            .unwrap();
         }
         let (mut connection, _) = listener.accept().await.unwrap();
         let mut got = [0; 8];
         connection.read_exact(&mut got).await.unwrap();
         assert_eq!(&got, b"one\ntwo\n");
-        // The receiver hangs up. Then come a line that is too long, and more at once than a queue holds.
+        // The receiver hangs up. Then come a line that is too long, and more at once than a queue
+        // holds.
         drop(connection);
-        let lines = format!("{}{address};rest\n{}", "x".repeat(MAX_LINE), format!("{address};n\n").repeat(3 * QUEUE));
+        let lines = format!(
+            "{}{address};rest\n{}",
+            "x".repeat(MAX_LINE),
+            format!("{address};n\n").repeat(3 * QUEUE)
+        );
         let mut pipe = pipe::OpenOptions::new().open_sender(&path).unwrap();
         pipe.write_all(lines.as_bytes()).await.unwrap();
         let (mut connection, _) = listener.accept().await.unwrap();
@@ -231,8 +293,15 @@ mod tests {
     fn waiting_lines_are_bounded_for_each_address_and_in_total() {
         let all = Arc::new(Semaphore::new(ALL_QUEUES_BYTES));
         let mut queues: Vec<_> = (0..6).map(|_| Queue::new()).collect();
-        let fill = |queue: &Queue| std::iter::from_fn(|| queue.push("x".repeat(MAX_LINE), &all)).count();
-        assert_eq!(queues.iter().map(|(queue, _)| fill(queue)).collect::<Vec<_>>(), [256, 256, 256, 256, 0, 0]);
+        let fill =
+            |queue: &Queue| std::iter::from_fn(|| queue.push("x".repeat(MAX_LINE), &all)).count();
+        assert_eq!(
+            queues
+                .iter()
+                .map(|(queue, _)| fill(queue))
+                .collect::<Vec<_>>(),
+            [256, 256, 256, 256, 0, 0]
+        );
         queues.remove(0);
         assert_eq!(fill(&queues[4].0), 256);
     }

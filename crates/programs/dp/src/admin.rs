@@ -21,18 +21,37 @@ pub enum AdminAddress {
 ///
 /// # Errors
 /// Nobody listens, or there is no answer in `timeout`.
-pub async fn fetch(admin: &AdminAddress, request: http::request::Builder, timeout: Duration) -> anyhow::Result<http::Response<Bytes>> {
+pub async fn fetch(
+    admin: &AdminAddress,
+    request: http::request::Builder,
+    timeout: Duration,
+) -> anyhow::Result<http::Response<Bytes>> {
     let request = request.header("host", "localhost");
     within(timeout, async {
         match admin {
-            AdminAddress::Pipe(socket) => exchange(UnixStream::connect(socket).await?, request, MAX_ANSWER).await,
-            AdminAddress::Tcp(ip, port) => exchange(TcpStream::connect((*ip, *port)).await?, request, MAX_ANSWER).await,
+            AdminAddress::Pipe(socket) => {
+                exchange(UnixStream::connect(socket).await?, request, MAX_ANSWER).await
+            }
+            AdminAddress::Tcp(ip, port) => {
+                exchange(TcpStream::connect((*ip, *port)).await?, request, MAX_ANSWER).await
+            }
         }
     })
     .await
 }
 
 /// The same, where only the status matters.
-pub async fn call(admin: &AdminAddress, method: http::Method, path: &str, timeout: Duration) -> anyhow::Result<http::StatusCode> {
-    Ok(fetch(admin, http::Request::builder().method(method).uri(path), timeout).await?.status())
+pub async fn call(
+    admin: &AdminAddress,
+    method: http::Method,
+    path: &str,
+    timeout: Duration,
+) -> anyhow::Result<http::StatusCode> {
+    Ok(fetch(
+        admin,
+        http::Request::builder().method(method).uri(path),
+        timeout,
+    )
+    .await?
+    .status())
 }

@@ -1,7 +1,8 @@
 //! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
 use crate::{
-    admin::AdminAddress, cli::Run, control_plane::Nodes, envoy::EnvoyVersion, first_use, host, metrics::Application, proxy::Proxy, token::Token,
+    admin::AdminAddress, cli::Run, control_plane::Nodes, envoy::EnvoyVersion, first_use, host,
+    metrics::Application, proxy::Proxy, token::Token,
 };
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -18,7 +19,8 @@ use std::{
 /// Version of Kuma that this program reports; control planes check compatibility by it.
 pub const KUMA_VERSION: &str = "2.14.3";
 /// The advice for a certificate that lacks the name that was dialled.
-pub const WRONG_NAME: &str = "dial a name or address that the certificate has, or add this one to general.tlsNames on every node and restart them";
+pub const WRONG_NAME: &str = "dial a name or address that the certificate has, or add this one to \
+                              general.tlsNames on every node and restart them";
 /// One call may take this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest answer that is read, in bytes.
@@ -81,20 +83,40 @@ struct Resources {
 
 impl Request {
     /// From the arguments. `ca_pem` is the CA that the user gave.
-    pub fn new(args: &Run, proxy: &Proxy, token: Option<&Token>, envoy: EnvoyVersion, ca_pem: Option<&str>, workdir: &Path) -> Request {
-        let (dataplane_token, dataplane_token_path) = token.map(|token| (token.current(), token.copy.display().to_string())).unwrap_or_default();
+    pub fn new(
+        args: &Run,
+        proxy: &Proxy,
+        token: Option<&Token>,
+        envoy: EnvoyVersion,
+        ca_pem: Option<&str>,
+        workdir: &Path,
+    ) -> Request {
+        let (dataplane_token, dataplane_token_path) = token
+            .map(|token| (token.current(), token.copy.display().to_string()))
+            .unwrap_or_default();
         let (identity, ipv6_enabled) = (&proxy.identity, args.ipv6_enabled && host::has_ipv6());
         let text = |given: &Option<String>| given.clone().unwrap_or_default();
-        let memory = if args.max_memory_bytes > 0 { args.max_memory_bytes } else { host::memory_limit().unwrap_or(0) };
-        // `ikadactl tune` compares Envoy's workers with this number, which Envoy itself does not report.
-        let cpus = std::thread::available_parallelism().ok().map(|cpus| ("ikada.cpus", cpus.to_string()));
+        let memory = if args.max_memory_bytes > 0 {
+            args.max_memory_bytes
+        } else {
+            host::memory_limit().unwrap_or(0)
+        };
+        // `ikadactl tune` compares Envoy's workers with this number, which Envoy itself does not
+        // report.
+        let cpus = std::thread::available_parallelism()
+            .ok()
+            .map(|cpus| ("ikada.cpus", cpus.to_string()));
         Request {
             mesh: identity.mesh.clone(),
             name: identity.name.clone(),
             proxy_type: args.proxy_type.as_str(),
             dataplane_token,
             dataplane_token_path,
-            dataplane_resource: identity.resource.as_ref().map(Value::to_string).unwrap_or_default(),
+            dataplane_resource: identity
+                .resource
+                .as_ref()
+                .map(Value::to_string)
+                .unwrap_or_default(),
             version: Version {
                 kuma_dp: KumaDpVersion {
                     version: KUMA_VERSION,
@@ -105,21 +127,41 @@ impl Request {
                 envoy,
             },
             ca_cert: ca_pem.unwrap_or_default().to_owned(),
-            dynamic_metadata: args.host_ip.iter().map(|ip| ("HOST_IP", ip.clone())).chain(cpus).collect(),
+            dynamic_metadata: args
+                .host_ip
+                .iter()
+                .map(|ip| ("HOST_IP", ip.clone()))
+                .chain(cpus)
+                .collect(),
             readiness_port: args.readiness_port,
             // Historic name: true says that the probe proxy is there.
             app_probe_proxy_disabled: args.probe_port().is_some(),
             operating_system: std::env::consts::OS,
             features: features(args, proxy),
-            resources: Resources { max_heap_size_bytes: memory },
+            resources: Resources {
+                max_heap_size_bytes: memory,
+            },
             workdir: workdir.display().to_string(),
-            system_ca_path: proxy.system_ca.as_ref().map(|p| p.display().to_string()).unwrap_or_default(),
+            system_ca_path: proxy
+                .system_ca
+                .as_ref()
+                .map(|p| p.display().to_string())
+                .unwrap_or_default(),
             ipv6_enabled,
             dns_port: proxy.dns_port.unwrap_or(0),
-            metrics_resources: json!({"certPath": text(&args.metrics_cert_path), "keyPath": text(&args.metrics_key_path)}),
+            metrics_resources: json!({
+                "certPath": text(&args.metrics_cert_path),
+                "keyPath": text(&args.metrics_key_path),
+            }),
             spire_resources: json!({"socketPath": text(&args.spire_socket_path)}),
-            dataplane_config: proxy.redirect.as_ref().map(|config| config.for_control_plane(ipv6_enabled)),
-            otel_env: proxy.otel.as_ref().map(|environment| environment.inventory()),
+            dataplane_config: proxy
+                .redirect
+                .as_ref()
+                .map(|config| config.for_control_plane(ipv6_enabled)),
+            otel_env: proxy
+                .otel
+                .as_ref()
+                .map(|environment| environment.inventory()),
         }
     }
 }
@@ -128,23 +170,48 @@ impl Request {
 fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
     let all = [
         (args.xds_variant == "DELTA_GRPC", "feature-delta-grpc"),
-        (args.proxy_type == ProxyKind::Dataplane, "feature-tcp-accesslog-via-named-pipe"),
+        (
+            args.proxy_type == ProxyKind::Dataplane,
+            "feature-tcp-accesslog-via-named-pipe",
+        ),
         (args.strict_inbound_ports, "feature-strict-inbound-ports"),
-        // Kuma has no such flag, and passes plain text to a strict port on the machine's other addresses.
-        (args.strict_inbound_ports && (proxy.redirect.is_some() || proxy.is_injected), "feature-strict-inbound-addresses"),
+        // Kuma has no such flag, and passes plain text to a strict port on the machine's other
+        // addresses.
+        (
+            args.strict_inbound_ports && (proxy.redirect.is_some() || proxy.is_injected),
+            "feature-strict-inbound-addresses",
+        ),
         (args.reuse_port, "feature-reuse-port"),
-        (args.rate_limit_service, ikada_model::kinds::mesh_global_rate_limit::FEATURE),
-        (args.unified_resource_naming, "feature-unified-resource-naming"),
-        // Not Kuma's flag: with that Envoy's `:authority` is the name of a cluster, with two colons, which the relay's HTTP/2 refuses.
+        (
+            args.rate_limit_service,
+            ikada_model::kinds::mesh_global_rate_limit::FEATURE,
+        ),
+        (
+            args.unified_resource_naming,
+            "feature-unified-resource-naming",
+        ),
+        // Not Kuma's flag: with that Envoy's `:authority` is the name of a cluster, with two
+        // colons, which the relay's HTTP/2 refuses.
         (proxy.otel.is_some(), "feature-otel-via-ikada-dp"),
         (proxy.dns_port.is_some(), "feature-embedded-dns"),
-        (proxy.redirect.is_some(), "feature-transparent-proxy-in-dataplane-metadata"),
+        (
+            proxy.redirect.is_some(),
+            "feature-transparent-proxy-in-dataplane-metadata",
+        ),
         (args.bind_outbounds, "feature-bind-outbounds"),
         (args.spire, "feature-spire"),
-        (ikada_rego::HAS_EVALUATOR && args.proxy_type == ProxyKind::Dataplane, ikada_model::kinds::mesh_opa::FEATURE),
-        (first_use::is_asked_for(args, proxy), ikada_first_use::FEATURE),
+        (
+            ikada_rego::HAS_EVALUATOR && args.proxy_type == ProxyKind::Dataplane,
+            ikada_model::kinds::mesh_opa::FEATURE,
+        ),
+        (
+            first_use::is_asked_for(args, proxy),
+            ikada_first_use::FEATURE,
+        ),
     ];
-    all.into_iter().filter_map(|(on, name)| on.then_some(name)).collect()
+    all.into_iter()
+        .filter_map(|(on, name)| on.then_some(name))
+        .collect()
 }
 
 #[derive(Deserialize)]
@@ -207,11 +274,17 @@ enum Failure {
     Final(anyhow::Error),
 }
 
-/// Calls until the control plane answers, with pauses that grow from 250 ms to `--retry-backoff`; gives up after `--retry-max-duration`.
+/// Calls until the control plane answers, with pauses that grow from 250 ms to `--retry-backoff`;
+/// gives up after `--retry-max-duration`.
 ///
 /// # Errors
 /// The control plane refuses, or the time is over.
-pub async fn fetch(args: &Run, nodes: &Nodes, trust: &ServerTrust, request: &Request) -> anyhow::Result<Bootstrap> {
+pub async fn fetch(
+    args: &Run,
+    nodes: &Nodes,
+    trust: &ServerTrust,
+    request: &Request,
+) -> anyhow::Result<Bootstrap> {
     let start = Instant::now();
     let mut pause = Duration::from_millis(250);
     let mut told: Option<(String, Instant)> = None;
@@ -220,8 +293,11 @@ pub async fn fetch(args: &Run, nodes: &Nodes, trust: &ServerTrust, request: &Req
         let (urls, mut reasons, mut untrusted) = (nodes.in_order(failures), Vec::new(), 0);
         anyhow::ensure!(!urls.is_empty(), "--cp-address is empty");
         for url in &urls {
-            let builder = client_builder(url, trust, TIMEOUT).context("cannot connect to the control plane")?;
-            let client = ikada_http_client::after_failures(builder, failures).build().context("cannot create an HTTP client")?;
+            let builder = client_builder(url, trust, TIMEOUT)
+                .context("cannot connect to the control plane")?;
+            let client = ikada_http_client::after_failures(builder, failures)
+                .build()
+                .context("cannot create an HTTP client")?;
             let reason = match call(&client, url, request).await {
                 Ok(bootstrap) => return Ok(bootstrap),
                 Err(Failure::Final(e)) => return Err(e),
@@ -231,17 +307,28 @@ pub async fn fetch(args: &Run, nodes: &Nodes, trust: &ServerTrust, request: &Req
                     reason
                 }
             };
-            reasons.push(if urls.len() > 1 { format!("{url}: {reason}") } else { reason });
+            reasons.push(if urls.len() > 1 {
+                format!("{url}: {reason}")
+            } else {
+                reason
+            });
         }
         failures += 1;
         reasons.sort();
         let reason = reasons.join("; ");
         anyhow::ensure!(untrusted < urls.len(), reason);
         if start.elapsed() + pause > args.retry_max_duration {
-            bail!("the control plane sent no bootstrap configuration within {:?} (--retry-max-duration): {reason}", args.retry_max_duration);
+            bail!(
+                "the control plane sent no bootstrap configuration within {:?} \
+                 (--retry-max-duration): {reason}",
+                args.retry_max_duration
+            );
         }
         // Once per reason, then twice a minute.
-        if told.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() > Duration::from_secs(30)) {
+        if told
+            .as_ref()
+            .is_none_or(|(last, at)| *last != reason || at.elapsed() > Duration::from_secs(30))
+        {
             tracing::warn!(address = %args.cp_address, "waiting for the control plane: {reason}");
             told = Some((reason, Instant::now()));
         }
@@ -250,13 +337,20 @@ pub async fn fetch(args: &Run, nodes: &Nodes, trust: &ServerTrust, request: &Req
     }
 }
 
-/// Whether a TLS handshake failed for the server's certificate. I/O errors hide what they wrap from `source`.
+/// Whether a TLS handshake failed for the server's certificate. I/O errors hide what they wrap from
+/// `source`.
 fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
-    if matches!(error.downcast_ref::<rustls::Error>(), Some(rustls::Error::InvalidCertificate(_))) {
+    if matches!(
+        error.downcast_ref::<rustls::Error>(),
+        Some(rustls::Error::InvalidCertificate(_))
+    ) {
         return true;
     }
-    let wrapped = error.downcast_ref::<std::io::Error>().and_then(|io| io.get_ref());
-    wrapped.is_some_and(|inner| is_certificate_error(inner)) || error.source().is_some_and(is_certificate_error)
+    let wrapped = error
+        .downcast_ref::<std::io::Error>()
+        .and_then(|io| io.get_ref());
+    wrapped.is_some_and(|inner| is_certificate_error(inner))
+        || error.source().is_some_and(is_certificate_error)
 }
 
 /// The innermost cause says what happened; certificates do not heal by waiting.
@@ -267,8 +361,14 @@ fn unreachable(error: reqwest::Error) -> Failure {
     }
     if is_certificate_error(&error) {
         let is_wrong_name = cause.to_string().contains("not valid for name");
-        let advice = if is_wrong_name { WRONG_NAME } else { "set --ca-cert-file to its CA, and --cp-address to a name in the certificate" };
-        return Failure::Untrusted(format!("the control plane's certificate is not trusted ({cause}): {advice}"));
+        let advice = if is_wrong_name {
+            WRONG_NAME
+        } else {
+            "set --ca-cert-file to its CA, and --cp-address to a name in the certificate"
+        };
+        return Failure::Untrusted(format!(
+            "the control plane's certificate is not trusted ({cause}): {advice}"
+        ));
     }
     if error.is_timeout() {
         return Failure::Again("the request timed out".to_owned());
@@ -276,48 +376,94 @@ fn unreachable(error: reqwest::Error) -> Failure {
     Failure::Again(cause.to_string())
 }
 
-async fn call(client: &reqwest::Client, node: &str, request: &Request) -> Result<Bootstrap, Failure> {
+async fn call(
+    client: &reqwest::Client,
+    node: &str,
+    request: &Request,
+) -> Result<Bootstrap, Failure> {
     let url = &format!("{node}/bootstrap");
-    let mut response = client.post(url).header("accept", "application/json").json(request).send().await.map_err(unreachable)?;
+    let mut response = client
+        .post(url)
+        .header("accept", "application/json")
+        .json(request)
+        .send()
+        .await
+        .map_err(unreachable)?;
     let status = response.status();
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
         if body.len() + chunk.len() > MAX_ANSWER {
-            return Err(Failure::Final(anyhow!("the control plane's response is longer than {MAX_ANSWER} bytes")));
+            return Err(Failure::Final(anyhow!(
+                "the control plane's response is longer than {MAX_ANSWER} bytes"
+            )));
         }
         body.extend_from_slice(&chunk);
     }
     let text = String::from_utf8_lossy(&body);
     match status.as_u16() {
-        200 => read(Origin { url: node.to_owned(), body: text.into_owned() }).map_err(Failure::Final),
-        404 if text.trim().is_empty() => Err(Failure::Again("the Dataplane or its mesh does not exist yet".to_owned())),
+        200 => read(Origin {
+            url: node.to_owned(),
+            body: text.into_owned(),
+        })
+        .map_err(Failure::Final),
+        404 if text.trim().is_empty() => Err(Failure::Again(
+            "the Dataplane or its mesh does not exist yet".to_owned(),
+        )),
         404 => Err(Failure::Final(anyhow!(
-            "{url} is not the control plane's data plane server ({}): that server's default port is 5678, while 5681 and 5682 serve the REST API",
+            "{url} is not the control plane's data plane server ({}): that server's default port \
+             is 5678, while 5681 and 5682 serve the REST API",
             text.trim()
         ))),
-        code @ 400..=499 if text.trim().is_empty() => Err(Failure::Final(anyhow!("the control plane rejected the request (status {code})"))),
+        code @ 400..=499 if text.trim().is_empty() => Err(Failure::Final(anyhow!(
+            "the control plane rejected the request (status {code})"
+        ))),
         400..=499 => Err(Failure::Final(anyhow!("Invalid request: {}", text.trim()))),
-        code => Err(Failure::Again(format!("it returned status {code} {}", text.trim()).trim_end().to_owned())),
+        code => Err(Failure::Again(
+            format!("it returned status {code} {}", text.trim())
+                .trim_end()
+                .to_owned(),
+        )),
     }
 }
 
 pub fn read(origin: Origin) -> anyhow::Result<Bootstrap> {
-    let response: Response = serde_json::from_str(&origin.body).context("the control plane's response cannot be read")?;
-    let yaml = STANDARD.decode(&response.bootstrap).context("the bootstrap configuration is not base64")?;
+    let response: Response = serde_json::from_str(&origin.body)
+        .context("the control plane's response cannot be read")?;
+    let yaml = STANDARD
+        .decode(&response.bootstrap)
+        .context("the bootstrap configuration is not base64")?;
     let yaml = String::from_utf8(yaml).context("the bootstrap configuration is not UTF-8")?;
-    let config = parse_yaml(&yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
-    let SidecarConfiguration { networking, metrics } = response.kuma_sidecar_configuration;
-    Ok(Bootstrap { admin: admin(&config)?, address: networking.address, aggregate: metrics.aggregate.unwrap_or_default(), yaml, origin })
+    let config =
+        parse_yaml(&yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
+    let SidecarConfiguration {
+        networking,
+        metrics,
+    } = response.kuma_sidecar_configuration;
+    Ok(Bootstrap {
+        admin: admin(&config)?,
+        address: networking.address,
+        aggregate: metrics.aggregate.unwrap_or_default(),
+        yaml,
+        origin,
+    })
 }
 
 /// `admin.address` of a bootstrap configuration.
 fn admin(config: &Value) -> anyhow::Result<Option<AdminAddress>> {
-    let Some(address) = config.pointer("/admin/address") else { return Ok(None) };
+    let Some(address) = config.pointer("/admin/address") else {
+        return Ok(None);
+    };
     if let Some(path) = address.pointer("/pipe/path").and_then(Value::as_str) {
         return Ok(Some(AdminAddress::Pipe(path.into())));
     }
-    let ip = address.pointer("/socketAddress/address").and_then(Value::as_str).and_then(|a| a.parse().ok());
-    let port = address.pointer("/socketAddress/portValue").and_then(Value::as_u64).and_then(|p| u16::try_from(p).ok());
+    let ip = address
+        .pointer("/socketAddress/address")
+        .and_then(Value::as_str)
+        .and_then(|a| a.parse().ok());
+    let port = address
+        .pointer("/socketAddress/portValue")
+        .and_then(Value::as_u64)
+        .and_then(|p| u16::try_from(p).ok());
     match (ip, port) {
         (Some(ip), Some(port)) => Ok(Some(AdminAddress::Tcp(ip, port))),
         _ => bail!("the bootstrap configuration's admin address cannot be read: {address}"),
@@ -331,9 +477,17 @@ mod tests {
     #[test]
     fn admin_addresses() {
         let of = |v: Value| admin(&json!({"admin": {"address": v}})).unwrap().unwrap();
-        assert_eq!(of(json!({"pipe": {"path": "/a/b.sock", "mode": 384}})), AdminAddress::Pipe("/a/b.sock".into()));
-        assert_eq!(of(json!({"socketAddress": {"address": "127.0.0.1", "portValue": 9901}})), AdminAddress::Tcp("127.0.0.1".parse().unwrap(), 9901));
+        assert_eq!(
+            of(json!({"pipe": {"path": "/a/b.sock", "mode": 384}})),
+            AdminAddress::Pipe("/a/b.sock".into())
+        );
+        assert_eq!(
+            of(json!({"socketAddress": {"address": "127.0.0.1", "portValue": 9901}})),
+            AdminAddress::Tcp("127.0.0.1".parse().unwrap(), 9901)
+        );
         assert!(admin(&json!({})).unwrap().is_none());
-        assert!(admin(&json!({"admin": {"address": {"socketAddress": {"address": "x"}}}})).is_err());
+        assert!(
+            admin(&json!({"admin": {"address": {"socketAddress": {"address": "x"}}}})).is_err()
+        );
     }
 }

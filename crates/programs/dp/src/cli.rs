@@ -1,4 +1,5 @@
-//! Flags and environment variables. Every `KUMA_…` variable can also be written `IKADA_…`, which takes precedence. Flags override both.
+//! Flags and environment variables. Every `KUMA_…` variable can also be written `IKADA_…`, which
+//! takes precedence. Flags override both.
 
 use crate::{
     cni::installer::Installer,
@@ -36,7 +37,8 @@ pub struct Cli {
 pub enum Command {
     /// Fetch the bootstrap configuration and run Envoy
     Run(Box<Run>),
-    /// Set up this machine's proxy from a token of `ikadactl enroll` or from its cloud identity, and start it
+    /// Set up this machine's proxy from a token of `ikadactl enroll` or from its cloud identity,
+    /// and start it
     Join(Box<Join>),
     /// Stop a proxy that has joined, and remove its files and firewall rules
     Leave(Leave),
@@ -61,7 +63,9 @@ pub enum Command {
     #[command(hide = true)]
     CopyInputs(Box<Run>),
     /// Print a completion script for a shell
-    #[command(after_help = "Example:\n  ikada-dp completion bash > /etc/bash_completion.d/ikada-dp")]
+    #[command(
+        after_help = "Example:\n  ikada-dp completion bash > /etc/bash_completion.d/ikada-dp"
+    )]
     Completion {
         /// The shell
         shell: clap_complete::Shell,
@@ -109,8 +113,14 @@ Examples:
 If the file has no name or no networking.address, this machine's host name or address is used.
 With -v the file is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.")]
 pub struct Run {
-    /// Connect to the control plane's data plane server at this address; separate the addresses of several nodes by commas
-    #[arg(long, env = "KUMA_CONTROL_PLANE_URL", default_value = "https://localhost:5678", value_name = "URL")]
+    /// Connect to the control plane's data plane server at this address; separate the addresses of
+    /// several nodes by commas
+    #[arg(
+        long,
+        env = "KUMA_CONTROL_PLANE_URL",
+        default_value = "https://localhost:5678",
+        value_name = "URL"
+    )]
     pub cp_address: String,
     /// Ask the control plane for its current nodes, and connect to those directly
     #[arg(long, env = "IKADA_CONTROL_PLANE_FOLLOW_NODES", switch = false)]
@@ -118,15 +128,23 @@ pub struct Run {
     /// Save the renewed token, the list of nodes and what identifies the machine in this directory
     #[arg(long, env = "IKADA_DATAPLANE_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Allow `ikada-dp reload` and SIGHUP to replace ikada-dp and Envoy without closing connections; needs --work-dir
+    /// Allow `ikada-dp reload` and SIGHUP to replace ikada-dp and Envoy without closing
+    /// connections; needs --work-dir
     #[arg(long, env = "IKADA_DATAPLANE_HOT_RESTART", switch = false)]
     pub hot_restart: bool,
     /// After a hot restart, keep the previous Envoy and its connections for this long
     #[arg(long, env = "IKADA_DATAPLANE_HOT_RESTART_LINGER", default_value = "1h", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub hot_restart_linger: Duration,
-    /// Give Envoy each service when it is first used, or all at once. On first use a transparent sidecar needs far less memory and CPU in a
-    /// large mesh, and has no statistics of services that it has not called
-    #[arg(long, env = "IKADA_DP_LOAD_SERVICES", value_enum, default_value_t, value_name = "WHEN")]
+    /// Give Envoy each service when it is first used, or all at once. On first use a transparent
+    /// sidecar needs far less memory and CPU in a large mesh, and has no statistics of services
+    /// that it has not called
+    #[arg(
+        long,
+        env = "IKADA_DP_LOAD_SERVICES",
+        value_enum,
+        default_value_t,
+        value_name = "WHEN"
+    )]
     pub load_services: LoadServices,
     #[arg(long, hide = true, default_value = "/etc/machine-id")]
     pub machine_id_file: PathBuf,
@@ -136,22 +154,35 @@ pub struct Run {
     /// [default: the system's CAs]
     #[arg(long, env = "KUMA_CONTROL_PLANE_CA_CERT_FILE", value_name = "FILE")]
     pub ca_cert_file: Option<PathBuf>,
-    #[arg(long, env = "KUMA_CONTROL_PLANE_CA_CERT", hide = true, hide_env_values = true)]
+    #[arg(
+        long,
+        env = "KUMA_CONTROL_PLANE_CA_CERT",
+        hide = true,
+        hide_env_values = true
+    )]
     pub ca_cert: Option<String>,
     /// Do not verify the control plane's certificate
     #[arg(long, env = "KUMA_CONTROL_PLANE_TLS_SKIP_VERIFY", switch = false)]
     pub skip_verify: bool,
-    /// Use the Dataplane with this name that is stored in the control plane, instead of --dataplane-file
+    /// Use the Dataplane with this name that is stored in the control plane, instead of
+    /// --dataplane-file
     #[arg(long, env = "KUMA_DATAPLANE_NAME")]
     pub name: Option<String>,
     /// Look for the Dataplane of --name in this mesh [default: default]
     #[arg(long, env = "KUMA_DATAPLANE_MESH")]
     pub mesh: Option<String>,
-    /// Run this type of proxy; ingress and egress need a ZoneIngress or ZoneEgress as --dataplane-file, and a zone token
+    /// Run this type of proxy; ingress and egress need a ZoneIngress or ZoneEgress as
+    /// --dataplane-file, and a zone token
     #[arg(long, env = "KUMA_DATAPLANE_PROXY_TYPE", default_value = "dataplane", value_parser = proxy_kinds())]
     pub proxy_type: ProxyKind,
     /// Read the Dataplane from this YAML or JSON file; - means standard input
-    #[arg(short = 'd', long, env = "KUMA_DATAPLANE_RUNTIME_RESOURCE_PATH", value_name = "FILE", conflicts_with = "dataplane")]
+    #[arg(
+        short = 'd',
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_RESOURCE_PATH",
+        value_name = "FILE",
+        conflicts_with = "dataplane"
+    )]
     pub dataplane_file: Option<PathBuf>,
     /// Use this Dataplane definition instead of a file
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_RESOURCE", value_name = "YAML")]
@@ -160,56 +191,110 @@ pub struct Run {
     #[arg(short = 'v', long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub dataplane_var: Vec<Pairs>,
     /// Read the proxy's token from this file; create one with `ikadactl generate dataplane-token`
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TOKEN_PATH", value_name = "FILE", conflicts_with = "dataplane_token")]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_TOKEN_PATH",
+        value_name = "FILE",
+        conflicts_with = "dataplane_token"
+    )]
     pub dataplane_token_file: Option<PathBuf>,
     /// Use this token instead of a token file
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TOKEN", value_name = "JWT", hide_env_values = true)]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_TOKEN",
+        value_name = "JWT",
+        hide_env_values = true
+    )]
     pub dataplane_token: Option<String>,
-    /// Drain connections for this long after SIGTERM or SIGINT; a second signal stops the proxy at once
+    /// Drain connections for this long after SIGTERM or SIGINT; a second signal stops the proxy at
+    /// once
     #[arg(long, env = "KUMA_DATAPLANE_DRAIN_TIME", default_value = "30s", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub drain_time: Duration,
-    /// Run this Envoy binary; a bare name is searched in PATH, in the working directory and beside ikada-dp
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH", default_value = "envoy", value_name = "FILE")]
+    /// Run this Envoy binary; a bare name is searched in PATH, in the working directory and beside
+    /// ikada-dp
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH",
+        default_value = "envoy",
+        value_name = "FILE"
+    )]
     pub binary_path: PathBuf,
     /// Run this many Envoy worker threads; 0 means one per available CPU
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", default_value_t = 0)]
     pub concurrency: u32,
-    /// Keep the bootstrap configuration and sockets in this directory [default: a temporary directory]
-    #[arg(long, alias = "config-dir", env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_name = "DIR")]
+    /// Keep the bootstrap configuration and sockets in this directory [default: a temporary
+    /// directory]
+    #[arg(
+        long,
+        alias = "config-dir",
+        env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR",
+        value_name = "DIR"
+    )]
     pub work_dir: Option<PathBuf>,
     /// Set Envoy's log level [default: the value of --log-level]
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_ENVOY_LOG_LEVEL", value_name = "LEVEL")]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_ENVOY_LOG_LEVEL",
+        value_name = "LEVEL"
+    )]
     pub envoy_log_level: Option<String>,
     /// Set log levels for components of Envoy, for example upstream:debug,connection:trace
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_ENVOY_COMPONENT_LOG_LEVEL", value_name = "LEVELS")]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_ENVOY_COMPONENT_LOG_LEVEL",
+        value_name = "LEVELS"
+    )]
     pub envoy_component_log_level: Option<String>,
     /// Serve /ready on this loopback port; each proxy on a machine needs its own
     #[arg(long, env = "KUMA_READINESS_PORT", default_value_t = 9902, value_parser = clap::value_parser!(u16).range(1..))]
     pub readiness_port: u16,
-    /// Kill Envoy and exit if it neither answers on its admin API nor works for this long; 0s disables the check
+    /// Kill Envoy and exit if it neither answers on its admin API nor works for this long; 0s
+    /// disables the check
     #[arg(long, env = "IKADA_DATAPLANE_ENVOY_HANG_TIMEOUT", default_value = "2m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub envoy_hang_timeout: Duration,
-    /// Run as a transparent proxy on the default ports; install the rules first with `ikada-dp install transparent-proxy`
+    /// Run as a transparent proxy on the default ports; install the rules first with
+    /// `ikada-dp install transparent-proxy`
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY", default_missing_value = "true", num_args = 0..=1, require_equals = true,
           value_name = "BOOL|YAML")]
     pub transparent_proxy: Option<String>,
-    /// Run as a transparent proxy with the file that the rules were installed from; - means standard input, and later files override earlier ones
-    #[arg(long, env = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG", value_name = "FILE", value_delimiter = ',')]
+    /// Run as a transparent proxy with the file that the rules were installed from; - means
+    /// standard input, and later files override earlier ones
+    #[arg(
+        long,
+        env = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG",
+        value_name = "FILE",
+        value_delimiter = ','
+    )]
     pub transparent_proxy_config: Vec<PathBuf>,
-    /// Listen on the virtual IP of every service, without firewall rules; the control plane must allocate loopback addresses
+    /// Listen on the virtual IP of every service, without firewall rules; the control plane must
+    /// allocate loopback addresses
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BIND_OUTBOUNDS", switch = false)]
     pub bind_outbounds: bool,
-    /// Serve the proxy's gRPC inbounds as the rate limit service of MeshGlobalRateLimit, instead of forwarding them to an application
+    /// Serve the proxy's gRPC inbounds as the rate limit service of MeshGlobalRateLimit, instead of
+    /// forwarding them to an application
     #[arg(long, env = "IKADA_DP_RATE_LIMIT_SERVICE", switch = false)]
     pub rate_limit_service: bool,
     /// Keep the counters of the rate limit service in the Redis or Valkey whose URL is in this file
-    #[arg(long, env = "IKADA_DP_REDIS_URL_FILE", value_name = "FILE", requires = "rate_limit_service")]
+    #[arg(
+        long,
+        env = "IKADA_DP_REDIS_URL_FILE",
+        value_name = "FILE",
+        requires = "rate_limit_service"
+    )]
     pub redis_url_file: Option<PathBuf>,
     /// Serve Prometheus metrics with this PEM certificate when their TLS mode is ProvidedTLS
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_CERT_PATH", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_METRICS_CERT_PATH",
+        value_name = "FILE"
+    )]
     pub metrics_cert_path: Option<String>,
     /// Use this private key for the certificate of --metrics-cert-path
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_KEY_PATH", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_METRICS_KEY_PATH",
+        value_name = "FILE"
+    )]
     pub metrics_key_path: Option<String>,
     /// Wait at most this long between two bootstrap requests
     #[arg(long, env = "KUMA_CONTROL_PLANE_RETRY_BACKOFF", default_value = "3s", value_parser = ikada_cli::duration, value_name = "DURATION")]
@@ -217,24 +302,63 @@ pub struct Run {
     /// Exit if the control plane has not sent the bootstrap configuration after this long
     #[arg(long, env = "KUMA_CONTROL_PLANE_RETRY_MAX_DURATION", default_value = "5m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub retry_max_duration: Duration,
-    /// Name listeners, clusters and their metrics after the resources that they belong to; requires meshServices.mode Exclusive
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED", switch = false)]
+    /// Name listeners, clusters and their metrics after the resources that they belong to; requires
+    /// meshServices.mode Exclusive
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED",
+        switch = false
+    )]
     pub unified_resource_naming: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_STRICT_INBOUND_PORTS_ENABLED", switch = true)]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RUNTIME_STRICT_INBOUND_PORTS_ENABLED",
+        switch = true
+    )]
     pub strict_inbound_ports: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_REUSE_PORT_ENABLED", switch = true)]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RUNTIME_REUSE_PORT_ENABLED",
+        switch = true
+    )]
     pub reuse_port: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_IPV6_ENABLED", switch = true)]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RUNTIME_IPV6_ENABLED",
+        switch = true
+    )]
     pub ipv6_enabled: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_DYNAMIC_SYSTEM_CA_PATH")]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RUNTIME_DYNAMIC_SYSTEM_CA_PATH"
+    )]
     pub system_ca_path: Option<PathBuf>,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RESOURCES_MAX_MEMORY_BYTES", default_value_t = 0)]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RESOURCES_MAX_MEMORY_BYTES",
+        default_value_t = 0
+    )]
     pub max_memory_bytes: u64,
     #[arg(long, hide = true, env = "HOST_IP")]
     pub host_ip: Option<String>,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_OTEL_PIPE_ENABLED", switch = true)]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RUNTIME_OTEL_PIPE_ENABLED",
+        switch = true
+    )]
     pub otel_pipe: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_SPIRE_SUPPORTED", switch = false)]
+    #[arg(
+        long,
+        hide = true,
+        env = "KUMA_DATAPLANE_RUNTIME_SPIRE_SUPPORTED",
+        switch = false
+    )]
     pub spire: bool,
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_SPIRE_SOCKET_PATH")]
     pub spire_socket_path: Option<String>,
@@ -261,12 +385,14 @@ pub struct Dns {
     /// Answer DNS queries for mesh host names; a proxy without virtual IPs opens no DNS port
     #[arg(long, env = "KUMA_DNS_ENABLED", switch = true)]
     pub dns_enabled: bool,
-    /// Serve DNS on this port of 127.0.0.1 and ::1 [default: the port in --transparent-proxy-config, or 15053]
+    /// Serve DNS on this port of 127.0.0.1 and ::1 [default: the port in
+    /// --transparent-proxy-config, or 15053]
     #[arg(long, env = "KUMA_DNS_PROXY_PORT", value_name = "PORT")]
     pub dns_proxy_port: Option<u16>,
     #[arg(long, hide = true, env = "KUMA_DNS_CORE_DNS_PORT")]
     pub dns_coredns_port: Option<u16>,
-    /// Forward all other queries to these name servers, in order [default: those in /etc/resolv.conf]
+    /// Forward all other queries to these name servers, in order [default: those in
+    /// /etc/resolv.conf]
     #[arg(long, env = "IKADA_DNS_UPSTREAM", value_name = "IP[:PORT]", value_delimiter = ',', value_parser = name_server)]
     pub dns_upstream: Vec<SocketAddr>,
     /// Log every DNS query
@@ -275,7 +401,9 @@ pub struct Dns {
 }
 
 fn name_server(text: &str) -> Result<SocketAddr, std::net::AddrParseError> {
-    text.trim().parse().or_else(|_| Ok(SocketAddr::new(text.trim().parse()?, 53)))
+    text.trim()
+        .parse()
+        .or_else(|_| Ok(SocketAddr::new(text.trim().parse()?, 53)))
 }
 
 /// Flags and variables of `kuma-dp` that are accepted and have no effect.
@@ -300,15 +428,38 @@ pub struct Unused {
 impl Unused {
     /// Logs a warning for each one that is set.
     pub fn warn(&self) {
-        let (no_coredns, work_dir) = ("ikada-dp serves DNS itself, without CoreDNS", "use --work-dir");
+        let (no_coredns, work_dir) = (
+            "ikada-dp serves DNS itself, without CoreDNS",
+            "use --work-dir",
+        );
         for (value, name, why) in [
             (&self.dns_envoy_port, "--dns-envoy-port", no_coredns),
             (&self.dns_coredns_path, "--dns-coredns-path", no_coredns),
-            (&self.dns_coredns_config_template_path, "--dns-coredns-config-template-path", "set other name servers with --dns-upstream"),
-            (&self.dns_server_config_dir, "--dns-server-config-dir", no_coredns),
-            (&self.dns_prometheus_port, "--dns-prometheus-port", "use a MeshMetric to get DNS metrics"),
-            (&self.old_config_dir, "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR", work_dir),
-            (&self.old_socket_dir, "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR", work_dir),
+            (
+                &self.dns_coredns_config_template_path,
+                "--dns-coredns-config-template-path",
+                "set other name servers with --dns-upstream",
+            ),
+            (
+                &self.dns_server_config_dir,
+                "--dns-server-config-dir",
+                no_coredns,
+            ),
+            (
+                &self.dns_prometheus_port,
+                "--dns-prometheus-port",
+                "use a MeshMetric to get DNS metrics",
+            ),
+            (
+                &self.old_config_dir,
+                "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR",
+                work_dir,
+            ),
+            (
+                &self.old_socket_dir,
+                "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR",
+                work_dir,
+            ),
         ] {
             if value.as_ref().is_some_and(|value| value != "0") {
                 tracing::warn!("{name} has no effect: {why}");
@@ -318,7 +469,8 @@ impl Unused {
 }
 
 fn proxy_kinds() -> impl TypedValueParser<Value = ProxyKind> {
-    PossibleValuesParser::new(ProxyKind::ALL.map(ProxyKind::as_str)).try_map(|kind| kind.parse::<ProxyKind>())
+    PossibleValuesParser::new(ProxyKind::ALL.map(ProxyKind::as_str))
+        .try_map(|kind| kind.parse::<ProxyKind>())
 }
 
 /// Why a running `ikada-dp` has started this program.
@@ -330,11 +482,14 @@ pub enum ReloadStep {
 
 /// `reload`.
 #[derive(Debug, Args)]
-#[command(after_help = "The proxy must run with --hot-restart. It reads its files again, but keeps its flags and variables.
+#[command(
+    after_help = "The proxy must run with --hot-restart. It reads its files again, but keeps its \
+                  flags and variables.
 
 Examples:
   systemctl reload ikada-dp@web
-  ikada-dp reload --work-dir /run/web")]
+  ikada-dp reload --work-dir /run/web"
+)]
 pub struct Reload {
     /// The work directory of the proxy
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_name = "DIR")]
@@ -346,7 +501,10 @@ pub struct Reload {
 
 /// `dns-fallback`.
 #[derive(Debug, Args)]
-#[command(after_help = "Run it as the sidecar's user. The unit ikada-dp-dns does that.\n\nExample:\n  sudo -u ikada-dp ikada-dp dns-fallback")]
+#[command(
+    after_help = "Run it as the sidecar's user. The unit ikada-dp-dns does that.\n\nExample:\n  \
+                  sudo -u ikada-dp ikada-dp dns-fallback"
+)]
 pub struct DnsFallback {
     /// Share this port with the sidecar's DNS server
     #[arg(long, env = "KUMA_DNS_PROXY_PORT", default_value_t = crate::redirect::config::DNS_PORT, value_name = "PORT")]
@@ -359,11 +517,16 @@ pub struct DnsFallback {
 /// `wait`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  ikada-dp wait --url http://localhost:9902/ready\n  ikada-dp wait --unix-socket /run/web/kuma-envoy-admin.sock --timeout 30s"
+    after_help = "Examples:\n  ikada-dp wait --url http://localhost:9902/ready\n  ikada-dp wait \
+                  --unix-socket /run/web/kuma-envoy-admin.sock --timeout 30s"
 )]
 pub struct Wait {
     /// Poll this loopback URL: the readiness port of ikada-dp, or Envoy's admin port if it has one
-    #[arg(long, default_value = "http://localhost:9902/ready", value_name = "URL")]
+    #[arg(
+        long,
+        default_value = "http://localhost:9902/ready",
+        value_name = "URL"
+    )]
     pub url: String,
     /// Poll through this Unix socket instead of the URL's host and port
     #[arg(long, value_name = "FILE")]
@@ -396,7 +559,8 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Erro
         "envoy-log-level",
         "unix-socket",
     ];
-    let matches = ikada_cli::parse_arguments(command.clone(), ikada_cli::without_empty(&optional, args))?;
+    let matches =
+        ikada_cli::parse_arguments(command.clone(), ikada_cli::without_empty(&optional, args))?;
     Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command))
 }
 
@@ -405,7 +569,10 @@ mod tests {
     use super::*;
 
     fn run(line: &str) -> Run {
-        match parse(line.split(' ').map(OsString::from)).unwrap_or_else(|e| panic!("{line}: {e}")).command {
+        match parse(line.split(' ').map(OsString::from))
+            .unwrap_or_else(|e| panic!("{line}: {e}"))
+            .command
+        {
             Command::Run(run) => *run,
             other => panic!("{other:?}"),
         }
@@ -418,12 +585,26 @@ mod tests {
 
     #[test]
     fn kuma_dps_spellings_parse() {
-        let args = run("ikada-dp run --dns-enabled=false --skip-verify -d - -v a=b --dataplane-var c.d=e,f=g --concurrency=2 --drain-time=5s");
-        assert!(args.skip_verify && !args.dns.dns_enabled && args.strict_inbound_ports && args.reuse_port);
+        let args = run(
+            "ikada-dp run --dns-enabled=false --skip-verify -d - -v a=b --dataplane-var c.d=e,f=g \
+             --concurrency=2 --drain-time=5s",
+        );
+        assert!(
+            args.skip_verify
+                && !args.dns.dns_enabled
+                && args.strict_inbound_ports
+                && args.reuse_port
+        );
         assert_eq!(args.drain_time, Duration::from_secs(5));
         assert_eq!(args.concurrency, 2);
-        assert_eq!(Pairs::all(&args.dataplane_var).collect::<Vec<_>>(), [("a", "b"), ("c.d", "e"), ("f", "g")]);
-        assert_eq!(run("ikada-dp run --config-dir /x").work_dir, Some(PathBuf::from("/x")));
+        assert_eq!(
+            Pairs::all(&args.dataplane_var).collect::<Vec<_>>(),
+            [("a", "b"), ("c.d", "e"), ("f", "g")]
+        );
+        assert_eq!(
+            run("ikada-dp run --config-dir /x").work_dir,
+            Some(PathBuf::from("/x"))
+        );
         let refused = parse(["ikada-dp", "run", "--readiness-port", "0"].map(OsString::from));
         assert!(refused.is_err());
     }
@@ -436,9 +617,21 @@ mod tests {
             --envoy-component-log-level=dns:debug --metrics-cert-path=/c --metrics-key-path=/k --bind-outbounds --transparent-proxy \
             --transparent-proxy-config=/p --dns-enabled=T --dns-envoy-port=1 --dns-coredns-port=2 --dns-coredns-path=c \
             --dns-coredns-config-template-path=/f --dns-server-config-dir=/s --dns-prometheus-port=3 --dns-enable-logging";
-        for line in [format!("ikada-dp run {flags}"), format!("ikada-dp {flags} run"), format!("ikada-dp {flags} run {flags}")] {
+        for line in [
+            format!("ikada-dp run {flags}"),
+            format!("ikada-dp {flags} run"),
+            format!("ikada-dp {flags} run {flags}"),
+        ] {
             let args = run(&line);
-            assert_eq!((args.mesh.as_deref(), args.dataplane_token, args.dns.dns_enable_logging), (Some("shop"), None, true), "{line}");
+            assert_eq!(
+                (
+                    args.mesh.as_deref(),
+                    args.dataplane_token,
+                    args.dns.dns_enable_logging
+                ),
+                (Some("shop"), None, true),
+                "{line}"
+            );
         }
         assert!(parse(["ikada-dp", "version", "--detailed"].map(OsString::from)).is_ok());
     }

@@ -1,7 +1,8 @@
 //! Gives a copy of an enrolled machine a name of its own.
 //!
-//! The state directory records the machine that the proxy has run on. A copy has the record, but another machine id, host name or address. So has
-//! a machine that was only renamed or readdressed. Where the record cannot tell these apart, the control plane does: the original of a copy stays
+//! The state directory records the machine that the proxy has run on. A copy has the record, but
+//! another machine id, host name or address. So has a machine that was only renamed or readdressed.
+//! Where the record cannot tell these apart, the control plane does: the original of a copy stays
 //! connected.
 
 use crate::{
@@ -29,10 +30,12 @@ use std::{
 
 /// The record's file in the state directory.
 pub const RECORD_FILE: &str = "machine.json";
-/// A proxy that stays connected for this long is alive, if a machine answers at its address. Had that machine only inherited the address, it would
-/// have reset the connection at the control plane's next probe.
+/// A proxy that stays connected for this long is alive, if a machine answers at its address. Had
+/// that machine only inherited the address, it would have reset the connection at the control
+/// plane's next probe.
 const PROOF_OF_LIFE: Duration = Duration::from_secs(20);
-/// The same if nothing answers there, perhaps because of a firewall. The control plane takes up to 72 seconds to notice a dead machine.
+/// The same if nothing answers there, perhaps because of a firewall. The control plane takes up to
+/// 72 seconds to notice a dead machine.
 const PROOF_OF_SILENT_LIFE: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_secs(2);
 
@@ -50,7 +53,8 @@ struct Facts {
 struct Record {
     name: String,
     machine: Facts,
-    /// The `advertisedAddress` of a zone ingress, if that was the machine's own address. It follows the machine.
+    /// The `advertisedAddress` of a zone ingress, if that was the machine's own address. It follows
+    /// the machine.
     advertised_address: Option<String>,
     /// The addresses that were written in the definition.
     fixed: BTreeSet<String>,
@@ -67,7 +71,9 @@ enum Verdict {
 
 impl Facts {
     fn compare(&self, now: &Facts) -> Verdict {
-        let has_other_id = !self.machine_id.is_empty() && !now.machine_id.is_empty() && self.machine_id != now.machine_id;
+        let has_other_id = !self.machine_id.is_empty()
+            && !now.machine_id.is_empty()
+            && self.machine_id != now.machine_id;
         match (self.host_name != now.host_name, self.address != now.address) {
             _ if has_other_id => Verdict::Copy,
             (true, true) => Verdict::Copy,
@@ -79,40 +85,78 @@ impl Facts {
     async fn read(args: &Run, identity: &Identity) -> anyhow::Result<Facts> {
         let mut address = identity.address.clone().unwrap_or_default();
         // A fixed address says nothing about a machine that does not have it.
-        if address.parse::<IpAddr>().is_ok_and(|ip| !host::has_address(ip)) {
+        if address
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| !host::has_address(ip))
+        {
             let (urls, timeout) = (args.cp_address.clone(), args.retry_max_duration);
-            address = tokio::task::spawn_blocking(move || host::address_towards(&urls, timeout)).await?.map_or(address, |ip| ip.to_string());
+            address = tokio::task::spawn_blocking(move || host::address_towards(&urls, timeout))
+                .await?
+                .map_or(address, |ip| ip.to_string());
         }
         let id = fs::read_to_string(&args.machine_id_file).unwrap_or_default();
-        let machine_id =
-            if ["", "uninitialized"].contains(&id.trim()) { String::new() } else { ikada_enroll::fingerprint(&format!("ikada-dp {id}")) };
-        Ok(Facts { machine_id, host_name: host::name()?, address })
+        let machine_id = if ["", "uninitialized"].contains(&id.trim()) {
+            String::new()
+        } else {
+            ikada_enroll::fingerprint(&format!("ikada-dp {id}"))
+        };
+        Ok(Facts {
+            machine_id,
+            host_name: host::name()?,
+            address,
+        })
     }
 }
 
 impl Record {
-    /// Replaces the addresses that were another machine's, or this one's earlier, by its `own`. Returns what the operator must be told.
+    /// Replaces the addresses that were another machine's, or this one's earlier, by its `own`.
+    /// Returns what the operator must be told.
     fn settle_addresses(&mut self, identity: &mut Identity, own: &str) -> Vec<String> {
-        let fixed = identity.address.clone().filter(|_| !identity.has_hosts_address);
-        self.fixed = fixed.as_deref().into_iter().chain(identity.advertised_address()).map(str::to_owned).collect();
+        let fixed = identity
+            .address
+            .clone()
+            .filter(|_| !identity.has_hosts_address);
+        self.fixed = fixed
+            .as_deref()
+            .into_iter()
+            .chain(identity.advertised_address())
+            .map(str::to_owned)
+            .collect();
         let mut warnings = Vec::new();
         if let Some(fixed) = fixed.filter(|fixed| self.inherited.contains(fixed) && fixed != own) {
             identity.follow_address(own);
             warnings.push(format!(
-                "this clone registers {own} instead of {fixed}, which is its original's address: if callers reach it through NAT, set networking.address"
+                "this clone registers {own} instead of {fixed}, which is its original's address: \
+                 if callers reach it through NAT, set networking.address"
             ));
         }
-        match identity.advertised_address().filter(|_| identity.has_hosts_address).map(str::to_owned) {
+        match identity
+            .advertised_address()
+            .filter(|_| identity.has_hosts_address)
+            .map(str::to_owned)
+        {
             Some(advertised) if advertised == own => self.advertised_address = Some(advertised),
-            Some(advertised) if Some(&advertised) == self.advertised_address.as_ref() => identity.advertise(own),
+            Some(advertised) if Some(&advertised) == self.advertised_address.as_ref() => {
+                identity.advertise(own)
+            }
             _ => {}
         }
         // Nothing on the machine says what would replace a DNS name or an advertised address.
-        let is_foreign = |address: &&str| self.inherited.contains(*address) && !address.parse().is_ok_and(host::has_address);
-        let kept = identity.address.as_deref().into_iter().chain(identity.advertised_address()).filter(is_foreign);
-        warnings.extend(
-            kept.map(|kept| format!("this clone registers {kept}, as its original does: change the definition, unless the two share that address")),
-        );
+        let is_foreign = |address: &&str| {
+            self.inherited.contains(*address) && !address.parse().is_ok_and(host::has_address)
+        };
+        let kept = identity
+            .address
+            .as_deref()
+            .into_iter()
+            .chain(identity.advertised_address())
+            .filter(is_foreign);
+        warnings.extend(kept.map(|kept| {
+            format!(
+                "this clone registers {kept}, as its original does: change the definition, unless \
+                 the two share that address"
+            )
+        }));
         warnings
     }
 }
@@ -128,7 +172,11 @@ pub fn recorded_name(text: &str) -> Option<String> {
 
 /// Tries all nodes until one answers, or `--retry-max-duration` is over.
 async fn ask(args: &Run, token: &Token, request: &Request) -> anyhow::Result<Response> {
-    let (trust, start, warning) = (crate::plan::trust(args)?, Instant::now(), ThrottledWarning::default());
+    let (trust, start, warning) = (
+        crate::plan::trust(args)?,
+        Instant::now(),
+        ThrottledWarning::default(),
+    );
     loop {
         let mut reasons = Vec::new();
         for url in Nodes::new(args).in_order(0) {
@@ -140,34 +188,76 @@ async fn ask(args: &Run, token: &Token, request: &Request) -> anyhow::Result<Res
         if start.elapsed() > args.retry_max_duration {
             bail!("{}", reasons.join("; "));
         }
-        warning.log(format_args!("waiting for the control plane: {}", reasons.join("; ")));
+        warning.log(format_args!(
+            "waiting for the control plane: {}",
+            reasons.join("; ")
+        ));
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// The address of the proxy that is connected under this one's name, unless that is one of its `own`.
-pub async fn other_holder(args: &Run, identity: &Identity, token: &Token, own: &[&str]) -> anyhow::Result<Option<String>> {
-    let proxy = ProxyName { proxy_type: args.proxy_type.as_str().to_owned(), mesh: identity.mesh.clone(), name: identity.name.clone() };
-    let response = ask(args, token, &Request { holder_of: Some(proxy), ..Default::default() }).await;
-    Ok(response.context("cannot learn whether another machine has this proxy's name")?.holder.filter(|holder| !own.contains(&holder.as_str())))
+/// The address of the proxy that is connected under this one's name, unless that is one of its
+/// `own`.
+pub async fn other_holder(
+    args: &Run,
+    identity: &Identity,
+    token: &Token,
+    own: &[&str],
+) -> anyhow::Result<Option<String>> {
+    let proxy = ProxyName {
+        proxy_type: args.proxy_type.as_str().to_owned(),
+        mesh: identity.mesh.clone(),
+        name: identity.name.clone(),
+    };
+    let response = ask(
+        args,
+        token,
+        &Request {
+            holder_of: Some(proxy),
+            ..Default::default()
+        },
+    )
+    .await;
+    Ok(response
+        .context("cannot learn whether another machine has this proxy's name")?
+        .holder
+        .filter(|holder| !own.contains(&holder.as_str())))
 }
 
 /// Whether a machine accepts or refuses a connection to the port that this proxy would have there.
 async fn answers(address: &str, identity: &Identity) -> bool {
-    let port = |pointer: &str| u16::try_from(identity.resource.as_ref()?.pointer(pointer)?.as_u64()?).ok();
-    let Some(port) = port("/networking/inbound/0/port").or_else(|| port("/networking/port")) else { return false };
-    let outcome = tokio::time::timeout(PAUSE, tokio::net::TcpStream::connect((address, port))).await;
-    outcome.is_ok_and(|connected| connected.err().is_none_or(|e| e.kind() == std::io::ErrorKind::ConnectionRefused))
+    let port =
+        |pointer: &str| u16::try_from(identity.resource.as_ref()?.pointer(pointer)?.as_u64()?).ok();
+    let Some(port) = port("/networking/inbound/0/port").or_else(|| port("/networking/port")) else {
+        return false;
+    };
+    let outcome =
+        tokio::time::timeout(PAUSE, tokio::net::TcpStream::connect((address, port))).await;
+    outcome.is_ok_and(|connected| {
+        connected
+            .err()
+            .is_none_or(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)
+    })
 }
 
-async fn is_taken(args: &Run, identity: &Identity, token: &Token, own: &[&str]) -> anyhow::Result<bool> {
+async fn is_taken(
+    args: &Run,
+    identity: &Identity,
+    token: &Token,
+    own: &[&str],
+) -> anyhow::Result<bool> {
     let mut since = None;
     while let Some(holder) = other_holder(args, identity, token, own).await? {
         let since = since.get_or_insert_with(|| {
-            tracing::info!("a proxy at {holder} has the name {}; waiting to see whether that was this machine", identity.name);
+            tracing::info!(
+                "a proxy at {holder} has the name {}; waiting to see whether that was this machine",
+                identity.name
+            );
             Instant::now()
         });
-        if since.elapsed() > PROOF_OF_SILENT_LIFE || (since.elapsed() > PROOF_OF_LIFE && answers(&holder, identity).await) {
+        if since.elapsed() > PROOF_OF_SILENT_LIFE
+            || (since.elapsed() > PROOF_OF_LIFE && answers(&holder, identity).await)
+        {
             return Ok(true);
         }
         tokio::time::sleep(PAUSE).await;
@@ -175,16 +265,32 @@ async fn is_taken(args: &Run, identity: &Identity, token: &Token, own: &[&str]) 
     Ok(false)
 }
 
-/// Gives an enrolled proxy the name that is its own, and a token for that. `serving` is what the running proxy has registered. Returns whether
-/// the machine may still turn out to be a copy, whose original is switched off.
-pub async fn settle(args: &Run, identity: &mut Identity, token: Option<&Token>, serving: Option<&Identity>) -> anyhow::Result<bool> {
-    let Some((dir, token)) = args.state_dir.as_ref().zip(token) else { return Ok(false) };
-    let bound = token::name(&token.current()).filter(|_| Lifetime::of_renewable(&token.current()).is_some() && identity.resource.is_some());
+/// Gives an enrolled proxy the name that is its own, and a token for that. `serving` is what the
+/// running proxy has registered. Returns whether the machine may still turn out to be a copy, whose
+/// original is switched off.
+pub async fn settle(
+    args: &Run,
+    identity: &mut Identity,
+    token: Option<&Token>,
+    serving: Option<&Identity>,
+) -> anyhow::Result<bool> {
+    let Some((dir, token)) = args.state_dir.as_ref().zip(token) else {
+        return Ok(false);
+    };
+    let bound = token::name(&token.current()).filter(|_| {
+        Lifetime::of_renewable(&token.current()).is_some() && identity.resource.is_some()
+    });
     let is_own = |name: &str| name == identity.name || original_name(name) == identity.name;
-    let Some(bound) = bound.filter(|bound| is_own(bound)) else { return Ok(false) };
+    let Some(bound) = bound.filter(|bound| is_own(bound)) else {
+        return Ok(false);
+    };
     let (file, now) = (dir.join(RECORD_FILE), Facts::read(args, identity).await?);
     let stored = read_record(&file).filter(|record| is_own(&record.name));
-    let mut record = stored.clone().unwrap_or_else(|| Record { name: bound.clone(), machine: now.clone(), ..Record::default() });
+    let mut record = stored.clone().unwrap_or_else(|| Record {
+        name: bound.clone(),
+        machine: now.clone(),
+        ..Record::default()
+    });
     let defined = identity.name.clone();
     identity.rename(&record.name);
 
@@ -196,10 +302,14 @@ pub async fn settle(args: &Run, identity: &mut Identity, token: Option<&Token>, 
         Some(_) => Verdict::Same,
     };
     let own: Vec<&str> = [now.address.as_str()].into_iter().chain(served).collect();
-    let is_copy = verdict == Verdict::Copy || (verdict == Verdict::Unknown && is_taken(args, identity, token, &own).await?);
+    let is_copy = verdict == Verdict::Copy
+        || (verdict == Verdict::Unknown && is_taken(args, identity, token, &own).await?);
     if is_copy {
         let name = clone_name(&record.name, &format!("{} {now:?}", record.name));
-        tracing::info!("this machine is a clone of that of {}, so its proxy is called {name}", record.name);
+        tracing::info!(
+            "this machine is a clone of that of {}, so its proxy is called {name}",
+            record.name
+        );
         identity.rename(&name);
         record.name = name;
         record.inherited.append(&mut record.fixed);
@@ -208,15 +318,32 @@ pub async fn settle(args: &Run, identity: &mut Identity, token: Option<&Token>, 
     if !may_be_copy {
         record.machine = now.clone();
     }
-    record.settle_addresses(identity, &now.address).iter().for_each(|warning| tracing::warn!("{warning}"));
+    record
+        .settle_addresses(identity, &now.address)
+        .iter()
+        .for_each(|warning| tracing::warn!("{warning}"));
     if stored.as_ref() != Some(&record) {
         let saved = write_secret(&file, &serde_json::to_vec(&record)?);
-        saved.unwrap_or_else(|e| tracing::warn!("a copy of this machine may not be recognized: {e:#}"));
+        saved.unwrap_or_else(|e| {
+            tracing::warn!("a copy of this machine may not be recognized: {e:#}")
+        });
     }
     if bound != record.name {
-        let response = ask(args, token, &Request { renew_as: Some(record.name.clone()), ..Default::default() }).await;
+        let response = ask(
+            args,
+            token,
+            &Request {
+                renew_as: Some(record.name.clone()),
+                ..Default::default()
+            },
+        )
+        .await;
         let renewed = response.and_then(|response| response.token.context("it returned no token"));
-        token.renew(renewed.with_context(|| format!("this clone of {defined} cannot get a token of its own"))?)?;
+        token.renew(
+            renewed.with_context(|| {
+                format!("this clone of {defined} cannot get a token of its own")
+            })?,
+        )?;
     }
     Ok(may_be_copy)
 }
@@ -233,25 +360,65 @@ mod tests {
             address: address.into(),
         };
         let compare = |now| facts(["a", "db", "10.0.0.1"]).compare(&facts(now));
-        assert_eq!([compare(["a", "db", "10.0.0.1"]), compare(["", "db", "10.0.0.1"])], [Verdict::Same, Verdict::Same]);
-        assert_eq!([compare(["b", "db", "10.0.0.1"]), compare(["a", "db2", "10.0.0.2"])], [Verdict::Copy, Verdict::Copy]);
-        assert_eq!([compare(["a", "db2", "10.0.0.1"]), compare(["a", "db", "10.0.0.2"])], [Verdict::Unknown, Verdict::Unknown]);
+        assert_eq!(
+            [
+                compare(["a", "db", "10.0.0.1"]),
+                compare(["", "db", "10.0.0.1"])
+            ],
+            [Verdict::Same, Verdict::Same]
+        );
+        assert_eq!(
+            [
+                compare(["b", "db", "10.0.0.1"]),
+                compare(["a", "db2", "10.0.0.2"])
+            ],
+            [Verdict::Copy, Verdict::Copy]
+        );
+        assert_eq!(
+            [
+                compare(["a", "db2", "10.0.0.1"]),
+                compare(["a", "db", "10.0.0.2"])
+            ],
+            [Verdict::Unknown, Verdict::Unknown]
+        );
     }
 
     #[test]
     fn a_clone_gives_up_only_the_addresses_of_its_original_and_says_so() {
         let settle = |address: &str, advertised: &str| {
-            let mut record = Record { inherited: ["203.0.113.1", "203.0.113.2"].map(str::to_owned).into(), ..Record::default() };
-            let networking = serde_json::json!({"address": address, "advertisedAddress": advertised, "inbound": [{"address": address}]});
+            let mut record = Record {
+                inherited: ["203.0.113.1", "203.0.113.2"].map(str::to_owned).into(),
+                ..Record::default()
+            };
+            let networking = serde_json::json!({
+                "address": address,
+                "advertisedAddress": advertised,
+                "inbound": [{"address": address}],
+            });
             let resource = Some(serde_json::json!({"networking": networking}));
-            let mut identity = Identity { resource, address: Some(address.to_owned()), ..Identity::default() };
+            let mut identity = Identity {
+                resource,
+                address: Some(address.to_owned()),
+                ..Identity::default()
+            };
             let warnings = record.settle_addresses(&mut identity, "10.0.0.2");
-            assert_eq!(identity.resource.as_ref().unwrap()["networking"]["inbound"][0]["address"].as_str(), identity.address.as_deref());
+            assert_eq!(
+                identity.resource.as_ref().unwrap()["networking"]["inbound"][0]["address"].as_str(),
+                identity.address.as_deref()
+            );
             (identity.address.unwrap(), warnings.join("\n"))
         };
         let (address, warnings) = settle("203.0.113.1", "203.0.113.2");
         assert_eq!(address, "10.0.0.2");
-        assert!(warnings.contains("10.0.0.2 instead of 203.0.113.1") && warnings.contains("203.0.113.2, as its original"), "{warnings}");
-        assert_eq!(settle("203.0.113.3", "203.0.113.4"), ("203.0.113.3".to_owned(), String::new()), "the operator has chosen these");
+        assert!(
+            warnings.contains("10.0.0.2 instead of 203.0.113.1")
+                && warnings.contains("203.0.113.2, as its original"),
+            "{warnings}"
+        );
+        assert_eq!(
+            settle("203.0.113.3", "203.0.113.4"),
+            ("203.0.113.3".to_owned(), String::new()),
+            "the operator has chosen these"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Polls the configuration of DNS, metrics, OpenTelemetry and OPA. The control plane sends it to Envoy, which serves it on a Unix socket.
+//! Polls the configuration of DNS, metrics, OpenTelemetry and OPA. The control plane sends it to
+//! Envoy, which serves it on a Unix socket.
 
 use crate::{
     admin::{self, AdminAddress},
@@ -24,7 +25,11 @@ pub struct Source {
 
 impl Source {
     /// Follows a path for as long as the `tasks` run.
-    pub fn follow<T: DeserializeOwned + Send + Sync + 'static>(&self, path: &'static str, tasks: &mut JoinSet<()>) -> Latest<T> {
+    pub fn follow<T: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        path: &'static str,
+        tasks: &mut JoinSet<()>,
+    ) -> Latest<T> {
         let (sender, latest) = watch::channel(None);
         let source = self.clone();
         tasks.spawn(async move {
@@ -34,7 +39,10 @@ impl Source {
                 // A single broken connection is an Envoy that stops, or closes the listener.
                 let is_repeated = std::mem::replace(&mut has_failed, failure.is_some());
                 if let Some(e) = failure.filter(|e| is_repeated || e.is::<serde_json::Error>()) {
-                    warning.log(format_args!("cannot update the dynamic configuration {path}, so the previous one stays in use: {e:#}"));
+                    warning.log(format_args!(
+                        "cannot update the dynamic configuration {path}, so the previous one \
+                         stays in use: {e:#}"
+                    ));
                 }
                 tokio::time::sleep(source.interval.max(SHORTEST_INTERVAL)).await;
             }
@@ -49,17 +57,29 @@ impl Source {
         etag: &mut Option<HeaderValue>,
         to: &watch::Sender<Option<Arc<T>>>,
     ) -> anyhow::Result<()> {
-        let request = etag.iter().fold(http::Request::get(path), |request, etag| request.header("if-none-match", etag));
+        let request = etag.iter().fold(http::Request::get(path), |request, etag| {
+            request.header("if-none-match", etag)
+        });
         // Envoy has the listener only while there is some document.
-        let is_closed = |e: &io::Error| matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
+        let is_closed = |e: &io::Error| {
+            matches!(
+                e.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+            )
+        };
         match admin::fetch(&AdminAddress::Pipe(self.socket.clone()), request, TIMEOUT).await {
             Ok(answer) if answer.status() == StatusCode::OK => {
                 *etag = answer.headers().get("etag").cloned();
                 // Parsing may compile regular expressions, and this thread answers DNS.
-                to.send_replace(Some(tokio::task::spawn_blocking(move || serde_json::from_slice(answer.body())).await??));
+                to.send_replace(Some(
+                    tokio::task::spawn_blocking(move || serde_json::from_slice(answer.body()))
+                        .await??,
+                ));
             }
             Ok(answer) if answer.status() == StatusCode::NOT_MODIFIED => {}
-            Ok(answer) if answer.status() != StatusCode::NOT_FOUND => anyhow::bail!("Envoy returned {}", answer.status()),
+            Ok(answer) if answer.status() != StatusCode::NOT_FOUND => {
+                anyhow::bail!("Envoy returned {}", answer.status())
+            }
             Err(e) if !e.downcast_ref().is_some_and(is_closed) => return Err(e),
             _ => {
                 *etag = None;

@@ -32,7 +32,8 @@ use tokio::{
 
 /// After SIGTERM Envoy may take this long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// After Envoy has exited, its last output is waited for this long. A process that it started may keep the pipes open.
+/// After Envoy has exited, its last output is waited for this long. A process that it started may
+/// keep the pipes open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Oldest and newest minor version of Envoy 1 that this program is tested with.
 const COMPATIBLE: std::ops::RangeInclusive<u32> = 38..=40;
@@ -51,30 +52,59 @@ pub struct EnvoyVersion {
 
 impl EnvoyVersion {
     pub fn is_too_old(&self) -> bool {
-        let numbers: Vec<u32> = self.version.split('.').map_while(|number| number.parse().ok()).collect();
+        let numbers: Vec<u32> = self
+            .version
+            .split('.')
+            .map_while(|number| number.parse().ok())
+            .collect();
         numbers < vec![1, *COMPATIBLE.start()]
     }
 
     /// Says so if this program is not tested with this version.
     pub fn warning(&self) -> Option<String> {
-        let (relation, first, last) = (if self.is_too_old() { "older" } else { "newer" }, COMPATIBLE.start(), COMPATIBLE.end());
-        (!self.kuma_dp_compatible).then(|| format!("Envoy {} is {relation} than the tested versions, 1.{first} to 1.{last}", self.version))
+        let (relation, first, last) = (
+            if self.is_too_old() { "older" } else { "newer" },
+            COMPATIBLE.start(),
+            COMPATIBLE.end(),
+        );
+        (!self.kuma_dp_compatible).then(|| {
+            format!(
+                "Envoy {} is {relation} than the tested versions, 1.{first} to 1.{last}",
+                self.version
+            )
+        })
     }
 }
 
-/// Finds the binary: a path as it is, a bare name in `PATH`, in the working directory, and beside this program.
+/// Finds the binary: a path as it is, a bare name in `PATH`, in the working directory, and beside
+/// this program.
 ///
 /// # Errors
 /// There is none.
 pub fn find(binary: &Path) -> anyhow::Result<PathBuf> {
     if binary.components().count() > 1 {
-        return if binary.is_file() { Ok(binary.to_owned()) } else { Err(anyhow!("there is no Envoy at {}", binary.display())) };
+        return if binary.is_file() {
+            Ok(binary.to_owned())
+        } else {
+            Err(anyhow!("there is no Envoy at {}", binary.display()))
+        };
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let beside = std::env::current_exe().ok().and_then(|p| p.parent().map(Path::to_owned));
-    std::env::split_paths(&path).chain(std::env::current_dir()).chain(beside).map(|dir| dir.join(binary)).find(|p| is_executable(p)).ok_or_else(
-        || anyhow!("there is no {} in PATH, in the working directory or beside ikada-dp: install Envoy, or set --binary-path", binary.display()),
-    )
+    let beside = std::env::current_exe()
+        .ok()
+        .and_then(|p| p.parent().map(Path::to_owned));
+    std::env::split_paths(&path)
+        .chain(std::env::current_dir())
+        .chain(beside)
+        .map(|dir| dir.join(binary))
+        .find(|p| is_executable(p))
+        .ok_or_else(|| {
+            anyhow!(
+                "there is no {} in PATH, in the working directory or beside ikada-dp: install \
+                 Envoy, or set --binary-path",
+                binary.display()
+            )
+        })
 }
 
 fn is_executable(path: &Path) -> bool {
@@ -83,10 +113,18 @@ fn is_executable(path: &Path) -> bool {
 }
 
 async fn ask(binary: &Path, args: &[&OsStr]) -> anyhow::Result<std::process::Output> {
-    let run = Command::new(binary).args(args).stdin(Stdio::null()).kill_on_drop(true).output();
+    let run = Command::new(binary)
+        .args(args)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
     match tokio::time::timeout(Duration::from_secs(20), run).await {
         Ok(output) => output.with_context(|| format!("cannot run {}", binary.display())),
-        Err(_) => bail!("{} {} did not finish in 20 s", binary.display(), args.join(OsStr::new(" ")).to_string_lossy()),
+        Err(_) => bail!(
+            "{} {} did not finish in 20 s",
+            binary.display(),
+            args.join(OsStr::new(" ")).to_string_lossy()
+        ),
     }
 }
 
@@ -97,39 +135,88 @@ async fn ask(binary: &Path, args: &[&OsStr]) -> anyhow::Result<std::process::Out
 pub async fn version(binary: &Path) -> anyhow::Result<EnvoyVersion> {
     let output = ask(binary, &["--version".as_ref()]).await?;
     let text = String::from_utf8_lossy(&output.stdout);
-    parse_version(&text).ok_or_else(|| anyhow!("{} is not Envoy: its --version prints {:?}", binary.display(), text.trim()))
+    parse_version(&text).ok_or_else(|| {
+        anyhow!(
+            "{} is not Envoy: its --version prints {:?}",
+            binary.display(),
+            text.trim()
+        )
+    })
 }
 
 fn parse_version(text: &str) -> Option<EnvoyVersion> {
     let build = text.split_once("version:")?.1.trim();
     let parts: Vec<&str> = build.split('/').collect();
-    let [_, version, _, _, _] = parts.as_slice() else { return None };
+    let [_, version, _, _, _] = parts.as_slice() else {
+        return None;
+    };
     let mut numbers = version.split('.').map(str::parse::<u32>);
-    let kuma_dp_compatible = matches!((numbers.next(), numbers.next()), (Some(Ok(1)), Some(Ok(minor))) if COMPATIBLE.contains(&minor));
-    Some(EnvoyVersion { version: (*version).to_owned(), build: build.to_owned(), kuma_dp_compatible })
+    let kuma_dp_compatible = matches!(
+        (numbers.next(), numbers.next()),
+        (Some(Ok(1)), Some(Ok(minor))) if COMPATIBLE.contains(&minor)
+    );
+    Some(EnvoyVersion {
+        version: (*version).to_owned(),
+        build: build.to_owned(),
+        kuma_dp_compatible,
+    })
 }
 
 /// Two Envoys can hand over to each other only if this is the same.
 pub async fn hot_restart_version(binary: &Path) -> anyhow::Result<String> {
-    Ok(String::from_utf8_lossy(&ask(binary, &["--hot-restart-version".as_ref()]).await?.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(
+        &ask(binary, &["--hot-restart-version".as_ref()])
+            .await?
+            .stdout,
+    )
+    .trim()
+    .to_owned())
 }
 
 /// Has Envoy check a bootstrap file.
 pub async fn validate(binary: &Path, config: &Path) -> anyhow::Result<()> {
-    let args = ["--mode", "validate", "--log-level", "error", "--config-path"].map(OsStr::new);
+    let args = [
+        "--mode",
+        "validate",
+        "--log-level",
+        "error",
+        "--config-path",
+    ]
+    .map(OsStr::new);
     let output = ask(binary, &[&args[..], &[config.as_os_str()]].concat()).await?;
     let reason = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{} rejects the bootstrap configuration: {}", binary.display(), reason.trim());
+    anyhow::ensure!(
+        output.status.success(),
+        "{} rejects the bootstrap configuration: {}",
+        binary.display(),
+        reason.trim()
+    );
     Ok(())
 }
 
-/// Fails if Envoy exits within a few seconds, with nothing to do and apart from the one that serves.
+/// Fails if Envoy exits within a few seconds, with nothing to do and apart from the one that
+/// serves.
 pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
     const TIME: Duration = Duration::from_secs(5);
     let work_dir = &work_dir.join("try");
-    let (config, alone) = (work_dir.join("empty.yaml"), HotRestart { work_dir, epoch: 0, linger: TIME });
-    fs::create_dir_all(work_dir).and_then(|()| fs::write(&config, "{}")).with_context(|| format!("cannot write {}", config.display()))?;
-    let launch = Launch { binary, drain_time: Duration::ZERO, concurrency: 1, log_level: "error", component_log_level: None };
+    let (config, alone) = (
+        work_dir.join("empty.yaml"),
+        HotRestart {
+            work_dir,
+            epoch: 0,
+            linger: TIME,
+        },
+    );
+    fs::create_dir_all(work_dir)
+        .and_then(|()| fs::write(&config, "{}"))
+        .with_context(|| format!("cannot write {}", config.display()))?;
+    let launch = Launch {
+        binary,
+        drain_time: Duration::ZERO,
+        concurrency: 1,
+        log_level: "error",
+        component_log_level: None,
+    };
     let mut envoy = launch.start(&config, Some(&alone))?;
     let exit = tokio::time::timeout(TIME, envoy.wait()).await.ok();
     if exit.is_none() {
@@ -137,7 +224,9 @@ pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
     }
     alone.clean_up();
     let _ = fs::remove_dir_all(work_dir);
-    exit.map_or(Ok(()), |status| bail!("{} exits at its start ({})", binary.display(), status?))
+    exit.map_or(Ok(()), |status| {
+        bail!("{} exits at its start ({})", binary.display(), status?)
+    })
 }
 
 /// The place of an Envoy in a sequence of hot restarts.
@@ -150,7 +239,8 @@ pub struct HotRestart<'a> {
 }
 
 impl HotRestart<'_> {
-    /// Names Envoy's shared memory. It follows from the work directory, which no other proxy has. Envoy multiplies it by ten.
+    /// Names Envoy's shared memory. It follows from the work directory, which no other proxy has.
+    /// Envoy multiplies it by ten.
     fn base_id(&self) -> u32 {
         let [a, b, c, d, ..] = ikada_pki::sha256(self.work_dir.as_os_str().as_encoded_bytes());
         u32::from_le_bytes([a, b, c, d]) >> 5
@@ -160,38 +250,68 @@ impl HotRestart<'_> {
         let pairs = [
             ("--base-id", self.base_id().to_string()),
             ("--restart-epoch", self.epoch.to_string()),
-            ("--parent-shutdown-time-s", self.linger.as_secs().clamp(1, u64::from(u32::MAX >> 1)).to_string()),
-            // By default the socket is abstract, and every user of the machine could ask for the listeners.
-            ("--socket-path", self.work_dir.join("hot").display().to_string()),
+            (
+                "--parent-shutdown-time-s",
+                self.linger
+                    .as_secs()
+                    .clamp(1, u64::from(u32::MAX >> 1))
+                    .to_string(),
+            ),
+            // By default the socket is abstract, and every user of the machine could ask for the
+            // listeners.
+            (
+                "--socket-path",
+                self.work_dir.join("hot").display().to_string(),
+            ),
             ("--socket-mode", "600".to_owned()),
         ];
-        pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
+        pairs
+            .into_iter()
+            .flat_map(|(flag, value)| [flag.to_owned(), value])
+            .collect()
     }
 
-    /// The socket on which the Envoy of an epoch acts as a `parent` or as a `child`. Envoy uses three sets of sockets in turn.
+    /// The socket on which the Envoy of an epoch acts as a `parent` or as a `child`. Envoy uses
+    /// three sets of sockets in turn.
     pub fn socket(&self, role: &str, epoch: u32) -> PathBuf {
-        self.work_dir.join(format!("hot_{role}_{}", self.base_id() * 10 + epoch % 3))
+        self.work_dir
+            .join(format!("hot_{role}_{}", self.base_id() * 10 + epoch % 3))
     }
 
     fn shared_memory(&self) -> PathBuf {
         format!("/dev/shm/envoy_shared_memory_{}", self.base_id() * 10).into()
     }
 
-    /// An Envoy that dies while it initializes leaves a flag in the shared memory, which makes every later one exit. The memory begins with its
-    /// size and ends with the flags. Call this only while no Envoy is initializing.
+    /// An Envoy that dies while it initializes leaves a flag in the shared memory, which makes
+    /// every later one exit. The memory begins with its size and ends with the flags. Call this
+    /// only while no Envoy is initializing.
     pub fn forget_failed_start(&self) -> anyhow::Result<()> {
         const WORD: usize = size_of::<u64>();
         let clear = || {
-            let (file, mut word) = (fs::OpenOptions::new().read(true).write(true).open(self.shared_memory())?, [0; WORD]);
+            let (file, mut word) = (
+                fs::OpenOptions::new()
+                    .read(true)
+                    .write(true)
+                    .open(self.shared_memory())?,
+                [0; WORD],
+            );
             file.read_exact_at(&mut word, 0)?;
             let size = file.metadata()?.len();
             if u64::from_ne_bytes(word) == size {
                 file.read_exact_at(&mut word, size - WORD as u64)?;
-                file.write_all_at(&(u64::from_ne_bytes(word) & !1).to_ne_bytes(), size - WORD as u64)?;
+                file.write_all_at(
+                    &(u64::from_ne_bytes(word) & !1).to_ne_bytes(),
+                    size - WORD as u64,
+                )?;
             }
             io::Result::Ok(())
         };
-        clear().with_context(|| format!("cannot use Envoy's shared memory {}", self.shared_memory().display()))
+        clear().with_context(|| {
+            format!(
+                "cannot use Envoy's shared memory {}",
+                self.shared_memory().display()
+            )
+        })
     }
 
     /// Envoy leaves its shared memory behind.
@@ -225,7 +345,10 @@ impl Launch<'_> {
             "--drain-strategy".to_owned(),
             "immediate".to_owned(),
         ];
-        args.extend(hot_restart.map_or_else(|| vec!["--disable-hot-restart".to_owned()], HotRestart::arguments));
+        args.extend(hot_restart.map_or_else(
+            || vec!["--disable-hot-restart".to_owned()],
+            HotRestart::arguments,
+        ));
         // Only Envoy can tell a line break within a message from the end of the message.
         args.extend(["--log-format-escaped", "--log-level", self.log_level].map(str::to_owned));
         if let Some(levels) = self.component_log_level.filter(|l| !l.is_empty()) {
@@ -239,24 +362,39 @@ impl Launch<'_> {
         args
     }
 
-    /// Starts Envoy in a process group of its own (a terminal's Ctrl-C does not reach it) and bound to this process's life.
+    /// Starts Envoy in a process group of its own (a terminal's Ctrl-C does not reach it) and bound
+    /// to this process's life.
     ///
     /// # Errors
     /// The binary cannot be run.
-    pub fn start(&self, config: &Path, hot_restart: Option<&HotRestart<'_>>) -> anyhow::Result<Envoy> {
+    pub fn start(
+        &self,
+        config: &Path,
+        hot_restart: Option<&HotRestart<'_>>,
+    ) -> anyhow::Result<Envoy> {
         let mut command = std::process::Command::new(self.binary);
-        command.args(self.arguments(config, hot_restart)).stdin(Stdio::null()).process_group(0);
+        command
+            .args(self.arguments(config, hot_restart))
+            .stdin(Stdio::null())
+            .process_group(0);
         let pipe = || io::pipe().context("cannot create a pipe for Envoy's output");
         let (stdout, stderr) = (pipe()?, pipe()?);
         command.stdout(stdout.1).stderr(stderr.1);
         #[cfg(target_os = "linux")]
         bind_to_parent(&mut command);
-        let pid = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?.id();
-        Envoy::new(Pid::from_raw(pid.try_into()?), [Some(stdout.0.into()), Some(stderr.0.into())])
+        let pid = command
+            .spawn()
+            .with_context(|| format!("cannot run {}", self.binary.display()))?
+            .id();
+        Envoy::new(
+            Pid::from_raw(pid.try_into()?),
+            [Some(stdout.0.into()), Some(stderr.0.into())],
+        )
     }
 }
 
-/// Kills the child when this thread ends, however it does: an Envoy without its launcher would never be drained.
+/// Kills the child when this thread ends, however it does: an Envoy without its launcher would
+/// never be drained.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn bind_to_parent(command: &mut std::process::Command) {
@@ -264,10 +402,14 @@ fn bind_to_parent(command: &mut std::process::Command) {
     let hook = move || {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         // The parent may have died before the line above.
-        if nix::unistd::getppid() == parent { Ok(()) } else { Err(nix::errno::Errno::ESRCH.into()) }
+        if nix::unistd::getppid() == parent {
+            Ok(())
+        } else {
+            Err(nix::errno::Errno::ESRCH.into())
+        }
     };
-    // SAFETY: between fork and exec the hook makes only the system calls prctl and getppid, which are async-signal-safe, and does not
-    // allocate.
+    // SAFETY: between fork and exec the hook makes only the system calls prctl and getppid, which
+    // are async-signal-safe, and does not allocate.
     unsafe {
         command.pre_exec(hook);
     }
@@ -276,7 +418,8 @@ fn bind_to_parent(command: &mut std::process::Command) {
 /// The names under which the next program finds the pipes of Envoy's output.
 const OUTPUTS: [&str; 2] = ["stdout", "stderr"];
 
-/// A running Envoy. It is known by its process id, because an earlier program of this process may have started it.
+/// A running Envoy. It is known by its process id, because an earlier program of this process may
+/// have started it.
 pub struct Envoy {
     group: Pid,
     status: Option<ExitStatus>,
@@ -286,9 +429,21 @@ pub struct Envoy {
 
 impl Envoy {
     fn new(group: Pid, pipes: [Option<OwnedFd>; 2]) -> anyhow::Result<Envoy> {
-        let forward = |(pipe, sink): (&Option<OwnedFd>, _)| pipe.as_ref().map(|pipe| envoy_output::forward_from(pipe.try_clone()?.into(), sink));
-        let output = pipes.iter().zip([ikada_log::stdout(), ikada_log::stderr()]).filter_map(forward).collect::<io::Result<_>>();
-        Ok(Envoy { group, status: None, output: output.context("cannot forward Envoy's output")?, pipes })
+        let forward = |(pipe, sink): (&Option<OwnedFd>, _)| {
+            pipe.as_ref()
+                .map(|pipe| envoy_output::forward_from(pipe.try_clone()?.into(), sink))
+        };
+        let output = pipes
+            .iter()
+            .zip([ikada_log::stdout(), ikada_log::stderr()])
+            .filter_map(forward)
+            .collect::<io::Result<_>>();
+        Ok(Envoy {
+            group,
+            status: None,
+            output: output.context("cannot forward Envoy's output")?,
+            pipes,
+        })
     }
     /// The Envoy that the previous program has left.
     pub fn adopt(pid: Pid) -> anyhow::Result<Envoy> {
@@ -296,7 +451,14 @@ impl Envoy {
     }
     /// Has the next program forward this Envoy's output.
     pub fn keep_output(&mut self) {
-        OUTPUTS.into_iter().zip(&mut self.pipes).for_each(|(name, pipe)| pipe.take().into_iter().for_each(|pipe| handover::keep(name, pipe)));
+        OUTPUTS
+            .into_iter()
+            .zip(&mut self.pipes)
+            .for_each(|(name, pipe)| {
+                pipe.take()
+                    .into_iter()
+                    .for_each(|pipe| handover::keep(name, pipe))
+            });
     }
     pub fn pid(&self) -> Pid {
         self.group
@@ -321,9 +483,13 @@ impl Envoy {
             if let Some(status) = self.status {
                 return Ok(status);
             }
-            match waitpid(self.group, Some(WaitPidFlag::WNOHANG)).context("cannot wait for Envoy")? {
+            match waitpid(self.group, Some(WaitPidFlag::WNOHANG))
+                .context("cannot wait for Envoy")?
+            {
                 WaitStatus::Exited(_, code) => self.status = Some(ExitStatus::from_raw(code << 8)),
-                WaitStatus::Signaled(_, signal, _) => self.status = Some(ExitStatus::from_raw(signal as i32)),
+                WaitStatus::Signaled(_, signal, _) => {
+                    self.status = Some(ExitStatus::from_raw(signal as i32))
+                }
                 _ => _ = exits.recv().await,
             }
         }
@@ -333,7 +499,8 @@ impl Envoy {
         self.signal(Signal::SIGKILL);
         let _ = tokio::time::timeout(STOP_TIMEOUT, self.wait()).await;
     }
-    /// Waits until the last output of an Envoy that has exited is forwarded. It usually says why Envoy exited.
+    /// Waits until the last output of an Envoy that has exited is forwarded. It usually says why
+    /// Envoy exited.
     pub async fn finish_output(self) {
         let _ = tokio::time::timeout(OUTPUT_TIMEOUT, futures::future::join_all(self.output)).await;
     }
@@ -343,7 +510,10 @@ impl Envoy {
     /// The system cannot tell whether it ended.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::SIGTERM);
-        if tokio::time::timeout(STOP_TIMEOUT, self.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.wait())
+            .await
+            .is_err()
+        {
             tracing::warn!("Envoy did not exit after SIGTERM and is being killed");
             self.signal(Signal::SIGKILL);
         }
@@ -357,34 +527,74 @@ mod tests {
 
     #[test]
     fn versions() {
-        let text = "\n/usr/bin/envoy  version: 9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL\n\n";
+        let text = "\n/usr/bin/envoy  version: \
+                    9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL\n\n";
         let version = parse_version(text).unwrap();
-        assert_eq!((version.version.as_str(), version.kuma_dp_compatible), ("1.40.0", true));
-        assert_eq!(version.build, "9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL");
-        assert!(!parse_version("version: a/1.22.1/Clean/RELEASE/BoringSSL").unwrap().kuma_dp_compatible);
-        let warning = |version: &str| parse_version(&format!("version: a/{version}/Clean/RELEASE/BoringSSL")).unwrap().warning();
-        assert!(warning("1.9.0").unwrap().contains("older") && warning("1.41.0-dev").unwrap().contains("newer") && warning("1.38.0").is_none());
+        assert_eq!(
+            (version.version.as_str(), version.kuma_dp_compatible),
+            ("1.40.0", true)
+        );
+        assert_eq!(
+            version.build,
+            "9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL"
+        );
+        assert!(
+            !parse_version("version: a/1.22.1/Clean/RELEASE/BoringSSL")
+                .unwrap()
+                .kuma_dp_compatible
+        );
+        let warning = |version: &str| {
+            parse_version(&format!("version: a/{version}/Clean/RELEASE/BoringSSL"))
+                .unwrap()
+                .warning()
+        };
+        assert!(
+            warning("1.9.0").unwrap().contains("older")
+                && warning("1.41.0-dev").unwrap().contains("newer")
+                && warning("1.38.0").is_none()
+        );
         assert!(parse_version("version: 1.40.0").is_none());
         assert!(parse_version("bash 5").is_none());
     }
 
     #[test]
     fn command_lines() {
-        let mut launch =
-            Launch { binary: Path::new("envoy"), drain_time: Duration::from_secs(30), concurrency: 0, log_level: "info", component_log_level: None };
+        let mut launch = Launch {
+            binary: Path::new("envoy"),
+            drain_time: Duration::from_secs(30),
+            concurrency: 0,
+            log_level: "info",
+            component_log_level: None,
+        };
         let config = Path::new("/w/bootstrap.yaml");
-        let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy immediate \
-                      --disable-hot-restart --log-format-escaped --log-level info";
-        assert_eq!(launch.arguments(config, None).join(" "), format!("{common} --cpuset-threads"));
+        let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy \
+                      immediate --disable-hot-restart --log-format-escaped --log-level info";
+        assert_eq!(
+            launch.arguments(config, None).join(" "),
+            format!("{common} --cpuset-threads")
+        );
         launch.concurrency = 3;
         launch.component_log_level = Some("rbac:debug");
-        assert_eq!(launch.arguments(config, None).join(" "), format!("{common} --component-log-level rbac:debug --concurrency 3"));
+        assert_eq!(
+            launch.arguments(config, None).join(" "),
+            format!("{common} --component-log-level rbac:debug --concurrency 3")
+        );
     }
 
     #[test]
     fn a_missing_binary_is_named() {
-        assert!(find(Path::new("no-such-envoy")).unwrap_err().to_string().contains("--binary-path"));
-        assert!(find(Path::new("/no/such/envoy")).unwrap_err().to_string().contains("/no/such/envoy"));
+        assert!(
+            find(Path::new("no-such-envoy"))
+                .unwrap_err()
+                .to_string()
+                .contains("--binary-path")
+        );
+        assert!(
+            find(Path::new("/no/such/envoy"))
+                .unwrap_err()
+                .to_string()
+                .contains("/no/such/envoy")
+        );
         assert!(find(Path::new("sh")).is_ok());
     }
 }

@@ -1,5 +1,6 @@
-//! Forwards Envoy's standard output and standard error, escaped like this program's own log. Envoy prints values from policies and
-//! requests unchanged, so they could otherwise send commands to a terminal. A log destination that fails or stalls does not reach Envoy either.
+//! Forwards Envoy's standard output and standard error, escaped like this program's own log. Envoy
+//! prints values from policies and requests unchanged, so they could otherwise send commands to a
+//! terminal. A log destination that fails or stalls does not reach Envoy either.
 
 use ikada_model::escape::{escape_json, push_escaped};
 use std::io::{self, BufRead, BufReader, PipeReader, Read};
@@ -8,19 +9,34 @@ use tokio::sync::oneshot;
 /// A longer line is forwarded in pieces, and shorter ones in batches of about this many bytes.
 const PIECE: usize = 256 << 10;
 
-/// Starts a thread that forwards what is written to the pipe. The receiver completes when the pipe is closed and empty.
-pub fn forward_from(reader: PipeReader, sink: &'static ikada_log::Sink) -> io::Result<oneshot::Receiver<()>> {
+/// Starts a thread that forwards what is written to the pipe. The receiver completes when the pipe
+/// is closed and empty.
+pub fn forward_from(
+    reader: PipeReader,
+    sink: &'static ikada_log::Sink,
+) -> io::Result<oneshot::Receiver<()>> {
     let (finish, finished) = oneshot::channel();
-    std::thread::Builder::new().name("envoy-output".to_owned()).spawn(move || {
-        forward(reader, |lines| sink.send(lines.as_bytes()));
-        let _ = finish.send(());
-    })?;
+    std::thread::Builder::new()
+        .name("envoy-output".to_owned())
+        .spawn(move || {
+            forward(reader, |lines| sink.send(lines.as_bytes()));
+            let _ = finish.send(());
+        })?;
     Ok(finished)
 }
 
 fn forward(from: impl Read, mut send: impl FnMut(&str)) {
-    let (mut reader, mut line, mut batch) = (BufReader::with_capacity(64 << 10, from), Vec::new(), String::new());
-    while reader.by_ref().take(PIECE as u64).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
+    let (mut reader, mut line, mut batch) = (
+        BufReader::with_capacity(64 << 10, from),
+        Vec::new(),
+        String::new(),
+    );
+    while reader
+        .by_ref()
+        .take(PIECE as u64)
+        .read_until(b'\n', &mut line)
+        .is_ok_and(|length| length > 0)
+    {
         push_line(&mut batch, &String::from_utf8_lossy(&line));
         line.clear();
         if batch.len() >= PIECE || !reader.buffer().contains(&b'\n') {
@@ -30,13 +46,27 @@ fn forward(from: impl Read, mut send: impl FnMut(&str)) {
     }
 }
 
-/// Tabs stay, since access log formats use them as separators. A JSON access log line stays valid JSON.
+/// Tabs stay, since access log formats use them as separators. A JSON access log line stays valid
+/// JSON.
 fn push_line(out: &mut String, line: &str) {
-    let line = if line.starts_with('{') { escape_json(line) } else { line.into() };
-    if line.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n' | b'\t')) {
+    let line = if line.starts_with('{') {
+        escape_json(line)
+    } else {
+        line.into()
+    };
+    if line
+        .bytes()
+        .all(|byte| matches!(byte, b' '..=b'~' | b'\n' | b'\t'))
+    {
         return out.push_str(&line);
     }
-    line.chars().for_each(|c| if matches!(c, '\n' | '\t') { out.push(c) } else { push_escaped(out, c) });
+    line.chars().for_each(|c| {
+        if matches!(c, '\n' | '\t') {
+            out.push(c)
+        } else {
+            push_escaped(out, c)
+        }
+    });
 }
 
 #[cfg(test)]
@@ -51,7 +81,10 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped_and_the_rest_is_unchanged() {
-        assert_eq!(forwarded("a\u{1b}]0;title\u{7}\rb\u{9b}\u{202e}\n".as_bytes()), "a\\u{1b}]0;title\\u{7}\\rb\\u{9b}\\u{202e}\n");
+        assert_eq!(
+            forwarded("a\u{1b}]0;title\u{7}\rb\u{9b}\u{202e}\n".as_bytes()),
+            "a\\u{1b}]0;title\\u{7}\\rb\\u{9b}\\u{202e}\n"
+        );
         assert_eq!(forwarded(b"raw \x9b byte"), "raw \u{fffd} byte");
         let plain = format!("GET\t/größe\n\n{}\nlast", "x".repeat(3 * PIECE));
         assert!(forwarded(plain.as_bytes()) == plain);
@@ -60,7 +93,12 @@ mod tests {
     #[test]
     fn a_json_line_keeps_its_meaning() {
         let line = "{\"agent\":\"\u{9b}2J\u{202e}\"}\n";
-        let (escaped, value) = (forwarded(line.as_bytes()), |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap());
-        assert!(escaped.is_ascii() && value(&escaped) == value(line), "{escaped}");
+        let (escaped, value) = (forwarded(line.as_bytes()), |text: &str| {
+            serde_json::from_str::<serde_json::Value>(text).unwrap()
+        });
+        assert!(
+            escaped.is_ascii() && value(&escaped) == value(line),
+            "{escaped}"
+        );
     }
 }

@@ -1,11 +1,14 @@
-//! Hot restart: `ikada-dp` and Envoy are replaced by the programs that are installed now, while connections stay open.
+//! Hot restart: `ikada-dp` and Envoy are replaced by the programs that are installed now, while
+//! connections stay open.
 //!
 //! 1. `ikada-dp reload` sends SIGHUP, and waits for a file with the outcome.
-//! 2. The running process starts the new program with `--reload-step=check`. That fetches a bootstrap configuration and has the new Envoy
-//!    validate it. If it fails, nothing changes.
-//! 3. The running process executes the new program with `--reload-step=resume`. It keeps its process id, its children, and its sockets.
-//! 4. The new program starts an Envoy with the next restart epoch. If its `takeover` fails, the new program goes on with the old Envoy.
-//!    Otherwise the new Envoy stops the old one after `--hot-restart-linger`. Nobody else may: it aborts if its predecessor does not answer.
+//! 2. The running process starts the new program with `--reload-step=check`. That fetches a
+//!    bootstrap configuration and has the new Envoy validate it. If it fails, nothing changes.
+//! 3. The running process executes the new program with `--reload-step=resume`. It keeps its
+//!    process id, its children, and its sockets.
+//! 4. The new program starts an Envoy with the next restart epoch. If its `takeover` fails, the new
+//!    program goes on with the old Envoy. Otherwise the new Envoy stops the old one after
+//!    `--hot-restart-linger`. Nobody else may: it aborts if its predecessor does not answer.
 
 use crate::{
     cli::{Reload, ReloadStep},
@@ -51,7 +54,8 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 /// After its deadline, `ikada-dp reload` waits this long for the proxy to return to the old Envoy.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Duplicates of the descriptors that the next program gets, by name. It is `None` without `--hot-restart`.
+/// Duplicates of the descriptors that the next program gets, by name. It is `None` without
+/// `--hot-restart`.
 static KEPT: Mutex<Option<BTreeMap<String, OwnedFd>>> = Mutex::new(None);
 
 /// What one program tells the next. Versions differ across a reload, so fields may only be added.
@@ -75,10 +79,16 @@ impl State {
     }
 }
 
-/// Returns the descriptor that the previous program had under this name, or else opens one. The next program gets it too.
-pub fn descriptor<T: AsFd + From<OwnedFd>>(name: &str, open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// Returns the descriptor that the previous program had under this name, or else opens one. The
+/// next program gets it too.
+pub fn descriptor<T: AsFd + From<OwnedFd>>(
+    name: &str,
+    open: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
     let mut kept = KEPT.lock();
-    let Some(kept) = kept.as_mut() else { return open() };
+    let Some(kept) = kept.as_mut() else {
+        return open();
+    };
     if let Some(inherited) = kept.get(name) {
         return Ok(inherited.try_clone()?.into());
     }
@@ -100,13 +110,20 @@ pub fn release(name: &str) -> Option<OwnedFd> {
 }
 
 fn handled_signals() -> SigSet {
-    SigSet::from_iter([Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT, Signal::SIGUSR1, Signal::SIGUSR2])
+    SigSet::from_iter([
+        Signal::SIGHUP,
+        Signal::SIGTERM,
+        Signal::SIGINT,
+        Signal::SIGUSR1,
+        Signal::SIGUSR2,
+    ])
 }
 
 /// A process that can be reloaded.
 pub struct Handover {
     dir: PathBuf,
-    /// The path is taken at the start, because `/proc/self/exe` names the old file after an upgrade.
+    /// The path is taken at the start, because `/proc/self/exe` names the old file after an
+    /// upgrade.
     program: PathBuf,
     pub state: State,
 }
@@ -115,13 +132,23 @@ impl Handover {
     /// Call this once, after the signal handlers are installed.
     pub fn begin(dir: &Path, step: Option<ReloadStep>) -> anyhow::Result<Handover> {
         let state: State = match step {
-            Some(_) => serde_json::from_str(&read_file(&dir.join(STATE_FILE), "state of the reload")?)?,
+            Some(_) => {
+                serde_json::from_str(&read_file(&dir.join(STATE_FILE), "state of the reload")?)?
+            }
             None => State::default(),
         };
         let mut inherited = BTreeMap::new();
-        for (name, raw) in state.descriptors.iter().filter(|_| step == Some(ReloadStep::Resume)) {
-            ensure!(*raw > 2 && Path::new(&format!("/proc/self/fd/{raw}")).is_symlink(), "the descriptor of {name} was not inherited");
-            // SAFETY: the previous program left this descriptor open for us and listed it once. Nothing else in this process knows it.
+        for (name, raw) in state
+            .descriptors
+            .iter()
+            .filter(|_| step == Some(ReloadStep::Resume))
+        {
+            ensure!(
+                *raw > 2 && Path::new(&format!("/proc/self/fd/{raw}")).is_symlink(),
+                "the descriptor of {name} was not inherited"
+            );
+            // SAFETY: the previous program left this descriptor open for us and listed it once.
+            // Nothing else in this process knows it.
             #[allow(unsafe_code)]
             let owned = unsafe { OwnedFd::from_raw_fd(*raw) };
             fcntl(&owned, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
@@ -129,8 +156,15 @@ impl Handover {
         }
         *KEPT.lock() = Some(inherited);
         handled_signals().thread_unblock()?;
-        let called_as = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
-        Ok(Handover { dir: dir.to_owned(), program: called_as.map_or_else(std::env::current_exe, Ok)?, state })
+        let called_as = std::env::args_os()
+            .next()
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute());
+        Ok(Handover {
+            dir: dir.to_owned(),
+            program: called_as.map_or_else(std::env::current_exe, Ok)?,
+            state,
+        })
     }
 
     /// The new Envoy has failed, so its predecessor is the present one again.
@@ -142,20 +176,32 @@ impl Handover {
     /// The present Envoy has stopped, and the next one has no predecessors.
     pub fn start_over(&mut self) {
         self.state.epoch = 0;
-        for pid in self.state.predecessors.drain(..).map(Pid::from_raw).filter(|pid| is_running(*pid)) {
+        for pid in self
+            .state
+            .predecessors
+            .drain(..)
+            .map(Pid::from_raw)
+            .filter(|pid| is_running(*pid))
+        {
             let _ = killpg(pid, Signal::SIGKILL);
         }
     }
 
     /// Tells `ikada-dp reload` which process to signal.
     pub fn announce(&self) -> anyhow::Result<()> {
-        write_secret(&self.dir.join(PID_FILE), std::process::id().to_string().as_bytes())
+        write_secret(
+            &self.dir.join(PID_FILE),
+            std::process::id().to_string().as_bytes(),
+        )
     }
 
     /// Tells `ikada-dp reload` the outcome. An empty file means success.
     pub fn report(dir: &Path, outcome: anyhow::Result<()>) {
-        let error =
-            outcome.err().map(|error| format!("{error:#}")).inspect(|error| tracing::error!("nothing was reloaded: {error}")).unwrap_or_default();
+        let error = outcome
+            .err()
+            .map(|error| format!("{error:#}"))
+            .inspect(|error| tracing::error!("nothing was reloaded: {error}"))
+            .unwrap_or_default();
         let _ = fs::remove_file(dir.join(DEADLINE_FILE));
         if let Err(e) = write_secret(&dir.join(OUTCOME_FILE), error.as_bytes()) {
             tracing::warn!("cannot report the outcome of the reload: {e:#}");
@@ -163,7 +209,9 @@ impl Handover {
     }
 
     fn arguments(step: &str) -> impl Iterator<Item = OsString> {
-        let own = std::env::args_os().skip(1).filter(|arg| !arg.to_string_lossy().starts_with(STEP_FLAG));
+        let own = std::env::args_os()
+            .skip(1)
+            .filter(|arg| !arg.to_string_lossy().starts_with(STEP_FLAG));
         own.chain([format!("{STEP_FLAG}{step}").into()])
     }
 
@@ -171,39 +219,83 @@ impl Handover {
         let state = State {
             epoch: self.state.epoch + 1,
             hot_restart_version: self.state.hot_restart_version.clone(),
-            predecessors: self.state.predecessors.iter().copied().filter(|pid| is_running(Pid::from_raw(*pid))).chain([envoy.as_raw()]).collect(),
-            descriptors: KEPT.lock().iter().flatten().map(|(name, fd)| (name.clone(), fd.as_raw_fd())).collect(),
+            predecessors: self
+                .state
+                .predecessors
+                .iter()
+                .copied()
+                .filter(|pid| is_running(Pid::from_raw(*pid)))
+                .chain([envoy.as_raw()])
+                .collect(),
+            descriptors: KEPT
+                .lock()
+                .iter()
+                .flatten()
+                .map(|(name, fd)| (name.clone(), fd.as_raw_fd()))
+                .collect(),
             serving: serde_json::to_value(serving)?,
         };
         write_secret(&self.dir.join(STATE_FILE), &serde_json::to_vec(&state)?)
     }
 
-    /// Has the new program try everything that can fail. Then replaces this process, and returns only if that did not happen.
-    pub async fn reload(&self, envoy: Pid, serving: &Plan, loader: &Loader) -> anyhow::Result<std::convert::Infallible> {
+    /// Has the new program try everything that can fail. Then replaces this process, and returns
+    /// only if that did not happen.
+    pub async fn reload(
+        &self,
+        envoy: Pid,
+        serving: &Plan,
+        loader: &Loader,
+    ) -> anyhow::Result<std::convert::Infallible> {
         self.write_state(envoy, serving)?;
         let mut check = tokio::process::Command::new(&self.program);
-        check.args(Handover::arguments("check")).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+        check
+            .args(Handover::arguments("check"))
+            .env_remove("NOTIFY_SOCKET")
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         let output = tokio::time::timeout(CHECK_TIMEOUT.min(time_left(&self.dir)), check.output())
             .await
             .context("the new program did not finish its check")?;
         let output = output.with_context(|| format!("cannot run {}", self.program.display()))?;
         if !output.status.success() {
             let log = String::from_utf8_lossy(&output.stderr);
-            let reason = log.split_once("Error: ").map_or(&*log, |(_, reason)| reason).trim();
-            bail!("{}", if reason.is_empty() { format!("the new program failed its check ({})", output.status) } else { reason.to_owned() });
+            let reason = log
+                .split_once("Error: ")
+                .map_or(&*log, |(_, reason)| reason)
+                .trim();
+            bail!(
+                "{}",
+                if reason.is_empty() {
+                    format!("the new program failed its check ({})", output.status)
+                } else {
+                    reason.to_owned()
+                }
+            );
         }
         if let Some(saved) = loader.save() {
-            saved.pass_on(self.state.epoch).context("cannot pass the configuration on to the new program")?;
+            saved
+                .pass_on(self.state.epoch)
+                .context("cannot pass the configuration on to the new program")?;
         }
         self.write_state(envoy, serving)?;
-        let arguments = [self.program.clone().into_os_string()].into_iter().chain(Handover::arguments("resume"));
-        let arguments = arguments.map(|arg| CString::new(arg.into_vec())).collect::<Result<Vec<_>, _>>()?;
+        let arguments = [self.program.clone().into_os_string()]
+            .into_iter()
+            .chain(Handover::arguments("resume"));
+        let arguments = arguments
+            .map(|arg| CString::new(arg.into_vec()))
+            .collect::<Result<Vec<_>, _>>()?;
         tracing::info!(program = %self.program.display(), "handing over to the new program");
         ikada_log::drain();
-        let set_flags = |flags: FdFlag| KEPT.lock().iter().flatten().try_for_each(|(_, fd)| fcntl(fd, FcntlArg::F_SETFD(flags)).map(drop));
+        let set_flags = |flags: FdFlag| {
+            KEPT.lock()
+                .iter()
+                .flatten()
+                .try_for_each(|(_, fd)| fcntl(fd, FcntlArg::F_SETFD(flags)).map(drop))
+        };
         // Signals stay pending until the new program has its handlers.
         handled_signals().thread_block()?;
-        let Err(error) = set_flags(FdFlag::empty()).and_then(|()| nix::unistd::execv(&arguments[0], &arguments));
+        let Err(error) =
+            set_flags(FdFlag::empty()).and_then(|()| nix::unistd::execv(&arguments[0], &arguments));
         handled_signals().thread_unblock()?;
         // It would be out of date at the next reload.
         Saved::withdraw();
@@ -228,15 +320,24 @@ pub fn is_running(child: Pid) -> bool {
 
 /// How long the present reload may still take.
 pub fn time_left(dir: &Path) -> Duration {
-    let deadline = fs::read(dir.join(DEADLINE_FILE)).ok().and_then(|text| serde_json::from_slice::<SystemTime>(&text).ok());
-    deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline.duration_since(SystemTime::now()).unwrap_or_default())
+    let deadline = fs::read(dir.join(DEADLINE_FILE))
+        .ok()
+        .and_then(|text| serde_json::from_slice::<SystemTime>(&text).ok());
+    deadline.map_or(DEFAULT_TIMEOUT, |deadline| {
+        deadline
+            .duration_since(SystemTime::now())
+            .unwrap_or_default()
+    })
 }
 
 /// The command may run as another user than the proxy, who must be able to read the file.
 fn write_deadline(dir: &Path, timeout: Duration) -> anyhow::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(&serde_json::to_vec(&SystemTime::now().checked_add(timeout))?)?;
-    file.as_file().set_permissions(PermissionsExt::from_mode(0o644))?;
+    file.write_all(&serde_json::to_vec(
+        &SystemTime::now().checked_add(timeout),
+    )?)?;
+    file.as_file()
+        .set_permissions(PermissionsExt::from_mode(0o644))?;
     Ok(file.persist(dir.join(DEADLINE_FILE)).map(drop)?)
 }
 
@@ -257,21 +358,44 @@ pub async fn reap(mut predecessors: Vec<i32>) {
 /// `ikada-dp reload`.
 pub async fn request(args: &Reload) -> anyhow::Result<()> {
     let dir = &args.work_dir;
-    let is_running = || fs::File::open(dir.join(crate::workdir::LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_err());
-    ensure!(is_running(), "no ikada-dp runs with the work directory {}", dir.display());
-    let pid = fs::read_to_string(dir.join(PID_FILE)).ok().and_then(|pid| pid.parse::<i32>().ok()).filter(|pid| *pid > 0);
-    let pid = pid.context("the proxy is still starting, or runs without --hot-restart: restart it instead")?;
+    let is_running = || {
+        fs::File::open(dir.join(crate::workdir::LOCK_FILE))
+            .is_ok_and(|lock| lock.try_lock_shared().is_err())
+    };
+    ensure!(
+        is_running(),
+        "no ikada-dp runs with the work directory {}",
+        dir.display()
+    );
+    let pid = fs::read_to_string(dir.join(PID_FILE))
+        .ok()
+        .and_then(|pid| pid.parse::<i32>().ok())
+        .filter(|pid| *pid > 0);
+    let pid = pid.context(
+        "the proxy is still starting, or runs without --hot-restart: restart it instead",
+    )?;
     let _ = fs::remove_file(dir.join(OUTCOME_FILE));
-    write_deadline(dir, args.timeout).with_context(|| format!("cannot write to the work directory {}", dir.display()))?;
-    kill(Pid::from_raw(pid), Signal::SIGHUP).with_context(|| format!("cannot signal process {pid}"))?;
+    write_deadline(dir, args.timeout)
+        .with_context(|| format!("cannot write to the work directory {}", dir.display()))?;
+    kill(Pid::from_raw(pid), Signal::SIGHUP)
+        .with_context(|| format!("cannot signal process {pid}"))?;
     let start = Instant::now();
     loop {
         tokio::time::sleep(Duration::from_millis(50)).await;
         if let Ok(error) = fs::read_to_string(dir.join(OUTCOME_FILE)) {
-            ensure!(error.is_empty(), "nothing was reloaded, and the proxy runs as before: {error}");
+            ensure!(
+                error.is_empty(),
+                "nothing was reloaded, and the proxy runs as before: {error}"
+            );
             return Ok(());
         }
-        ensure!(is_running(), "the proxy exited during the reload: see its log");
-        ensure!(start.elapsed() < args.timeout.saturating_add(RETURN_TIMEOUT), "the proxy has not reported the outcome of the reload: see its log");
+        ensure!(
+            is_running(),
+            "the proxy exited during the reload: see its log"
+        );
+        ensure!(
+            start.elapsed() < args.timeout.saturating_add(RETURN_TIMEOUT),
+            "the proxy has not reported the outcome of the reload: see its log"
+        );
     }
 }

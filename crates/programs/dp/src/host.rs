@@ -20,18 +20,24 @@ pub fn has_ipv6() -> bool {
 
 /// The operating system's CA bundle.
 pub fn system_ca_path() -> Option<PathBuf> {
-    SYSTEM_CA_PATHS.iter().map(PathBuf::from).find(|p| p.exists())
+    SYSTEM_CA_PATHS
+        .iter()
+        .map(PathBuf::from)
+        .find(|p| p.exists())
 }
 
 /// Memory limit of this process's control group in bytes (v2, else v1); `None` without one.
 pub fn memory_limit() -> Option<u64> {
     // v1 writes "no limit" as a number near 2^63.
     const NO_LIMIT: u64 = 1 << 62;
-    ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory.limit_in_bytes"]
-        .iter()
-        .find_map(|p| fs::read_to_string(p).ok())
-        .and_then(|text| text.trim().parse().ok())
-        .filter(|limit| *limit < NO_LIMIT)
+    [
+        "/sys/fs/cgroup/memory.max",
+        "/sys/fs/cgroup/memory.limit_in_bytes",
+    ]
+    .iter()
+    .find_map(|p| fs::read_to_string(p).ok())
+    .and_then(|text| text.trim().parse().ok())
+    .filter(|limit| *limit < NO_LIMIT)
 }
 
 /// IPv4 or IPv6.
@@ -46,14 +52,21 @@ impl Family {
         if ip.is_ipv4() { Family::V4 } else { Family::V6 }
     }
     fn choose(self, v4: Ipv4Addr, v6: Ipv6Addr) -> IpAddr {
-        if self == Family::V4 { v4.into() } else { v6.into() }
+        if self == Family::V4 {
+            v4.into()
+        } else {
+            v6.into()
+        }
     }
     /// Any address and any port.
     pub fn anywhere(self) -> SocketAddr {
         SocketAddr::new(self.choose(Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED), 0)
     }
     pub fn loopback(self) -> IpNet {
-        IpNet::new_assert(self.choose(Ipv4Addr::new(127, 0, 0, 0), Ipv6Addr::LOCALHOST), if self == Family::V4 { 8 } else { 128 })
+        IpNet::new_assert(
+            self.choose(Ipv4Addr::new(127, 0, 0, 0), Ipv6Addr::LOCALHOST),
+            if self == Family::V4 { 8 } else { 128 },
+        )
     }
     /// Connections from this address reach an application of this machine without being redirected.
     pub fn passing_source(self) -> IpAddr {
@@ -63,10 +76,17 @@ impl Family {
 
 /// The addresses of all interfaces that are up.
 pub fn addresses() -> Vec<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|i| i.flags.contains(InterfaceFlags::IFF_UP));
+    let interfaces = nix::ifaddrs::getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter(|i| i.flags.contains(InterfaceFlags::IFF_UP));
     interfaces
         .filter_map(|i| i.address)
-        .filter_map(|a| a.as_sockaddr_in().map(|a| a.ip().into()).or(a.as_sockaddr_in6().map(|a| a.ip().into())))
+        .filter_map(|a| {
+            a.as_sockaddr_in()
+                .map(|a| a.ip().into())
+                .or(a.as_sockaddr_in6().map(|a| a.ip().into()))
+        })
         .collect()
 }
 
@@ -77,27 +97,54 @@ pub fn has_address(ip: IpAddr) -> bool {
 
 /// The host's name, in lower case.
 pub fn name() -> anyhow::Result<String> {
-    Ok(nix::unistd::gethostname().context("the host's name cannot be read")?.to_string_lossy().trim_end_matches('.').to_lowercase())
+    Ok(nix::unistd::gethostname()
+        .context("the host's name cannot be read")?
+        .to_string_lossy()
+        .trim_end_matches('.')
+        .to_lowercase())
 }
 
 /// Whether something takes TCP connections on a port.
 pub fn listens_on(port: u16) -> bool {
     let end = format!(":{port:04X}");
-    let listens = |line: &str| matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, local, _, "0A", ..] if local.ends_with(&end));
-    ["/proc/net/tcp", "/proc/net/tcp6"].iter().any(|table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(listens)))
+    let listens = |line: &str| {
+        matches!(
+            line.split_whitespace().collect::<Vec<_>>()[..],
+            [_, local, _, "0A", ..] if local.ends_with(&end)
+        )
+    };
+    ["/proc/net/tcp", "/proc/net/tcp6"]
+        .iter()
+        .any(|table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(listens)))
 }
 
-/// The address from which this machine reaches one of a list of URLs; where that is loopback, its only other address. Blocks for up to `timeout` while the name
-/// or the route is missing.
+/// The address from which this machine reaches one of a list of URLs; where that is loopback, its
+/// only other address. Blocks for up to `timeout` while the name or the route is missing.
 pub fn address_towards(urls: &str, timeout: Duration) -> anyhow::Result<IpAddr> {
-    let parse = |url: String| reqwest::Url::parse(&url).with_context(|| format!("{url} is not a valid URL"));
-    let all = crate::control_plane::addresses(urls).into_iter().map(parse).collect::<anyhow::Result<Vec<_>>>()?;
-    let source = || all.iter().map(source_towards).reduce(Result::or).unwrap_or_else(|| Err(anyhow::anyhow!("no address is given")));
+    let parse = |url: String| {
+        reqwest::Url::parse(&url).with_context(|| format!("{url} is not a valid URL"))
+    };
+    let all = crate::control_plane::addresses(urls)
+        .into_iter()
+        .map(parse)
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    let source = || {
+        all.iter()
+            .map(source_towards)
+            .reduce(Result::or)
+            .unwrap_or_else(|| Err(anyhow::anyhow!("no address is given")))
+    };
     let (start, warning) = (Instant::now(), ThrottledWarning::default());
     loop {
-        match source().with_context(|| format!("networking.address is not set, and there is no route to {urls} to derive it from")) {
+        match source().with_context(|| {
+            format!(
+                "networking.address is not set, and there is no route to {urls} to derive it from"
+            )
+        }) {
             Ok(ip) if ip.is_loopback() => return only_address(addresses()),
-            Err(e) if start.elapsed() < timeout => warning.log(format_args!("waiting for the network: {e:#}")),
+            Err(e) if start.elapsed() < timeout => {
+                warning.log(format_args!("waiting for the network: {e:#}"))
+            }
             result => return result,
         }
         std::thread::sleep(Duration::from_secs(1));
@@ -111,13 +158,19 @@ fn source_towards(url: &reqwest::Url) -> anyhow::Result<IpAddr> {
         socket.connect(server)?;
         Ok(socket.local_addr()?.ip())
     };
-    url.socket_addrs(|| None)?.into_iter().map(source).reduce(Result::or).context("the host name has no address")?
+    url.socket_addrs(|| None)?
+        .into_iter()
+        .map(source)
+        .reduce(Result::or)
+        .context("the host name has no address")?
 }
 
 fn only_address(mut all: Vec<IpAddr>) -> anyhow::Result<IpAddr> {
     all.retain(|ip| match ip {
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
-        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local() && *ip != Family::V6.passing_source(),
+        IpAddr::V6(v6) => {
+            !v6.is_loopback() && !v6.is_unicast_link_local() && *ip != Family::V6.passing_source()
+        }
     });
     if all.iter().any(IpAddr::is_ipv4) {
         all.retain(IpAddr::is_ipv4);
@@ -125,7 +178,10 @@ fn only_address(mut all: Vec<IpAddr>) -> anyhow::Result<IpAddr> {
     match all[..] {
         [one] => Ok(one),
         [] => bail!("this machine has no address that others can reach: set networking.address"),
-        _ => bail!("this machine has the addresses {all:?}: set networking.address to the one that other proxies can reach"),
+        _ => bail!(
+            "this machine has the addresses {all:?}: set networking.address to the one that other \
+             proxies can reach"
+        ),
     }
 }
 
@@ -135,14 +191,26 @@ pub fn name_servers(path: &Path) -> anyhow::Result<Vec<SocketAddr>> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(1 << 20).read_to_end(&mut bytes));
     read.with_context(|| format!("cannot read the name servers in {}", path.display()))?;
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').split(['\n', '\r']).filter_map(name_server).collect())
+    Ok(String::from_utf8_lossy(&bytes)
+        .trim_start_matches('\u{feff}')
+        .split(['\n', '\r'])
+        .filter_map(name_server)
+        .collect())
 }
 
 fn name_server(line: &str) -> Option<SocketAddr> {
     let mut words = line.split(['#', ';']).next()?.split_whitespace();
-    let address = words.next().filter(|word| *word == "nameserver").and(words.next())?;
-    let Some((ip, interface)) = address.split_once('%') else { return Some(SocketAddr::new(address.parse().ok()?, 53)) };
-    let scope = interface.parse().ok().or_else(|| if_nametoindex(interface).ok())?;
+    let address = words
+        .next()
+        .filter(|word| *word == "nameserver")
+        .and(words.next())?;
+    let Some((ip, interface)) = address.split_once('%') else {
+        return Some(SocketAddr::new(address.parse().ok()?, 53));
+    };
+    let scope = interface
+        .parse()
+        .ok()
+        .or_else(|| if_nametoindex(interface).ok())?;
     Some(SocketAddrV6::new(ip.parse().ok()?, 53, 0, scope).into())
 }
 
@@ -152,8 +220,10 @@ mod tests {
 
     #[test]
     fn an_address_is_not_guessed() {
-        let of =
-            |text: &str| only_address(text.split(' ').map(|ip| ip.parse().unwrap()).collect()).map_or_else(|e| e.to_string(), |ip| ip.to_string());
+        let of = |text: &str| {
+            only_address(text.split(' ').map(|ip| ip.parse().unwrap()).collect())
+                .map_or_else(|e| e.to_string(), |ip| ip.to_string())
+        };
         assert_eq!(of("127.0.0.1 fd00::1 10.0.0.7"), "10.0.0.7");
         assert_eq!(of("::1 ::6 fe80::1 fd00::1"), "fd00::1");
         assert!(of("10.0.0.7 172.17.0.1").contains("[10.0.0.7, 172.17.0.1]"));
@@ -168,7 +238,23 @@ mod tests {
 
     #[test]
     fn lines_of_resolv_conf() {
-        let lines = ["nameserver\t10.0.0.2# ours", "#nameserver 10.0.0.3", "search 10.0.0.4", "nameserver", "nameserver x", "nameserver fe80::1%2"];
-        assert_eq!(format!("{:?}", lines.into_iter().filter_map(name_server).collect::<Vec<_>>()), "[10.0.0.2:53, [fe80::1%2]:53]");
+        let lines = [
+            "nameserver\t10.0.0.2# ours",
+            "#nameserver 10.0.0.3",
+            "search 10.0.0.4",
+            "nameserver",
+            "nameserver x",
+            "nameserver fe80::1%2",
+        ];
+        assert_eq!(
+            format!(
+                "{:?}",
+                lines
+                    .into_iter()
+                    .filter_map(name_server)
+                    .collect::<Vec<_>>()
+            ),
+            "[10.0.0.2:53, [fe80::1%2]:53]"
+        );
     }
 }

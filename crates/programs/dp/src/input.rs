@@ -1,7 +1,7 @@
 //! Files that the user names.
 //!
-//! The systemd unit runs the proxy as a user who may not be able to read them. `ikada-dp copy-inputs` runs as root before, and puts copies
-//! into the unit's runtime directory.
+//! The systemd unit runs the proxy as a user who may not be able to read them.
+//! `ikada-dp copy-inputs` runs as root before, and puts copies into the unit's runtime directory.
 
 use crate::cli::Run;
 use anyhow::Context;
@@ -22,11 +22,18 @@ fn runtime_directory() -> Option<PathBuf> {
 }
 
 fn copy_of(path: &Path, directory: &Path) -> PathBuf {
-    directory.join(format!("copy-{}", ikada_enroll::fingerprint(&path.to_string_lossy())))
+    directory.join(format!(
+        "copy-{}",
+        ikada_enroll::fingerprint(&path.to_string_lossy())
+    ))
 }
 
 fn open_or_copy(path: &Path, copies: Option<PathBuf>) -> io::Result<File> {
-    File::open(path).or_else(|e| copies.and_then(|directory| File::open(copy_of(path, &directory)).ok()).ok_or(e))
+    File::open(path).or_else(|e| {
+        copies
+            .and_then(|directory| File::open(copy_of(path, &directory)).ok())
+            .ok_or(e)
+    })
 }
 
 /// Opens a file, or its copy if the file cannot be opened.
@@ -36,7 +43,12 @@ pub fn open(path: &Path) -> io::Result<File> {
 
 fn read(path: &Path, what: &str, copies: Option<PathBuf>) -> anyhow::Result<String> {
     let name = format!("the {what} {}", path.display());
-    read_bounded(open_or_copy(path, copies).with_context(|| format!("cannot read {name}"))?, &name, MAX_INPUT).map_err(anyhow::Error::msg)
+    read_bounded(
+        open_or_copy(path, copies).with_context(|| format!("cannot read {name}"))?,
+        &name,
+        MAX_INPUT,
+    )
+    .map_err(anyhow::Error::msg)
 }
 
 /// The text of a file, or of its copy if the file cannot be opened. Errors call it `what`.
@@ -50,27 +62,46 @@ pub fn read_file_or_stdin(path: &Path, what: &str) -> anyhow::Result<String> {
         return read_file(path, what);
     }
     static INPUT: OnceLock<Result<String, String>> = OnceLock::new();
-    let read = || read_bounded(std::io::stdin().lock(), &format!("the {what} on standard input"), MAX_INPUT);
+    let read = || {
+        read_bounded(
+            std::io::stdin().lock(),
+            &format!("the {what} on standard input"),
+            MAX_INPUT,
+        )
+    };
     INPUT.get_or_init(read).clone().map_err(anyhow::Error::msg)
 }
 
 /// `ikada-dp copy-inputs`. A file that cannot be read gets no copy, and `run` then reports it.
 pub fn copy_all(args: &Run) -> anyhow::Result<()> {
-    let directory = runtime_directory().context("RUNTIME_DIRECTORY is not set: this command is for systemd units")?;
-    let mut inputs = [&args.dataplane_file, &args.dataplane_token_file, &args.ca_cert_file, &args.redis_url_file]
-        .into_iter()
-        .flatten()
-        .chain(&args.transparent_proxy_config);
-    inputs.try_for_each(|path| copy(path, &directory).with_context(|| format!("cannot copy {} to {}", path.display(), directory.display())))
+    let directory = runtime_directory()
+        .context("RUNTIME_DIRECTORY is not set: this command is for systemd units")?;
+    let mut inputs = [
+        &args.dataplane_file,
+        &args.dataplane_token_file,
+        &args.ca_cert_file,
+        &args.redis_url_file,
+    ]
+    .into_iter()
+    .flatten()
+    .chain(&args.transparent_proxy_config);
+    inputs.try_for_each(|path| {
+        copy(path, &directory)
+            .with_context(|| format!("cannot copy {} to {}", path.display(), directory.display()))
+    })
 }
 
-/// The directory belongs to the proxy's user, so root only creates new files there and follows no link.
+/// The directory belongs to the proxy's user, so root only creates new files there and follows no
+/// link.
 fn copy(path: &Path, directory: &Path) -> anyhow::Result<()> {
     let Ok(text) = read(path, "file", None) else {
         let _ = std::fs::remove_file(copy_of(path, directory));
         return Ok(());
     };
-    let (owner, mut file) = (directory.metadata()?, tempfile::NamedTempFile::new_in(directory)?);
+    let (owner, mut file) = (
+        directory.metadata()?,
+        tempfile::NamedTempFile::new_in(directory)?,
+    );
     file.write_all(text.as_bytes())?;
     fchown(file.as_file(), Some(owner.uid()), Some(owner.gid()))?;
     Ok(file.persist(copy_of(path, directory)).map(drop)?)
@@ -91,6 +122,11 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         assert_eq!(read(&path, "token", copies()).unwrap(), "old");
         copy(&path, dir.path()).unwrap();
-        assert!(read(&path, "token", copies()).unwrap_err().to_string().contains("web.token"));
+        assert!(
+            read(&path, "token", copies())
+                .unwrap_err()
+                .to_string()
+                .contains("web.token")
+        );
     }
 }

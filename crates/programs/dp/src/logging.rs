@@ -7,13 +7,26 @@ use std::time::{Duration, Instant};
 
 /// Starts logging. Fails if the log file cannot be opened or `--log-filter` is invalid.
 pub fn init(args: &LogArgs) -> anyhow::Result<()> {
-    let (level, more) = (args.log_level.name(), args.log_filter.as_deref().unwrap_or_default());
-    let libraries = if matches!(args.log_level, LogLevel::Off | LogLevel::Error) { level } else { "warn" };
-    let filter = tracing_subscriber::EnvFilter::try_new(
-        format!("{libraries},hickory_proto=off,ikada_dp={level},ikada_rate_limit={level},{more}").trim_end_matches(','),
+    let (level, more) = (
+        args.log_level.name(),
+        args.log_filter.as_deref().unwrap_or_default(),
     );
-    // No rate limit: `--dns-enable-logging` logs every query, and repeated warnings go through `ThrottledWarning`.
-    ikada_log::init(args, filter.with_context(|| format!("--log-filter {more:?}"))?, Style::default())
+    let libraries = if matches!(args.log_level, LogLevel::Off | LogLevel::Error) {
+        level
+    } else {
+        "warn"
+    };
+    let filter = tracing_subscriber::EnvFilter::try_new(
+        format!("{libraries},hickory_proto=off,ikada_dp={level},ikada_rate_limit={level},{more}")
+            .trim_end_matches(','),
+    );
+    // No rate limit: `--dns-enable-logging` logs every query, and repeated warnings go through
+    // `ThrottledWarning`.
+    ikada_log::init(
+        args,
+        filter.with_context(|| format!("--log-filter {more:?}"))?,
+        Style::default(),
+    )
 }
 
 /// A warning about a failure that can repeat. It is logged at most once a minute.

@@ -1,7 +1,7 @@
 //! Notices when the machine is no longer as it was when Envoy started.
 //!
-//! Envoy keeps the name and the Dataplane of its bootstrap configuration for life, so such a change needs a new Envoy. Name servers and the
-//! addresses of guest networks do not: `dns` follows those.
+//! Envoy keeps the name and the Dataplane of its bootstrap configuration for life, so such a change
+//! needs a new Envoy. Name servers and the addresses of guest networks do not: `dns` follows those.
 
 use crate::{admin, cli::Run, clone, host, plan::Plan, prepare::Prepared};
 use ikada_model::ident::name_error;
@@ -38,32 +38,72 @@ impl Change {
     }
 }
 
-/// An address is kept for as long as the machine has it, so a VPN or a second interface that changes the routes changes nothing.
+/// An address is kept for as long as the machine has it, so a VPN or a second interface that
+/// changes the routes changes nothing.
 async fn new_address(args: &Run, plan: &Plan) -> Option<Change> {
-    let old: IpAddr = plan.identity.address.as_deref().filter(|_| plan.identity.has_hosts_address)?.parse().ok()?;
+    let old: IpAddr = plan
+        .identity
+        .address
+        .as_deref()
+        .filter(|_| plan.identity.has_hosts_address)?
+        .parse()
+        .ok()?;
     if host::has_address(old) {
         return None;
     }
     let urls = args.cp_address.clone();
-    let new = tokio::task::spawn_blocking(move || host::address_towards(&urls, Duration::ZERO)).await.ok()?.ok()?;
+    let new = tokio::task::spawn_blocking(move || host::address_towards(&urls, Duration::ZERO))
+        .await
+        .ok()?
+        .ok()?;
     (new != old).then_some(Change::Address { old, new })
 }
 
 fn other_change(args: &Run, plan: &Plan) -> Option<Change> {
-    let is_new = |name: &String| *name != plan.identity.name && name.split('.').next() != Some("localhost") && name_error(name).is_none();
-    let name = plan.identity.has_hosts_name.then(host::name).and_then(Result::ok).filter(is_new);
-    name.map(Change::HostName).or_else(|| (args.ipv6_enabled && host::has_ipv6() != plan.has_ipv6).then_some(Change::Ipv6))
+    let is_new = |name: &String| {
+        *name != plan.identity.name
+            && name.split('.').next() != Some("localhost")
+            && name_error(name).is_none()
+    };
+    let name = plan
+        .identity
+        .has_hosts_name
+        .then(host::name)
+        .and_then(Result::ok)
+        .filter(is_new);
+    name.map(Change::HostName).or_else(|| {
+        (args.ipv6_enabled && host::has_ipv6() != plan.has_ipv6).then_some(Change::Ipv6)
+    })
 }
 
-async fn name_taken(args: &Run, Prepared { plan, token, admin, services, .. }: &Prepared) -> Change {
-    let Some(token) = token.as_ref().filter(|_| plan.identity.may_be_copy) else { return std::future::pending().await };
-    let (args, own) = (Run { retry_max_duration: Duration::ZERO, ..args.clone() }, Vec::from_iter(plan.identity.address.as_deref()));
+async fn name_taken(
+    args: &Run,
+    Prepared {
+        plan,
+        token,
+        admin,
+        services,
+        ..
+    }: &Prepared,
+) -> Change {
+    let Some(token) = token.as_ref().filter(|_| plan.identity.may_be_copy) else {
+        return std::future::pending().await;
+    };
+    let (args, own) = (
+        Run {
+            retry_max_duration: Duration::ZERO,
+            ..args.clone()
+        },
+        Vec::from_iter(plan.identity.address.as_deref()),
+    );
     loop {
         sleep(HOLDER_INTERVAL).await;
         // The control plane is asked only while it turns Envoy away.
         if let Some(admin) = admin
             && services.loader.is_connected() != Some(false)
-            && admin::fetch(admin, http::Request::get(CONNECTED), HOLDER_INTERVAL).await.is_ok_and(|answer| answer.body().ends_with(b": 1\n"))
+            && admin::fetch(admin, http::Request::get(CONNECTED), HOLDER_INTERVAL)
+                .await
+                .is_ok_and(|answer| answer.body().ends_with(b": 1\n"))
         {
             continue;
         }
@@ -73,14 +113,23 @@ async fn name_taken(args: &Run, Prepared { plan, token, admin, services, .. }: &
     }
 }
 
-/// Waits for a change, but at least for `pause`. With `only_outages`, it ignores those that the proxy can live with.
-pub async fn change(args: &Run, prepared: &Prepared, pause: Duration, only_outages: bool) -> Change {
+/// Waits for a change, but at least for `pause`. With `only_outages`, it ignores those that the
+/// proxy can live with.
+pub async fn change(
+    args: &Run,
+    prepared: &Prepared,
+    pause: Duration,
+    only_outages: bool,
+) -> Change {
     let plan = &prepared.plan;
     sleep(pause).await;
     let local = async {
         loop {
             sleep(INTERVAL).await;
-            if let Some(change) = new_address(args, plan).await.or_else(|| other_change(args, plan).filter(|_| !only_outages)) {
+            if let Some(change) = new_address(args, plan)
+                .await
+                .or_else(|| other_change(args, plan).filter(|_| !only_outages))
+            {
                 return change;
             }
         }

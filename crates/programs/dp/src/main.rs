@@ -1,6 +1,8 @@
-//! `ikada-dp` replaces `kuma-dp`. It fetches a proxy's bootstrap configuration from the control plane, runs Envoy with it, and drains Envoy
-//! on a stop (`run`). Beside Envoy it serves readiness, DNS and metrics, and forwards access logs and traces (`services`). It also installs
-//! the firewall rules for transparent proxying (`redirect`), also as a CNI plugin (`cni`), and sets up a machine from a token (`join`).
+//! `ikada-dp` replaces `kuma-dp`. It fetches a proxy's bootstrap configuration from the control
+//! plane, runs Envoy with it, and drains Envoy on a stop (`run`). Beside Envoy it serves readiness,
+//! DNS and metrics, and forwards access logs and traces (`services`). It also installs the firewall
+//! rules for transparent proxying (`redirect`), also as a CNI plugin (`cni`), and sets up a machine
+//! from a token (`join`).
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -71,14 +73,22 @@ fn main() -> ExitCode {
         ikada_log::print_error("Error", e);
     }
     ikada_log::drain();
-    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if result.is_ok() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn execute(cli: Cli) -> anyhow::Result<()> {
     ikada_pki::install_provider()?;
     logging::init(&cli.log)?;
-    // One thread: Envoy is bound to the life of the thread that starts it (PDEATHSIG), so that has to be the main thread.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start")?;
+    // One thread: Envoy is bound to the life of the thread that starts it (PDEATHSIG), so that has
+    // to be the main thread.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start")?;
     let result = runtime.block_on(async {
         match cli.command {
             Command::Run(args) => run::run(*args, cli.log.log_level).await,
@@ -90,7 +100,9 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             Command::CopyInputs(args) => input::copy_all(&args),
             Command::Completion { shell } => completion(shell),
             Command::Drain => pod::drain().await,
-            Command::Install(Installed::TransparentProxyValidator(args)) => redirect::validator::validate(&args).await,
+            Command::Install(Installed::TransparentProxyValidator(args)) => {
+                redirect::validator::validate(&args).await
+            }
             Command::Install(Installed::Cni(installer)) => installer.run().await,
             Command::Wait(args) => wait::run(&args).await,
             Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),
@@ -113,12 +125,22 @@ fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
 
 fn version() -> anyhow::Result<()> {
     use std::io::Write;
-    writeln!(std::io::stdout(), "ikada-dp {} (compatible with Kuma {})", env!("CARGO_PKG_VERSION"), bootstrap::KUMA_VERSION)?;
+    writeln!(
+        std::io::stdout(),
+        "ikada-dp {} (compatible with Kuma {})",
+        env!("CARGO_PKG_VERSION"),
+        bootstrap::KUMA_VERSION
+    )?;
     Ok(std::io::stdout().write_all(ikada_pki::fips_line().as_bytes())?)
 }
 
 /// Property tests try the same cases in every run.
 #[cfg(test)]
 fn seeded() -> proptest::test_runner::Config {
-    proptest::test_runner::Config { rng_seed: proptest::test_runner::RngSeed::Fixed(1), cases: 1000, failure_persistence: None, ..Default::default() }
+    proptest::test_runner::Config {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        cases: 1000,
+        failure_persistence: None,
+        ..Default::default()
+    }
 }

@@ -24,8 +24,10 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for S {}
 
 /// Serves connections until dropped; they end with it.
-pub async fn accept_all<S, A, Accepted, Served>(accept: impl Fn() -> Accepted, serve: impl Fn(S) -> Served)
-where
+pub async fn accept_all<S, A, Accepted, Served>(
+    accept: impl Fn() -> Accepted,
+    serve: impl Fn(S) -> Served,
+) where
     Accepted: Future<Output = io::Result<(S, A)>>,
     Served: Future<Output = anyhow::Result<()>> + Send + 'static,
 {
@@ -47,7 +49,10 @@ where
 /// Listens on a unix socket, in place of one that is there.
 pub fn listen_at(path: &Path) -> anyhow::Result<UnixListener> {
     let failed = || format!("cannot listen on {}", path.display());
-    if path.symlink_metadata().is_ok_and(|old| old.file_type().is_socket()) {
+    if path
+        .symlink_metadata()
+        .is_ok_and(|old| old.file_type().is_socket())
+    {
         std::fs::remove_file(path).with_context(failed)?;
     }
     UnixListener::bind(path).with_context(failed)
@@ -58,11 +63,17 @@ pub async fn serve_http<F: Future<Output = Response<Full<Bytes>>>>(
     stream: impl Stream,
     answer: impl Fn(Request<Incoming>) -> F,
 ) -> anyhow::Result<()> {
-    let service = service_fn(move |request| futures::FutureExt::map(answer(request), Ok::<_, Infallible>));
+    let service =
+        service_fn(move |request| futures::FutureExt::map(answer(request), Ok::<_, Infallible>));
     let mut builder = hyper::server::conn::http1::Builder::new();
-    // Not a usual interval of probes or scrapes: a request that comes just as the connection is closed is lost.
-    builder.timer(TokioTimer::new()).header_read_timeout(Duration::from_millis(4300));
-    Ok(builder.serve_connection(TokioIo::new(stream), service).await?)
+    // Not a usual interval of probes or scrapes: a request that comes just as the connection is
+    // closed is lost.
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(Duration::from_millis(4300));
+    Ok(builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await?)
 }
 
 /// A whole body of at most `limit` bytes.
@@ -71,20 +82,40 @@ where
     B: Body<Data = Bytes>,
     B::Error: std::error::Error + Send + Sync + 'static,
 {
-    Limited::new(body, limit).collect().await.map_err(|e| anyhow!("the body (of at most {limit} bytes) cannot be read: {e}"))
+    Limited::new(body, limit)
+        .collect()
+        .await
+        .map_err(|e| anyhow!("the body (of at most {limit} bytes) cannot be read: {e}"))
 }
 
 /// Sends one request without a body, and reads an answer of at most `limit` bytes.
-pub async fn exchange(stream: impl Stream, request: http::request::Builder, limit: usize) -> anyhow::Result<Response<Bytes>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("the HTTP handshake failed")?;
+pub async fn exchange(
+    stream: impl Stream,
+    request: http::request::Builder,
+    limit: usize,
+) -> anyhow::Result<Response<Bytes>> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .context("the HTTP handshake failed")?;
     // The connection is driven for as long as this call lasts.
     let mut driver = JoinSet::new();
     driver.spawn(connection);
-    let (head, body) = sender.send_request(request.body(Empty::<Bytes>::new())?).await?.into_parts();
-    Ok(Response::from_parts(head, collect(body, limit).await?.to_bytes()))
+    let (head, body) = sender
+        .send_request(request.body(Empty::<Bytes>::new())?)
+        .await?
+        .into_parts();
+    Ok(Response::from_parts(
+        head,
+        collect(body, limit).await?.to_bytes(),
+    ))
 }
 
 /// Gives up after `limit`; the cause of that error is tokio's `Elapsed`.
-pub async fn within<T>(limit: Duration, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::time::timeout(limit, work).await.with_context(|| format!("the request timed out after {limit:?}"))?
+pub async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    tokio::time::timeout(limit, work)
+        .await
+        .with_context(|| format!("the request timed out after {limit:?}"))?
 }

@@ -1,4 +1,5 @@
-//! Decides the name and address of a new Envoy, and fetches its bootstrap configuration. None of this disturbs an Envoy that is serving.
+//! Decides the name and address of a new Envoy, and fetches its bootstrap configuration. None of
+//! this disturbs an Envoy that is serving.
 
 use crate::{
     bootstrap::{self, Bootstrap, Origin, Request},
@@ -21,7 +22,8 @@ use std::{net::TcpListener, os::unix::fs::DirBuilderExt, path::Path, time::Durat
 /// A proxy that is serving waits this long for the control plane.
 const RETRIES: Duration = Duration::from_secs(10);
 
-/// What an Envoy is started from. One program passes it to the next across a reload, so fields may only be added.
+/// What an Envoy is started from. One program passes it to the next across a reload, so fields may
+/// only be added.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
@@ -37,19 +39,41 @@ pub fn trust(args: &Run) -> anyhow::Result<ServerTrust> {
         (Some(path), _) => Some(read_file(path, "CA certificate")?),
         (None, pem) => pem.clone().filter(|p| !p.trim().is_empty()),
     };
-    Ok(ServerTrust { ca_pem, skip_verify: args.skip_verify })
+    Ok(ServerTrust {
+        ca_pem,
+        skip_verify: args.skip_verify,
+    })
 }
 
 impl Plan {
     /// `serving` is the plan of the Envoy that this one is to replace.
-    pub async fn make(args: &Run, mut proxy: Proxy, binary: &Path, dir: &WorkDir, serving: Option<&Plan>) -> anyhow::Result<Plan> {
+    pub async fn make(
+        args: &Run,
+        mut proxy: Proxy,
+        binary: &Path,
+        dir: &WorkDir,
+        serving: Option<&Plan>,
+    ) -> anyhow::Result<Plan> {
         if let Some(state) = &args.state_dir {
-            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(state);
-            created.with_context(|| format!("cannot create the state directory {}", state.display()))?;
+            let created = std::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(state);
+            created.with_context(|| {
+                format!("cannot create the state directory {}", state.display())
+            })?;
         }
         if let Some(login) = Login::of(args)? {
-            let held = serving.and_then(|_| Token::load(args, dir).ok()?).map(|token| token.current());
-            dir.write_secret(token::COPY, login.token_or(held, args.retry_max_duration).await?.as_bytes())?;
+            let held = serving
+                .and_then(|_| Token::load(args, dir).ok()?)
+                .map(|token| token.current());
+            dir.write_secret(
+                token::COPY,
+                login
+                    .token_or(held, args.retry_max_duration)
+                    .await?
+                    .as_bytes(),
+            )?;
         }
         let (token, serving) = (Token::load(args, dir)?, serving.map(|plan| &plan.identity));
         let version = envoy::version(binary).await?;
@@ -57,23 +81,48 @@ impl Plan {
             tracing::warn!("{warning}");
         }
         // A token for one name would not be accepted for a new host name.
-        if let Some(bound) = token.as_ref().and_then(|token| token::name(&token.current())).filter(|_| proxy.identity.has_hosts_name) {
+        if let Some(bound) = token
+            .as_ref()
+            .and_then(|token| token::name(&token.current()))
+            .filter(|_| proxy.identity.has_hosts_name)
+        {
             proxy.identity.has_hosts_name = false;
             if serving.is_some_and(|serving| serving.name == bound) {
                 proxy.identity.rename(&bound);
             }
         }
-        proxy.identity.may_be_copy = clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
+        proxy.identity.may_be_copy =
+            clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
         let (trust, has_ipv6) = (trust(args)?, host::has_ipv6());
-        let request = Request::new(args, &proxy, token.as_ref(), version, trust.ca_pem.as_deref(), dir.path());
+        let request = Request::new(
+            args,
+            &proxy,
+            token.as_ref(),
+            version,
+            trust.ca_pem.as_deref(),
+            dir.path(),
+        );
         let bootstrap = bootstrap::fetch(args, &Nodes::new(args), &trust, &request).await?;
         let token_id = token.as_ref().and_then(|token| token::id(&token.current()));
-        Ok(Plan { identity: proxy.identity, has_ipv6, origin: bootstrap.origin, token_id })
+        Ok(Plan {
+            identity: proxy.identity,
+            has_ipv6,
+            origin: bootstrap.origin,
+            token_id,
+        })
     }
 
     /// Reads the files and the machine again, beside a proxy that is serving.
-    pub async fn make_next(args: &Run, binary: &Path, dir: &WorkDir, serving: Option<&Plan>) -> anyhow::Result<Plan> {
-        let args = &Run { retry_max_duration: RETRIES, ..args.clone() };
+    pub async fn make_next(
+        args: &Run,
+        binary: &Path,
+        dir: &WorkDir,
+        serving: Option<&Plan>,
+    ) -> anyhow::Result<Plan> {
+        let args = &Run {
+            retry_max_duration: RETRIES,
+            ..args.clone()
+        };
         let proxy = Proxy::read(args, None).await?;
         proxy.check_user()?;
         let binds = !proxy.is_transparent();
@@ -87,21 +136,32 @@ impl Plan {
     /// Callers would be sent to a new port before Envoy finds that it cannot listen there.
     fn check_new_ports(&self, serving: &Plan) -> anyhow::Result<()> {
         let held = serving.identity.listeners();
-        let mut new = self.identity.listeners().into_iter().filter(|own| held.iter().all(|held| held.port() != own.port()));
-        new.try_for_each(|address| TcpListener::bind(address).map(drop).with_context(|| format!("the proxy cannot listen on {address}")))
+        let mut new = self
+            .identity
+            .listeners()
+            .into_iter()
+            .filter(|own| held.iter().all(|held| held.port() != own.port()));
+        new.try_for_each(|address| {
+            TcpListener::bind(address)
+                .map(drop)
+                .with_context(|| format!("the proxy cannot listen on {address}"))
+        })
     }
 
-    /// Whether the definition has changed, while the one that is `serving` still fits the machine and the token.
+    /// Whether the definition has changed, while the one that is `serving` still fits the machine
+    /// and the token.
     pub fn is_edit_of(&self, serving: &Plan) -> bool {
         let (new, old) = (&self.identity, &serving.identity);
         new.resource != old.resource
-            && (&new.name, &new.mesh, &new.address, &self.token_id) == (&old.name, &old.mesh, &old.address, &serving.token_id)
+            && (&new.name, &new.mesh, &new.address, &self.token_id)
+                == (&old.name, &old.mesh, &old.address, &serving.token_id)
     }
 
     /// Whether the machine has lost the address or the name of the plan that is `serving`.
     pub fn ends_outage_of(&self, serving: &Plan) -> bool {
         let (new, old) = (&self.identity, &serving.identity);
-        (old.has_hosts_address && new.address != old.address) || (old.may_be_copy && new.name != old.name)
+        (old.has_hosts_address && new.address != old.address)
+            || (old.may_be_copy && new.name != old.name)
     }
 
     pub fn bootstrap(&self) -> anyhow::Result<Bootstrap> {

@@ -48,37 +48,73 @@ pub struct Prepared {
     pub predecessor: Option<oneshot::Sender<()>>,
 }
 
-/// Each Envoy has its own socket, so that the two of a hot restart do not replace each other's xDS stream.
+/// Each Envoy has its own socket, so that the two of a hot restart do not replace each other's xDS
+/// stream.
 fn relay_socket(dir: &WorkDir, epoch: u32) -> PathBuf {
     dir.socket(&format!("kuma-xds-{epoch}"))
 }
 
 fn with_detour(config: String, dir: &WorkDir) -> anyhow::Result<String> {
-    if first_use::applies_to(&config) { first_use::add_detour(&config, &dir.socket(HOLD_SOCKET), &dir.socket(RETURN_SOCKET)) } else { Ok(config) }
+    if first_use::applies_to(&config) {
+        first_use::add_detour(
+            &config,
+            &dir.socket(HOLD_SOCKET),
+            &dir.socket(RETURN_SOCKET),
+        )
+    } else {
+        Ok(config)
+    }
 }
 
 /// The check before a hot restart. It changes nothing that the running proxy uses.
-pub async fn check_reload(args: &Run, binary: &Path, dir: &WorkDir, state: &handover::State) -> anyhow::Result<()> {
-    let (running, new) = (&state.hot_restart_version, envoy::hot_restart_version(binary).await?);
-    ensure!(*running == new, "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: restart the proxy instead");
+pub async fn check_reload(
+    args: &Run,
+    binary: &Path,
+    dir: &WorkDir,
+    state: &handover::State,
+) -> anyhow::Result<()> {
+    let (running, new) = (
+        &state.hot_restart_version,
+        envoy::hot_restart_version(binary).await?,
+    );
+    ensure!(
+        *running == new,
+        "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: \
+         restart the proxy instead"
+    );
     let plan = Plan::make_next(args, binary, dir, state.serving().as_ref()).await?;
     validate(&plan, binary, dir).await?;
-    dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?).map(drop)
+    dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?)
+        .map(drop)
 }
 
 /// Fails if this Envoy rejects the bootstrap configuration of the plan.
 pub async fn validate(plan: &Plan, binary: &Path, dir: &WorkDir) -> anyhow::Result<()> {
     let rerouted = control_plane::reroute(&plan.bootstrap()?.yaml, &relay_socket(dir, 0))?;
-    envoy::validate(binary, &dir.write_secret("checked-bootstrap.yaml", with_detour(rerouted.config, dir)?.as_bytes())?).await
+    envoy::validate(
+        binary,
+        &dir.write_secret(
+            "checked-bootstrap.yaml",
+            with_detour(rerouted.config, dir)?.as_bytes(),
+        )?,
+    )
+    .await
 }
 
 pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {
-    Ok(serde_json::from_str(&read_file(&dir.path().join(CHECKED_PLAN), "plan of the reload")?)?)
+    Ok(serde_json::from_str(&read_file(
+        &dir.path().join(CHECKED_PLAN),
+        "plan of the reload",
+    )?)?)
 }
 
-/// Whoever connects to the relay acts with the proxy's token, so the socket gets its name only when nobody else can connect.
+/// Whoever connects to the relay acts with the proxy's token, so the socket gets its name only when
+/// nobody else can connect.
 pub fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
-    let private = tempfile::Builder::new().prefix("x").permissions(PermissionsExt::from_mode(0o700)).tempdir_in(socket.with_file_name(""))?;
+    let private = tempfile::Builder::new()
+        .prefix("x")
+        .permissions(PermissionsExt::from_mode(0o700))
+        .tempdir_in(socket.with_file_name(""))?;
     let listener = listen_at(&private.path().join("s"))?;
     std::fs::set_permissions(private.path().join("s"), PermissionsExt::from_mode(0o600))?;
     std::fs::rename(private.path().join("s"), socket)?;
@@ -87,11 +123,18 @@ pub fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListene
 
 /// The next program inherits the socket, so that Envoy's questions wait in it during a reload.
 fn listen_for_questions(dir: &WorkDir, name: &str) -> anyhow::Result<tokio::net::UnixListener> {
-    let open = || listen_privately(&dir.socket(name)).map_err(|e| std::io::Error::other(format!("{e:#}")))?.into_std();
-    Ok(tokio::net::UnixListener::from_std(handover::descriptor(name, open)?)?)
+    let open = || {
+        listen_privately(&dir.socket(name))
+            .map_err(|e| std::io::Error::other(format!("{e:#}")))?
+            .into_std()
+    };
+    Ok(tokio::net::UnixListener::from_std(handover::descriptor(
+        name, open,
+    )?)?)
 }
 
-/// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own. The previous Envoy has one until `replaced`.
+/// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own.
+/// The previous Envoy has one until `replaced`.
 fn start_relays(
     args: &Run,
     (name, token): (&str, Option<Token>),
@@ -102,23 +145,51 @@ fn start_relays(
     services: &mut Services,
 ) -> anyhow::Result<String> {
     let rerouted = control_plane::reroute(&bootstrap.yaml, &relay_socket(dir, epoch))?;
-    let endpoint = |url: &str| reqwest::Url::parse(url).ok().map(|url| (url.host_str().map(str::to_owned), url.port_or_known_default()));
-    // With bootstrapServer.params.xdsHost or xdsPort, the control plane names another address for xDS than the one that was dialled.
+    let endpoint = |url: &str| {
+        reqwest::Url::parse(url).ok().map(|url| {
+            (
+                url.host_str().map(str::to_owned),
+                url.port_or_known_default(),
+            )
+        })
+    };
+    // With bootstrapServer.params.xdsHost or xdsPort, the control plane names another address for
+    // xDS than the one that was dialled.
     let is_dialled = endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url);
-    let nodes = || if is_dialled { Nodes::new(args) } else { Nodes::fixed(vec![rerouted.server.clone()]).remembering(args) };
+    let nodes = || {
+        if is_dialled {
+            Nodes::new(args)
+        } else {
+            Nodes::fixed(vec![rerouted.server.clone()]).remembering(args)
+        }
+    };
     let new_relay = || Relay::new(nodes(), token.clone(), &rerouted.ca_pem);
-    let (relay, earlier) = (Arc::new(new_relay()?), |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch)));
+    let (relay, earlier) = (Arc::new(new_relay()?), |by: u32| {
+        epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch))
+    });
     let (mut session, mut previous_session) = (None, None);
     if first_use::applies_to(&bootstrap.yaml) {
-        let (own, previous) = services.loader.start(args.state_dir.as_deref().unwrap_or(dir.path()), epoch, saved);
+        let (own, previous) = services.loader.start(
+            args.state_dir.as_deref().unwrap_or(dir.path()),
+            epoch,
+            saved,
+        );
         (session, previous_session) = (Some(own), previous);
         services.tasks.spawn(services.loader.clone().run());
-        services.tasks.spawn(first_use::hold(listen_for_questions(dir, HOLD_SOCKET)?, services.loader.clone()));
+        services.tasks.spawn(first_use::hold(
+            listen_for_questions(dir, HOLD_SOCKET)?,
+            services.loader.clone(),
+        ));
     }
     let (listener, own) = (listen_privately(&relay_socket(dir, epoch))?, relay.clone());
-    services.tasks.spawn(async move { first_use::serve(&listener, own, session).await });
+    services
+        .tasks
+        .spawn(async move { first_use::serve(&listener, own, session).await });
     if let Some(socket) = earlier(1) {
-        let (listener, previous) = (listen_privately(&socket)?, Arc::new(new_relay()?.yielding_to(relay.clone())));
+        let (listener, previous) = (
+            listen_privately(&socket)?,
+            Arc::new(new_relay()?.yielding_to(relay.clone())),
+        );
         services.tasks.spawn(async move {
             tokio::select! {
                 biased;
@@ -130,7 +201,9 @@ fn start_relays(
     }
     // That Envoy stops only when this one has taken over.
     if let Some(socket) = earlier(2) {
-        services.tasks.spawn(control_plane::park(listen_privately(&socket)?));
+        services
+            .tasks
+            .spawn(control_plane::park(listen_privately(&socket)?));
     }
     if let Some(socket) = earlier(3) {
         let _ = std::fs::remove_file(socket);
@@ -139,8 +212,16 @@ fn start_relays(
     with_detour(rerouted.config, dir)
 }
 
-/// `epoch` counts the hot restarts so far. Without a plan, this waits for the control plane and makes one.
-pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan: Option<Plan>, saved: Option<&Saved>) -> anyhow::Result<Prepared> {
+/// `epoch` counts the hot restarts so far. Without a plan, this waits for the control plane and
+/// makes one.
+pub async fn prepare(
+    args: &Run,
+    binary: &Path,
+    dir: &WorkDir,
+    epoch: u32,
+    plan: Option<Plan>,
+    saved: Option<&Saved>,
+) -> anyhow::Result<Prepared> {
     let mut proxy = Proxy::read(args, plan.as_ref().map(|plan| plan.identity.clone())).await?;
     let hint = proxy.check_user()?;
     let give_hint = || hint.iter().for_each(|hint| tracing::warn!("{hint}"));
@@ -148,36 +229,78 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     let (mut services, start) = (Services::start(args, &proxy, dir), Instant::now());
     let plan = match plan {
         Some(plan) => plan,
-        None => Plan::make(args, proxy.clone(), binary, dir, None).await.inspect_err(|_| give_hint())?,
+        None => Plan::make(args, proxy.clone(), binary, dir, None)
+            .await
+            .inspect_err(|_| give_hint())?,
     };
     proxy.identity = plan.identity.clone();
-    let (identity, bootstrap, token) = (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
+    let (identity, bootstrap, token) =
+        (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
     let (predecessor, replaced) = oneshot::channel();
-    let is_renewable = token.as_ref().is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
+    let is_renewable = token
+        .as_ref()
+        .is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
     let login = Login::of(args)?.zip(token.clone());
     let is_renewable = is_renewable || login.is_some();
     if let Some((login, token)) = login {
         services.tasks.spawn(login.repeat(token));
     }
-    let has_several_nodes = args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
+    let has_several_nodes =
+        args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
     // The kubelet replaces a Pod's token, which Envoy itself would send until it has expired.
     let is_in_pod = args.pod_proxy().is_some();
-    let needs_relay = is_renewable || is_in_pod || args.hot_restart || has_several_nodes || first_use::applies_to(&bootstrap.yaml);
-    if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {
+    let needs_relay = is_renewable
+        || is_in_pod
+        || args.hot_restart
+        || has_several_nodes
+        || first_use::applies_to(&bootstrap.yaml);
+    if let Some(token) = token
+        .clone()
+        .filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata"))
+    {
         services.tasks.spawn(token.follow());
     }
     let config = match needs_relay {
-        true => start_relays(args, (&identity.name, token.clone()), &bootstrap, (dir, epoch), replaced, saved, &mut services)?,
+        true => start_relays(
+            args,
+            (&identity.name, token.clone()),
+            &bootstrap,
+            (dir, epoch),
+            replaced,
+            saved,
+            &mut services,
+        )?,
         false => bootstrap.yaml.clone(),
     };
-    let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
+    let address = bootstrap
+        .address
+        .parse()
+        .ok()
+        .or_else(|| identity.address.as_deref()?.parse().ok());
     let port = args.readiness_port;
-    let listener = readiness::bind(if is_in_pod { pod::everywhere(port) } else { readiness_address(&bootstrap, address, port) }).await?;
+    let listener = readiness::bind(if is_in_pod {
+        pod::everywhere(port)
+    } else {
+        readiness_address(&bootstrap, address, port)
+    })
+    .await?;
     if let Some(port) = args.probe_port() {
-        let own = args.pod.pod_ip.as_deref().and_then(|ip| ip.parse().ok()).or(address).context("the probe proxy needs INSTANCE_IP")?;
+        let own = args
+            .pod
+            .pod_ip
+            .as_deref()
+            .and_then(|ip| ip.parse().ok())
+            .or(address)
+            .context("the probe proxy needs INSTANCE_IP")?;
         let listener = tokio::net::TcpListener::bind(pod::everywhere(port)).await;
-        let listener = listener.with_context(|| format!("cannot listen on port {port} for probes: set kuma.io/application-probe-proxy-port"))?;
-        services.tasks.spawn(Prober::new(own, args.pod.probes.clone()).serve(listener));
+        let listener = listener.with_context(|| {
+            format!(
+                "cannot listen on port {port} for probes: set kuma.io/application-probe-proxy-port"
+            )
+        })?;
+        services
+            .tasks
+            .spawn(Prober::new(own, args.pod.probes.clone()).serve(listener));
     }
     tracing::info!(
         name = %identity.name,
@@ -194,14 +317,27 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     }
     let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
     if args.proxy_type == ProxyKind::Dataplane && ikada_rego::HAS_EVALUATOR {
-        // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a decision.
+        // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a
+        // decision.
         match listen_for_questions(dir, mesh_opa::SOCKET) {
             Ok(listener) => readiness.wait_for(services.start_authorizer(listener)),
             Err(e) => tracing::warn!("cannot evaluate OPA policies: {e:#}"),
         }
     }
-    services.tasks.spawn(readiness::serve(listener, readiness.clone(), services.loader.clone()));
-    Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config, predecessor: Some(predecessor) })
+    services.tasks.spawn(readiness::serve(
+        listener,
+        readiness.clone(),
+        services.loader.clone(),
+    ));
+    Ok(Prepared {
+        plan,
+        services,
+        readiness,
+        admin: bootstrap.admin,
+        token,
+        config,
+        predecessor: Some(predecessor),
+    })
 }
 
 /// Beside a TCP admin; with the admin on a socket on loopback, of the proxy's address family.

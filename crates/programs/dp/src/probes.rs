@@ -1,7 +1,7 @@
 //! Makes the probes of a Pod's containers for the kubelet, which cannot speak mTLS.
 //!
-//! Anybody who reaches the Pod can call it. So it connects only to the Pod's own address, makes only the probes that injection has listed,
-//! and tells nothing but whether they have passed.
+//! Anybody who reaches the Pod can call it. So it connects only to the Pod's own address, makes
+//! only the probes that injection has listed, and tells nothing but whether they have passed.
 
 use crate::{
     host::Family,
@@ -76,14 +76,20 @@ fn option<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 impl Prober {
     pub fn new(address: IpAddr, allowed: Vec<String>) -> Arc<Prober> {
-        Arc::new(Prober { address, allowed, warning: ThrottledWarning::default() })
+        Arc::new(Prober {
+            address,
+            allowed,
+            warning: ThrottledWarning::default(),
+        })
     }
 
     /// Serves until dropped.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         let serve = |stream| {
             let prober = self.clone();
-            serve_http(stream, move |request| prober.clone().answer(request.into_parts().0))
+            serve_http(stream, move |request| {
+                prober.clone().answer(request.into_parts().0)
+            })
         };
         accept_all(|| listener.accept(), serve).await;
     }
@@ -91,16 +97,29 @@ impl Prober {
     async fn answer(self: Arc<Self>, request: Parts) -> Response<Full<Bytes>> {
         let path = request.uri.path();
         // The kubelet escapes what the Pod's probe has not.
-        let is_listed = self.allowed.iter().any(|allowed| percent_decode_str(allowed).eq(percent_decode_str(path)));
-        let (status, text) = match parse(path).filter(|_| request.method == Method::GET && (is_listed || self.allowed.is_empty())) {
+        let is_listed = self
+            .allowed
+            .iter()
+            .any(|allowed| percent_decode_str(allowed).eq(percent_decode_str(path)));
+        let (status, text) = match parse(path)
+            .filter(|_| request.method == Method::GET && (is_listed || self.allowed.is_empty()))
+        {
             None => (StatusCode::NOT_FOUND, "the Pod has no such probe"),
             Some((probe, port)) => {
-                let seconds = option(&request.headers, "timeout").and_then(|seconds| seconds.parse().ok()).unwrap_or(1);
-                match within(Duration::from_secs(seconds).clamp(Duration::from_secs(1), MAX_TIMEOUT), self.probe(probe, port, &request)).await {
+                let seconds = option(&request.headers, "timeout")
+                    .and_then(|seconds| seconds.parse().ok())
+                    .unwrap_or(1);
+                match within(
+                    Duration::from_secs(seconds).clamp(Duration::from_secs(1), MAX_TIMEOUT),
+                    self.probe(probe, port, &request),
+                )
+                .await
+                {
                     Ok(()) => (StatusCode::OK, "HEALTHY"),
                     Err(e) => {
                         // The kubelet's Event has only the status.
-                        self.warning.log(format_args!("the probe {path} has failed: {e:#}"));
+                        self.warning
+                            .log(format_args!("the probe {path} has failed: {e:#}"));
                         (StatusCode::SERVICE_UNAVAILABLE, "UNHEALTHY")
                     }
                 }
@@ -114,11 +133,25 @@ impl Prober {
     async fn probe(&self, probe: Probe<'_>, port: u16, request: &Parts) -> anyhow::Result<()> {
         match probe {
             Probe::Tcp => self.connect(port).await.map(drop),
-            Probe::Grpc => self.check_health(port, option(&request.headers, "grpc-service").unwrap_or_default()).await,
+            Probe::Grpc => {
+                self.check_health(
+                    port,
+                    option(&request.headers, "grpc-service").unwrap_or_default(),
+                )
+                .await
+            }
             Probe::Http { path } => {
-                let scheme =
-                    if option(&request.headers, "scheme").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) { "https" } else { "http" };
-                let mut url = Url::parse(&format!("{scheme}://{}/", SocketAddr::new(self.address, port)))?;
+                let scheme = if option(&request.headers, "scheme")
+                    .is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
+                {
+                    "https"
+                } else {
+                    "http"
+                };
+                let mut url = Url::parse(&format!(
+                    "{scheme}://{}/",
+                    SocketAddr::new(self.address, port)
+                ))?;
                 url.set_path(path);
                 url.set_query(request.uri.query());
                 self.get(url, &request.headers).await
@@ -126,34 +159,78 @@ impl Prober {
         }
     }
 
-    /// The rules do not redirect connections from the passing source. Where IPv6 is not redirected, the Pod lacks that address.
+    /// The rules do not redirect connections from the passing source. Where IPv6 is not redirected,
+    /// the Pod lacks that address.
     async fn connect(&self, port: u16) -> anyhow::Result<TcpStream> {
-        let socket = if self.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        let _ = socket.bind(SocketAddr::new(Family::of(self.address).passing_source(), 0));
-        socket.connect(SocketAddr::new(self.address, port)).await.with_context(|| format!("cannot connect to port {port}"))
+        let socket = if self.address.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }?;
+        let _ = socket.bind(SocketAddr::new(
+            Family::of(self.address).passing_source(),
+            0,
+        ));
+        socket
+            .connect(SocketAddr::new(self.address, port))
+            .await
+            .with_context(|| format!("cannot connect to port {port}"))
     }
 
-    /// As the kubelet does, it verifies no certificate, follows the redirects that stay on the Pod, and takes the others for a success.
+    /// As the kubelet does, it verifies no certificate, follows the redirects that stay on the Pod,
+    /// and takes the others for a success.
     async fn get(&self, mut url: Url, given: &HeaderMap) -> anyhow::Result<()> {
         let is_own = |name: &header::HeaderName| {
-            !name.as_str().starts_with(PREFIX) && ![header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING].contains(name)
+            !name.as_str().starts_with(PREFIX)
+                && ![
+                    header::HOST,
+                    header::CONTENT_LENGTH,
+                    header::TRANSFER_ENCODING,
+                ]
+                .contains(name)
         };
         let mut host = option(given, "host");
         for _ in 0..=MAX_REDIRECTS {
-            let target = url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path()));
-            let request = Request::get(target).header(header::HOST, host.unwrap_or(url.authority()));
-            let request = given.iter().filter(|(name, _)| is_own(name)).fold(request, |request, (name, value)| request.header(name, value));
-            let stream = self.connect(url.port_or_known_default().unwrap_or_default()).await?;
+            let target = url.query().map_or_else(
+                || url.path().to_owned(),
+                |query| format!("{}?{query}", url.path()),
+            );
+            let request =
+                Request::get(target).header(header::HOST, host.unwrap_or(url.authority()));
+            let request = given
+                .iter()
+                .filter(|(name, _)| is_own(name))
+                .fold(request, |request, (name, value)| {
+                    request.header(name, value)
+                });
+            let stream = self
+                .connect(url.port_or_known_default().unwrap_or_default())
+                .await?;
             let head = if url.scheme() == "https" {
-                let connector = tokio_rustls::TlsConnector::from(Arc::new(client_config(Trust::Anything)?));
-                head(connector.connect(self.address.into(), stream).await?, request).await?
+                let connector =
+                    tokio_rustls::TlsConnector::from(Arc::new(client_config(Trust::Anything)?));
+                head(
+                    connector.connect(self.address.into(), stream).await?,
+                    request,
+                )
+                .await?
             } else {
                 head(stream, request).await?
             };
-            ensure!((200..400).contains(&head.status.as_u16()), "the application returned {}", head.status);
-            let location = head.headers.get(header::LOCATION).filter(|_| head.status.is_redirection()).and_then(|location| location.to_str().ok());
+            ensure!(
+                (200..400).contains(&head.status.as_u16()),
+                "the application returned {}",
+                head.status
+            );
+            let location = head
+                .headers
+                .get(header::LOCATION)
+                .filter(|_| head.status.is_redirection())
+                .and_then(|location| location.to_str().ok());
             match location.and_then(|location| url.join(location).ok()) {
-                Some(next) if next.host() == url.host() && ["http", "https"].contains(&next.scheme()) => {
+                Some(next)
+                    if next.host() == url.host() && ["http", "https"].contains(&next.scheme()) =>
+                {
                     host = host.filter(|_| next.origin() == url.origin());
                     url = next;
                 }
@@ -165,30 +242,66 @@ impl Prober {
 
     /// Calls gRPC's standard health service.
     async fn check_health(&self, port: u16, service: &str) -> anyhow::Result<()> {
-        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(self.connect(port).await?)).await?;
+        let (mut sender, connection) = hyper::client::conn::http2::handshake(
+            TokioExecutor::new(),
+            TokioIo::new(self.connect(port).await?),
+        )
+        .await?;
         let mut driver = JoinSet::new();
         driver.spawn(connection);
-        let (message, mut frame) = (HealthCheckRequest { service: service.to_owned() }.encode_to_vec(), vec![0]);
+        let (message, mut frame) = (
+            HealthCheckRequest {
+                service: service.to_owned(),
+            }
+            .encode_to_vec(),
+            vec![0],
+        );
         frame.put_u32(message.len().try_into()?);
         frame.extend(message);
-        let request = Request::post(format!("http://{}/grpc.health.v1.Health/Check", SocketAddr::new(self.address, port)));
-        let request = request.header("content-type", "application/grpc").header("te", "trailers").body(Full::<Bytes>::from(frame))?;
+        let request = Request::post(format!(
+            "http://{}/grpc.health.v1.Health/Check",
+            SocketAddr::new(self.address, port)
+        ));
+        let request = request
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(Full::<Bytes>::from(frame))?;
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = collect(body, MAX_HEALTH_RESPONSE).await?;
-        let code = body.trailers().unwrap_or(&head.headers).get("grpc-status").and_then(|code| code.to_str().ok()).unwrap_or("none");
-        ensure!(code == "0", "the application returned the gRPC status {code}");
-        let status = HealthCheckResponse::decode(body.to_bytes().get(5..).unwrap_or_default())?.status;
-        ensure!(status == SERVING, "the application is not serving: its status is {status}");
+        let code = body
+            .trailers()
+            .unwrap_or(&head.headers)
+            .get("grpc-status")
+            .and_then(|code| code.to_str().ok())
+            .unwrap_or("none");
+        ensure!(
+            code == "0",
+            "the application returned the gRPC status {code}"
+        );
+        let status =
+            HealthCheckResponse::decode(body.to_bytes().get(5..).unwrap_or_default())?.status;
+        ensure!(
+            status == SERVING,
+            "the application is not serving: its status is {status}"
+        );
         Ok(())
     }
 }
 
 /// Sends a request, and does not wait for the body of the response.
-async fn head(stream: impl crate::net::Stream, request: http::request::Builder) -> anyhow::Result<http::response::Parts> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+async fn head(
+    stream: impl crate::net::Stream,
+    request: http::request::Builder,
+) -> anyhow::Result<http::response::Parts> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let mut driver = JoinSet::new();
     driver.spawn(connection);
-    Ok(sender.send_request(request.body(Empty::<Bytes>::new())?).await?.into_parts().0)
+    Ok(sender
+        .send_request(request.body(Empty::<Bytes>::new())?)
+        .await?
+        .into_parts()
+        .0)
 }
 
 #[cfg(test)]
@@ -209,31 +322,65 @@ mod tests {
     }
 
     /// Answers HTTP by the path, and gRPC's health checks by the name of the service.
-    async fn application(request: Request<Incoming>) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible> {
+    async fn application(
+        request: Request<Incoming>,
+    ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible>
+    {
         let (head, body) = request.into_parts();
         let (mut response, mut frames) = (Response::builder(), Vec::new());
         match head.uri.path() {
             "/grpc.health.v1.Health/Check" => {
-                let asked = HealthCheckRequest::decode(&collect(body, 100).await.unwrap().to_bytes()[5..]).unwrap();
-                frames.push(Frame::data(Bytes::from(vec![0, 0, 0, 0, 2, 8, if asked.service == "up" { 1 } else { 2 }])));
-                frames.push(Frame::trailers(HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())])));
+                let asked =
+                    HealthCheckRequest::decode(&collect(body, 100).await.unwrap().to_bytes()[5..])
+                        .unwrap();
+                frames.push(Frame::data(Bytes::from(vec![
+                    0,
+                    0,
+                    0,
+                    0,
+                    2,
+                    8,
+                    if asked.service == "up" { 1 } else { 2 },
+                ])));
+                frames.push(Frame::trailers(HeaderMap::from_iter([(
+                    "grpc-status".parse().unwrap(),
+                    0.into(),
+                )])));
             }
-            "/up" if head.uri.query() == Some("deep=1") && head.headers["host"] == "app.test" && head.headers["x-own"] == "1" => {}
+            "/up"
+                if head.uri.query() == Some("deep=1")
+                    && head.headers["host"] == "app.test"
+                    && head.headers["x-own"] == "1" => {}
             "/near" => response = response.status(302).header("location", "/down"),
-            "/far" => response = response.status(302).header("location", "//elsewhere.invalid/down"),
+            "/far" => {
+                response = response
+                    .status(302)
+                    .header("location", "//elsewhere.invalid/down")
+            }
             _ => response = response.status(500),
         }
-        Ok(response.body(StreamBody::new(stream::iter(frames.into_iter().map(Ok)))).unwrap())
+        Ok(response
+            .body(StreamBody::new(stream::iter(frames.into_iter().map(Ok))))
+            .unwrap())
     }
 
     #[tokio::test]
     async fn it_makes_the_listed_probes_and_no_others() {
-        let ((app, port), (proxy, proxy_port), (_silent, silent)) = (listen().await, listen().await, listen().await);
+        let ((app, port), (proxy, proxy_port), (_silent, silent)) =
+            (listen().await, listen().await, listen().await);
         tokio::spawn(async move {
             while let Ok((stream, from)) = app.accept().await {
                 assert_eq!(from.ip(), Family::V4.passing_source());
                 let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                tokio::spawn(async move { server.serve_connection(TokioIo::new(stream), hyper::service::service_fn(application)).await.is_ok() });
+                tokio::spawn(async move {
+                    server
+                        .serve_connection(
+                            TokioIo::new(stream),
+                            hyper::service::service_fn(application),
+                        )
+                        .await
+                        .is_ok()
+                });
             }
         });
         let cases = [
@@ -242,17 +389,38 @@ mod tests {
             (format!("/{port}/near"), "", "", 503),
             (format!("/{port}/far"), "", "", 200),
             (format!("/{port}/far"), "scheme", "HTTPS", 503),
-            (format!("/tcp/{port}"), "timeout", "18446744073709551615", 200),
+            (
+                format!("/tcp/{port}"),
+                "timeout",
+                "18446744073709551615",
+                200,
+            ),
             (format!("/grpc/{port}"), "grpc-service", "up", 200),
             (format!("/grpc/{port}"), "", "", 503),
             (format!("/{silent}/"), "", "", 503),
         ];
-        let allowed = cases.iter().map(|(path, ..)| path.replace("?deep=1", "")).collect();
+        let allowed = cases
+            .iter()
+            .map(|(path, ..)| path.replace("?deep=1", ""))
+            .collect();
         tokio::spawn(Prober::new(HERE, allowed).serve(proxy));
-        let others = [format!("/{port}/admin"), format!("/{port}/up/../admin"), format!("/tcp/{silent}")].map(|path| (path, "", "", 404));
+        let others = [
+            format!("/{port}/admin"),
+            format!("/{port}/up/../admin"),
+            format!("/tcp/{silent}"),
+        ]
+        .map(|path| (path, "", "", 404));
         for (path, name, value, expected) in cases.into_iter().chain(others) {
-            let request = Request::get(&path).header("x-own", "1").header(format!("{PREFIX}{name}"), value);
-            let response = fetch(&AdminAddress::Tcp(HERE, proxy_port), request, Duration::from_secs(60)).await.unwrap();
+            let request = Request::get(&path)
+                .header("x-own", "1")
+                .header(format!("{PREFIX}{name}"), value);
+            let response = fetch(
+                &AdminAddress::Tcp(HERE, proxy_port),
+                request,
+                Duration::from_secs(60),
+            )
+            .await
+            .unwrap();
             assert_eq!(response.status(), expected, "{path} {value}");
         }
     }

@@ -33,59 +33,97 @@ impl Proxy {
     pub async fn read(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
         let args = args.clone();
         // This may read standard input and resolve a name.
-        tokio::task::spawn_blocking(move || Proxy::read_blocking(&args, identity)).await.context("cannot read the dataplane definition")?
+        tokio::task::spawn_blocking(move || Proxy::read_blocking(&args, identity))
+            .await
+            .context("cannot read the dataplane definition")?
     }
 
     fn read_blocking(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
         args.unused.warn();
         if args.pod.application_probe_proxy_port != 0 && args.probe_port().is_none() {
-            tracing::warn!("KUMA_APPLICATION_PROBE_PROXY_PORT has no effect outside a Pod: use the probes of the Dataplane");
+            tracing::warn!(
+                "KUMA_APPLICATION_PROBE_PROXY_PORT has no effect outside a Pod: use the probes of \
+                 the Dataplane"
+            );
         }
-        let from_stdin = args.transparent_proxy_config.iter().chain(&args.dataplane_file).filter(|path| path.as_os_str() == "-");
-        ensure!(from_stdin.count() <= 1, "only one file can be read from standard input");
+        let from_stdin = args
+            .transparent_proxy_config
+            .iter()
+            .chain(&args.dataplane_file)
+            .filter(|path| path.as_os_str() == "-");
+        ensure!(
+            from_stdin.count() <= 1,
+            "only one file can be read from standard input"
+        );
         let is_sidecar = args.proxy_type == ProxyKind::Dataplane;
         let redirect = if is_sidecar { redirection(args)? } else { None };
-        let given = [args.dns.dns_proxy_port, args.dns.dns_coredns_port].into_iter().flatten().find(|port| *port != 0);
+        let given = [args.dns.dns_proxy_port, args.dns.dns_coredns_port]
+            .into_iter()
+            .flatten()
+            .find(|port| *port != 0);
         let dns = redirect.as_ref().map(|config| &config.redirect.dns);
-        let dns_port = (is_sidecar && args.dns.dns_enabled).then(|| given.or(dns.map(|dns| dns.port)).unwrap_or(DNS_PORT));
+        let dns_port = (is_sidecar && args.dns.dns_enabled)
+            .then(|| given.or(dns.map(|dns| dns.port)).unwrap_or(DNS_PORT));
         if let Some(dns) = dns.filter(|dns| dns.enabled && Some(dns.port) != dns_port) {
-            tracing::warn!("DNS is redirected to port {}, where ikada-dp does not serve DNS: check --dns-enabled and --dns-proxy-port", dns.port);
+            tracing::warn!(
+                "DNS is redirected to port {}, where ikada-dp does not serve DNS: check \
+                 --dns-enabled and --dns-proxy-port",
+                dns.port
+            );
         }
         Ok(Proxy {
             identity: identity.map_or_else(|| resource::identity(args), Ok)?,
             redirect,
             is_injected: is_sidecar && args.pod_proxy().is_some(),
             dns_port,
-            otel: (is_sidecar && args.otel_pipe).then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),
+            otel: (is_sidecar && args.otel_pipe)
+                .then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),
             system_ca: args.system_ca_path.clone().or_else(host::system_ca_path),
         })
     }
 
-    /// A hint where the firewall's rules are probably for another user; an error where they are said to be.
+    /// A hint where the firewall's rules are probably for another user; an error where they are
+    /// said to be.
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
-        let (named, own) = (self.redirect.as_ref().map_or("", |config| &config.user), nix::unistd::geteuid().as_raw());
-        let Some(user) =
-            redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own)
-        else {
+        let (named, own) = (
+            self.redirect.as_ref().map_or("", |config| &config.user),
+            nix::unistd::geteuid().as_raw(),
+        );
+        let Some(user) = redirect::proxy_user(named).ok().filter(|user| {
+            self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own
+        }) else {
             return Ok(None);
         };
-        let hint = format!("ikada-dp runs as user {own}: if the rules exempt only user {user}, the proxy's own connections are redirected and fail");
+        let hint = format!(
+            "ikada-dp runs as user {own}: if the rules exempt only user {user}, the proxy's own \
+             connections are redirected and fail"
+        );
         ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
         Ok(Some(hint))
     }
 
     /// Whether its traffic is known to be redirected.
     pub fn is_transparent(&self) -> bool {
-        let port = self.identity.resource.as_ref().and_then(|r| r.pointer("/networking/transparentProxying/redirectPortOutbound"));
+        let port = self
+            .identity
+            .resource
+            .as_ref()
+            .and_then(|r| r.pointer("/networking/transparentProxying/redirectPortOutbound"));
         self.redirect.is_some() || self.is_injected || port.is_some_and(|port| port != 0)
     }
 }
 
 fn redirection(args: &Run) -> anyhow::Result<Option<Config>> {
     let mut layers = config::layers(&args.transparent_proxy_config)?;
-    match args.transparent_proxy.as_deref().map(|given| (given.to_lowercase(), given)) {
+    match args
+        .transparent_proxy
+        .as_deref()
+        .map(|given| (given.to_lowercase(), given))
+    {
         Some((word, _)) if word == "true" || word == "1" => {}
-        Some((word, settings)) if word != "false" && word != "0" => layers.push(config::layer(settings).context("--transparent-proxy")?),
+        Some((word, settings)) if word != "false" && word != "0" => {
+            layers.push(config::layer(settings).context("--transparent-proxy")?)
+        }
         _ if layers.is_empty() => return Ok(None),
         _ => {}
     }

@@ -1,6 +1,8 @@
 //! Runs the rate limit service of MeshGlobalRateLimit behind this sidecar's gRPC inbounds.
 
-use crate::{cli::Run, input::read_file, net::accept_all, prepare::listen_privately, workdir::WorkDir};
+use crate::{
+    cli::Run, input::read_file, net::accept_all, prepare::listen_privately, workdir::WorkDir,
+};
 use anyhow::Context;
 use futures::TryFutureExt;
 use ikada_model::kinds::mesh_global_rate_limit::SOCKET;
@@ -16,15 +18,33 @@ pub fn read_redis_url(file: &Path) -> anyhow::Result<(String, Redis)> {
 }
 
 /// Starts the service if the flags ask for it. It ends with the `tasks`.
-pub fn start(args: &Run, dir: &WorkDir, tasks: &mut JoinSet<()>) -> anyhow::Result<Option<Arc<Limiter>>> {
+pub fn start(
+    args: &Run,
+    dir: &WorkDir,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<Option<Arc<Limiter>>> {
     if !args.rate_limit_service {
         return Ok(None);
     }
-    let redis = args.redis_url_file.as_deref().map(read_redis_url).transpose()?.map(|(_, redis)| redis);
-    let (limiter, listener) = (Arc::new(Limiter::new(redis)), listen_privately(&dir.socket(SOCKET))?);
+    let redis = args
+        .redis_url_file
+        .as_deref()
+        .map(read_redis_url)
+        .transpose()?
+        .map(|(_, redis)| redis);
+    let (limiter, listener) = (
+        Arc::new(Limiter::new(redis)),
+        listen_privately(&dir.socket(SOCKET))?,
+    );
     let served = limiter.clone();
     tasks.spawn(async move {
-        tokio::join!(served.maintain(), accept_all(|| listener.accept(), |stream| ikada_rate_limit::serve(served.clone(), stream).err_into()));
+        tokio::join!(
+            served.maintain(),
+            accept_all(
+                || listener.accept(),
+                |stream| ikada_rate_limit::serve(served.clone(), stream).err_into()
+            )
+        );
     });
     Ok(Some(limiter))
 }

@@ -28,7 +28,8 @@ const ENVOY_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Envoy's counts of the listener updates that it has applied and rejected.
-const LISTENER_UPDATES: &str = "/stats?filter=%5Elistener_manager%5C.lds%5C.update_(success%7Crejected)$";
+const LISTENER_UPDATES: &str =
+    "/stats?filter=%5Elistener_manager%5C.lds%5C.update_(success%7Crejected)$";
 
 /// The answer of a new proxy whose listeners Envoy has rejected.
 pub const LISTENERS_REJECTED: &str = "NOT_READY: Envoy has rejected its listeners";
@@ -44,14 +45,16 @@ pub struct Readiness {
     /// `None`: nobody needs them.
     records: Option<Latest<Records>>,
     authorizer: OnceLock<Arc<Authorizer>>,
-    /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of service.
+    /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of
+    /// service.
     has_policy: AtomicBool,
     envoy_ready: OnceLock<Instant>,
     /// Envoy has applied a listener update in full.
     has_listeners: AtomicBool,
     terminating: AtomicBool,
     is_inherited: AtomicBool,
-    /// The serving Envoy may have given the TCP port of its admin API to a successor. It counts as ready for as long as it runs.
+    /// The serving Envoy may have given the TCP port of its admin API to a successor. It counts as
+    /// ready for as long as it runs.
     is_admin_lost: AtomicBool,
 }
 
@@ -74,7 +77,8 @@ impl Readiness {
     pub fn terminate(&self) {
         self.terminating.store(true, Ordering::Relaxed);
     }
-    /// The proxy was ready under the previous program. What keeps a new proxy from being ready does not apply to it.
+    /// The proxy was ready under the previous program. What keeps a new proxy from being ready does
+    /// not apply to it.
     pub fn inherit(&self) {
         self.is_inherited.store(true, Ordering::Relaxed);
     }
@@ -86,24 +90,43 @@ impl Readiness {
         self.authorizer.get_or_init(|| authorizer);
     }
     async fn lacks_policy(&self) -> bool {
-        let Some(authorizer) = self.authorizer.get().filter(|_| !self.has_policy.load(Ordering::Relaxed)) else { return false };
+        let Some(authorizer) = self
+            .authorizer
+            .get()
+            .filter(|_| !self.has_policy.load(Ordering::Relaxed))
+        else {
+            return false;
+        };
         let is_ready = authorizer.is_ready().await;
         self.has_policy.fetch_or(is_ready, Ordering::Relaxed);
         !is_ready
     }
     fn waits_for_records(&self) -> bool {
         self.envoy_ready.get_or_init(Instant::now).elapsed() < RECORDS_TIMEOUT
-            && self.records.as_ref().is_some_and(|records| records.borrow().is_none())
+            && self
+                .records
+                .as_ref()
+                .is_some_and(|records| records.borrow().is_none())
     }
-    /// Envoy calls itself ready after its first listener update, also when it has rejected that update. A proxy that has listeners already keeps
-    /// them when it rejects a later update, and stays ready.
+    /// Envoy calls itself ready after its first listener update, also when it has rejected that
+    /// update. A proxy that has listeners already keeps them when it rejects a later update, and
+    /// stays ready.
     async fn lacks_listeners(&self, admin: &AdminAddress) -> bool {
         if self.has_listeners.load(Ordering::Relaxed) {
             return false;
         }
-        let Ok(answer) = admin::fetch(admin, http::Request::get(LISTENER_UPDATES), ENVOY_TIMEOUT).await else { return true };
+        let Ok(answer) =
+            admin::fetch(admin, http::Request::get(LISTENER_UPDATES), ENVOY_TIMEOUT).await
+        else {
+            return true;
+        };
         let stats = String::from_utf8_lossy(answer.body());
-        let happened = |counter: &str| stats.lines().any(|line| line.split_once(counter).is_some_and(|(_, count)| count != "0"));
+        let happened = |counter: &str| {
+            stats.lines().any(|line| {
+                line.split_once(counter)
+                    .is_some_and(|(_, count)| count != "0")
+            })
+        };
         let applied = happened("update_success: ");
         self.has_listeners.fetch_or(applied, Ordering::Relaxed);
         !applied && happened("update_rejected: ")
@@ -113,12 +136,26 @@ impl Readiness {
         if self.terminating.load(Ordering::Relaxed) {
             return (StatusCode::SERVICE_UNAVAILABLE, "TERMINATING");
         }
-        let Some(admin) = self.admin.as_ref().filter(|_| !self.is_admin_lost.load(Ordering::Relaxed)) else { return (StatusCode::OK, "READY") };
+        let Some(admin) = self
+            .admin
+            .as_ref()
+            .filter(|_| !self.is_admin_lost.load(Ordering::Relaxed))
+        else {
+            return (StatusCode::OK, "READY");
+        };
         match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
-            Ok(status) if status == StatusCode::OK && self.lacks_policy().await => (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY),
-            Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => (StatusCode::OK, "READY"),
-            Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED),
-            Ok(status) if status == StatusCode::OK && !self.waits_for_records() => (StatusCode::OK, "READY"),
+            Ok(status) if status == StatusCode::OK && self.lacks_policy().await => {
+                (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY)
+            }
+            Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => {
+                (StatusCode::OK, "READY")
+            }
+            Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => {
+                (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED)
+            }
+            Ok(status) if status == StatusCode::OK && !self.waits_for_records() => {
+                (StatusCode::OK, "READY")
+            }
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
         }
     }
@@ -129,25 +166,44 @@ impl Readiness {
 /// # Errors
 /// The port is taken.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let open = || std::net::TcpListener::bind(address).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
-    crate::handover::descriptor(&format!("readiness-{address}"), open).and_then(TcpListener::from_std).with_context(|| {
-        format!("cannot listen on {address} for readiness: give every proxy of this machine its own port with --readiness-port (KUMA_READINESS_PORT)")
-    })
+    let open = || {
+        std::net::TcpListener::bind(address)
+            .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
+    };
+    crate::handover::descriptor(&format!("readiness-{address}"), open)
+        .and_then(TcpListener::from_std)
+        .with_context(|| {
+            format!(
+                "cannot listen on {address} for readiness: give every proxy of this machine its \
+                 own port with --readiness-port (KUMA_READINESS_PORT)"
+            )
+        })
 }
 
-/// Serves until dropped. The port may be reachable from outside, so it has only `/ready`, and the counts of `/services`.
+/// Serves until dropped. The port may be reachable from outside, so it has only `/ready`, and the
+/// counts of `/services`.
 pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<Loader>) {
     let serve = |stream| {
         let (readiness, loader) = (readiness.clone(), loader.clone());
-        serve_http(stream, move |request| answer(request.uri().clone(), readiness.clone(), loader.clone()))
+        serve_http(stream, move |request| {
+            answer(request.uri().clone(), readiness.clone(), loader.clone())
+        })
     };
     accept_all(|| listener.accept(), serve).await;
 }
 
-async fn answer(uri: http::Uri, readiness: Arc<Readiness>, loader: Arc<Loader>) -> Response<Full<Bytes>> {
+async fn answer(
+    uri: http::Uri,
+    readiness: Arc<Readiness>,
+    loader: Arc<Loader>,
+) -> Response<Full<Bytes>> {
     if uri.path() == "/services" {
-        let mut response = Response::new(Full::from(serde_json::json!(loader.status()).to_string()));
-        response.headers_mut().insert("content-type", http::HeaderValue::from_static("application/json"));
+        let mut response =
+            Response::new(Full::from(serde_json::json!(loader.status()).to_string()));
+        response.headers_mut().insert(
+            "content-type",
+            http::HeaderValue::from_static("application/json"),
+        );
         return response;
     }
     let (status, text) = match uri.path() {
@@ -158,7 +214,10 @@ async fn answer(uri: http::Uri, readiness: Arc<Readiness>, loader: Arc<Loader>) 
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert("content-type", http::HeaderValue::from_static("text/plain"));
-    headers.insert("cache-control", http::HeaderValue::from_static("no-cache, max-age=0"));
+    headers.insert(
+        "cache-control",
+        http::HeaderValue::from_static("no-cache, max-age=0"),
+    );
     headers.insert("x-powered-by", http::HeaderValue::from_static("kuma-dp"));
     response
 }
@@ -169,7 +228,9 @@ mod tests {
 
     async fn get(port: u16, path: &str) -> StatusCode {
         let at = AdminAddress::Tcp("127.0.0.1".parse().unwrap(), port);
-        admin::call(&at, http::Method::GET, path, Duration::from_secs(2)).await.unwrap()
+        admin::call(&at, http::Method::GET, path, Duration::from_secs(2))
+            .await
+            .unwrap()
     }
 
     #[tokio::test]
@@ -179,17 +240,29 @@ mod tests {
         let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let envoy_port = listener.local_addr().unwrap().port();
         tokio::spawn(serve(listener, envoy.clone(), Arc::default()));
-        let readiness = Readiness::new(Some(AdminAddress::Tcp("127.0.0.1".parse().unwrap(), envoy_port)), None);
+        let readiness = Readiness::new(
+            Some(AdminAddress::Tcp("127.0.0.1".parse().unwrap(), envoy_port)),
+            None,
+        );
         let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(serve(listener, readiness.clone(), Arc::default()));
         assert_eq!(get(port, "/ready").await, StatusCode::OK);
         assert_eq!(get(port, "/config_dump").await, StatusCode::NOT_FOUND);
         envoy.terminate();
-        assert_eq!(readiness.state().await, (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"));
+        assert_eq!(
+            readiness.state().await,
+            (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY")
+        );
         readiness.terminate();
         assert_eq!(readiness.state().await.1, "TERMINATING");
-        assert!(bind(([127, 0, 0, 1], port).into()).await.unwrap_err().to_string().contains("--readiness-port"));
+        assert!(
+            bind(([127, 0, 0, 1], port).into())
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("--readiness-port")
+        );
         let nobody = Readiness::new(Some(AdminAddress::Pipe("/nonexistent.sock".into())), None);
         assert_eq!(nobody.state().await.1, "NOT_READY");
     }

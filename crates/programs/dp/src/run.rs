@@ -78,9 +78,14 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         (true, None) => bail!("--hot-restart needs --work-dir"),
         (false, _) => None,
     };
-    let dir = match (args.reload_step, handover.as_ref().zip(args.work_dir.as_deref())) {
+    let dir = match (
+        args.reload_step,
+        handover.as_ref().zip(args.work_dir.as_deref()),
+    ) {
         (None, _) => WorkDir::open(args.work_dir.as_deref())?,
-        (Some(ReloadStep::Check), Some((handover, dir))) => return check_reload(&args, &binary, &WorkDir::borrow(dir)?, &handover.state).await,
+        (Some(ReloadStep::Check), Some((handover, dir))) => {
+            return check_reload(&args, &binary, &WorkDir::borrow(dir)?, &handover.state).await;
+        }
         (Some(ReloadStep::Resume), Some((_, dir))) => WorkDir::lock(Some(dir))?,
         (Some(_), None) => bail!("--reload-step needs --hot-restart"),
     };
@@ -88,7 +93,15 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         tokio::spawn(pod::listen_for_drain()?);
     }
     let log_level = args.envoy_log_level.as_deref().unwrap_or(log_level.name());
-    let mut runner = Runner { args: &args, binary, dir, log_level, signals, handover, saved: Saved::inherit() };
+    let mut runner = Runner {
+        args: &args,
+        binary,
+        dir,
+        log_level,
+        signals,
+        handover,
+        saved: Saved::inherit(),
+    };
     let result = runner.run().await;
     if args.hot_restart {
         hot_restart(&args, runner.dir.path(), 0).clean_up();
@@ -97,27 +110,51 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
 }
 
 fn hot_restart<'a>(args: &Run, work_dir: &'a Path, epoch: u32) -> HotRestart<'a> {
-    HotRestart { work_dir, epoch, linger: args.hot_restart_linger }
+    HotRestart {
+        work_dir,
+        epoch,
+        linger: args.hot_restart_linger,
+    }
 }
 
 fn launch<'a>(args: &'a Run, binary: &'a Path, log_level: &'a str) -> Launch<'a> {
     let component_log_level = args.envoy_component_log_level.as_deref();
-    Launch { binary, drain_time: args.drain_time, concurrency: args.concurrency, log_level, component_log_level }
+    Launch {
+        binary,
+        drain_time: args.drain_time,
+        concurrency: args.concurrency,
+        log_level,
+        component_log_level,
+    }
 }
 
 impl Runner<'_> {
     fn epoch(&self) -> u32 {
-        self.handover.as_ref().map_or(0, |handover| handover.state.epoch)
+        self.handover
+            .as_ref()
+            .map_or(0, |handover| handover.state.epoch)
     }
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut next = if self.epoch() > 0 { Some(self.resume().await?) } else { self.start(None).await? };
+        let mut next = if self.epoch() > 0 {
+            Some(self.resume().await?)
+        } else {
+            self.start(None).await?
+        };
         let mut last_crash = None::<Instant>;
-        while let Some(Running { mut envoy, mut prepared, came }) = next.take() {
+        while let Some(Running {
+            mut envoy,
+            mut prepared,
+            came,
+        }) = next.take()
+        {
             self.saved = None;
             envoy.keep_output();
             drop(prepared.predecessor.take());
-            prepared.services.tasks.spawn(report_ready(prepared.readiness.clone(), Instant::now()));
+            prepared
+                .services
+                .tasks
+                .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
             let end = match came {
                 Came::StayedToStop => Ok(End::Stop { is_drained: false }),
                 _ => {
@@ -130,34 +167,77 @@ impl Runner<'_> {
                         prepared: &prepared,
                         is_stranded: came == Came::Stranded,
                     };
-                    supervision.run(&mut envoy, &mut self.signals, if came == Came::Stayed { AFTER_FAILURE } else { Duration::ZERO }).await
+                    supervision
+                        .run(
+                            &mut envoy,
+                            &mut self.signals,
+                            if came == Came::Stayed {
+                                AFTER_FAILURE
+                            } else {
+                                Duration::ZERO
+                            },
+                        )
+                        .await
                 }
             };
             let plan = match (end, came) {
                 (Ok(End::Stop { is_drained }), _) => {
-                    if let Some(admin) = prepared.admin.as_ref().filter(|_| is_drained && self.args.pod_proxy().is_some()) {
+                    if let Some(admin) = prepared
+                        .admin
+                        .as_ref()
+                        .filter(|_| is_drained && self.args.pod_proxy().is_some())
+                    {
                         pod::finish_responses(admin).await;
                     }
-                    let drain_time = if is_drained { Duration::ZERO } else { self.args.drain_time };
-                    supervise::stop(&mut envoy, &mut self.signals.exit, &prepared.readiness, prepared.admin.as_ref(), drain_time).await.map(|()| None)
+                    let drain_time = if is_drained {
+                        Duration::ZERO
+                    } else {
+                        self.args.drain_time
+                    };
+                    supervise::stop(
+                        &mut envoy,
+                        &mut self.signals.exit,
+                        &prepared.readiness,
+                        prepared.admin.as_ref(),
+                        drain_time,
+                    )
+                    .await
+                    .map(|()| None)
                 }
-                (Ok(End::Failed(failure)), Came::After(previous)) if handover::is_running(previous) => {
+                (Ok(End::Failed(failure)), Came::After(previous))
+                    if handover::is_running(previous) =>
+                {
                     // An exit would close the connections of the previous Envoy too.
                     tracing::error!("{failure}; it is started once more beside the previous one");
-                    match self.take_over(&prepared, None, handover::DEFAULT_TIMEOUT, false).await {
+                    match self
+                        .take_over(&prepared, None, handover::DEFAULT_TIMEOUT, false)
+                        .await
+                    {
                         Ok(envoy) => {
-                            next = Some(Running { envoy, prepared, came: Came::Started });
+                            next = Some(Running {
+                                envoy,
+                                prepared,
+                                came: Came::Started,
+                            });
                             continue;
                         }
                         Err(TakeoverError::Stopping) => Ok(None),
                         Err(error) => Err(anyhow!("{failure}; then {error}")),
                     }
                 }
-                (Ok(End::Failed(failure)), _) if envoy.has_crashed() && last_crash.is_none_or(|at| at.elapsed() > CRASH_LOOP) => {
-                    // With services on first use this program has the whole configuration, which an exit would lose.
-                    (self.saved, last_crash) = (prepared.services.loader.save(), Some(Instant::now()));
+                (Ok(End::Failed(failure)), _)
+                    if envoy.has_crashed()
+                        && last_crash.is_none_or(|at| at.elapsed() > CRASH_LOOP) =>
+                {
+                    // With services on first use this program has the whole configuration, which an
+                    // exit would lose.
+                    (self.saved, last_crash) =
+                        (prepared.services.loader.save(), Some(Instant::now()));
                     if self.saved.is_some() {
-                        tracing::error!("{failure}; it is started again with the configuration that ikada-dp holds");
+                        tracing::error!(
+                            "{failure}; it is started again with the configuration that ikada-dp \
+                             holds"
+                        );
                         Ok(Some(prepared.plan.clone()))
                     } else {
                         Err(failure)
@@ -189,13 +269,29 @@ impl Runner<'_> {
             handover.state.hot_restart_version = envoy::hot_restart_version(&self.binary).await?;
             handover.announce()?;
         }
-        let config = self.dir.write_secret("bootstrap.yaml", prepared.config.as_bytes())?;
-        let hot_restart = self.args.hot_restart.then(|| hot_restart(self.args, self.dir.path(), 0));
-        let envoy = launch(self.args, &self.binary, self.log_level).start(&config, hot_restart.as_ref())?;
-        Ok(Some(Running { envoy, prepared, came: Came::Started }))
+        let config = self
+            .dir
+            .write_secret("bootstrap.yaml", prepared.config.as_bytes())?;
+        let hot_restart = self
+            .args
+            .hot_restart
+            .then(|| hot_restart(self.args, self.dir.path(), 0));
+        let envoy =
+            launch(self.args, &self.binary, self.log_level).start(&config, hot_restart.as_ref())?;
+        Ok(Some(Running {
+            envoy,
+            prepared,
+            came: Came::Started,
+        }))
     }
 
-    async fn take_over(&mut self, prepared: &Prepared, served: Option<Served>, timeout: Duration, is_trial: bool) -> Result<Envoy, TakeoverError> {
+    async fn take_over(
+        &mut self,
+        prepared: &Prepared,
+        served: Option<Served>,
+        timeout: Duration,
+        is_trial: bool,
+    ) -> Result<Envoy, TakeoverError> {
         let takeover = Takeover {
             launch: launch(self.args, &self.binary, self.log_level),
             hot_restart: hot_restart(self.args, self.dir.path(), self.epoch()),
@@ -211,10 +307,18 @@ impl Runner<'_> {
         takeover.run(self.signals.exit.received()).await
     }
 
-    /// An Envoy registers its definition as soon as it connects. So an edited one is used only after a trial of the new Envoy with the old one.
-    async fn replace(&mut self, checked: Plan, serving: &Plan, old: Pid) -> Result<Running, TakeoverError> {
+    /// An Envoy registers its definition as soon as it connects. So an edited one is used only
+    /// after a trial of the new Envoy with the old one.
+    async fn replace(
+        &mut self,
+        checked: Plan,
+        serving: &Plan,
+        old: Pid,
+    ) -> Result<Running, TakeoverError> {
         if checked.is_edit_of(serving) {
-            tracing::info!("the definition has changed, so the new Envoy is first tried with the previous one");
+            tracing::info!(
+                "the definition has changed, so the new Envoy is first tried with the previous one"
+            );
             let trial = self.attempt(serving.clone(), serving, old, true).await?;
             self.end_attempt(trial.prepared).await;
         }
@@ -222,21 +326,49 @@ impl Runner<'_> {
     }
 
     /// Starts the checked plan beside the Envoy of the `serving` one.
-    async fn attempt(&mut self, checked: Plan, serving: &Plan, old: Pid, is_trial: bool) -> Result<Running, TakeoverError> {
-        let prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(checked), self.saved.as_ref()).await?;
+    async fn attempt(
+        &mut self,
+        checked: Plan,
+        serving: &Plan,
+        old: Pid,
+        is_trial: bool,
+    ) -> Result<Running, TakeoverError> {
+        let prepared = prepare(
+            self.args,
+            &self.binary,
+            &self.dir,
+            self.epoch(),
+            Some(checked),
+            self.saved.as_ref(),
+        )
+        .await?;
         prepared.readiness.inherit();
         let taken = async {
             let served = match serving.bootstrap()?.admin {
-                Some(admin) => Served::of(&admin).await.context("the old Envoy does not say what it serves")?,
+                Some(admin) => Served::of(&admin)
+                    .await
+                    .context("the old Envoy does not say what it serves")?,
                 None => None,
             };
-            prepared.readiness.set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
-            self.take_over(&prepared, served, handover::time_left(self.dir.path()), is_trial).await
+            prepared
+                .readiness
+                .set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
+            self.take_over(
+                &prepared,
+                served,
+                handover::time_left(self.dir.path()),
+                is_trial,
+            )
+            .await
         };
         match taken.await {
             Ok(envoy) => {
                 prepared.readiness.set_admin_lost(false);
-                Ok(Running { envoy, prepared, came: Came::After(old) })
+                Ok(Running {
+                    envoy,
+                    prepared,
+                    came: Came::After(old),
+                })
             }
             Err(error) => {
                 self.end_attempt(prepared).await;
@@ -245,16 +377,28 @@ impl Runner<'_> {
         }
     }
 
-    /// The old Envoy may have followed the control plane during an attempt. What was saved before that would roll it back.
+    /// The old Envoy may have followed the control plane during an attempt. What was saved before
+    /// that would roll it back.
     async fn end_attempt(&mut self, mut prepared: Prepared) {
-        self.saved = prepared.services.loader.save_predecessor(self.epoch().saturating_sub(1));
+        self.saved = prepared
+            .services
+            .loader
+            .save_predecessor(self.epoch().saturating_sub(1));
         prepared.services.tasks.shutdown().await;
     }
 
-    /// Continues a reload in the new program. If the new Envoy fails, this program serves the old one as the previous program did.
+    /// Continues a reload in the new program. If the new Envoy fails, this program serves the old
+    /// one as the previous program did.
     async fn resume(&mut self) -> anyhow::Result<Running> {
-        let state = self.handover.as_ref().map(|handover| handover.state.clone()).unwrap_or_default();
-        let (old, earlier) = state.predecessors.split_last().context("the previous program has left no Envoy")?;
+        let state = self
+            .handover
+            .as_ref()
+            .map(|handover| handover.state.clone())
+            .unwrap_or_default();
+        let (old, earlier) = state
+            .predecessors
+            .split_last()
+            .context("the previous program has left no Envoy")?;
         let old = Envoy::adopt(Pid::from_raw(*old))?;
         tokio::spawn(handover::reap(earlier.to_vec()));
         let checked = checked_plan(&self.dir)?;
@@ -270,18 +414,34 @@ impl Runner<'_> {
             Err(error) => error,
         };
         self.handover.iter_mut().for_each(Handover::step_back);
-        let prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(serving), self.saved.as_ref()).await?;
+        let prepared = prepare(
+            self.args,
+            &self.binary,
+            &self.dir,
+            self.epoch(),
+            Some(serving),
+            self.saved.as_ref(),
+        )
+        .await?;
         prepared.readiness.inherit();
-        prepared.readiness.set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
+        prepared
+            .readiness
+            .set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
         let came = match error {
             TakeoverError::Stopping => Came::StayedToStop,
             // An Envoy that is restarted would lack the same configuration.
-            TakeoverError::Late(_) | TakeoverError::Hangs(_) | TakeoverError::Rejected(_) => Came::Stayed,
+            TakeoverError::Late(_) | TakeoverError::Hangs(_) | TakeoverError::Rejected(_) => {
+                Came::Stayed
+            }
             _ if is_outage => Came::Stranded,
             _ => Came::Stayed,
         };
         Handover::report(self.dir.path(), Err(anyhow!("{error}")));
-        Ok(Running { envoy: old, prepared, came })
+        Ok(Running {
+            envoy: old,
+            prepared,
+            came,
+        })
     }
 }
 
@@ -293,18 +453,25 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
         match readiness.state().await {
             (_, "READY") => {
                 notify(NotifyState::Ready);
-                return tracing::info!(ms = start.elapsed().as_millis() as u64, "the proxy is ready");
+                return tracing::info!(
+                    ms = start.elapsed().as_millis() as u64,
+                    "the proxy is ready"
+                );
             }
             (_, "TERMINATING") => return,
             (_, readiness::LISTENERS_REJECTED) if !told => {
                 told = true;
-                tracing::warn!("the proxy is not ready: Envoy has rejected its listeners; see Envoy's log, or lastError in the DataplaneInsight");
+                tracing::warn!(
+                    "the proxy is not ready: Envoy has rejected its listeners; see Envoy's log, \
+                     or lastError in the DataplaneInsight"
+                );
             }
             _ if !told && start.elapsed() > SLOW_START => {
                 told = true;
                 tracing::warn!(
-                    "the proxy is not ready after {SLOW_START:?}: a large mesh takes a while to load, but if the log has \"authentication failed\", \
-                     the token is not valid for this proxy"
+                    "the proxy is not ready after {SLOW_START:?}: a large mesh takes a while to \
+                     load, but if the log has \"authentication failed\", the token is not valid \
+                     for this proxy"
                 );
             }
             _ => {}

@@ -38,10 +38,20 @@ pub struct Services {
 }
 
 impl Services {
-    /// Starts what needs no control plane: a machine whose DNS is redirected must resolve other names while that is away.
+    /// Starts what needs no control plane: a machine whose DNS is redirected must resolve other
+    /// names while that is away.
     pub fn start(args: &Run, proxy: &Proxy, dir: &WorkDir) -> Services {
-        let source = Source { socket: dir.socket("kuma-mesh-metric-config"), interval: args.dynamic_configuration_interval };
-        let mut services = Services { tasks: JoinSet::new(), needed_records: None, loader: Arc::default(), source, dns_counters: Arc::default() };
+        let source = Source {
+            socket: dir.socket("kuma-mesh-metric-config"),
+            interval: args.dynamic_configuration_interval,
+        };
+        let mut services = Services {
+            tasks: JoinSet::new(),
+            needed_records: None,
+            loader: Arc::default(),
+            source,
+            dns_counters: Arc::default(),
+        };
         if let Some(port) = proxy.dns_port {
             services.start_dns(args, proxy, port);
         }
@@ -55,19 +65,40 @@ impl Services {
     fn start_dns(&mut self, args: &Run, proxy: &Proxy, port: u16) {
         let redirect = proxy.redirect.as_ref().map(|config| &config.redirect);
         // The bridge of a guest network may be created after the proxy has started.
-        let guests: Vec<_> = redirect.iter().flat_map(|r| &r.vnet.networks.0).map(|guests| guests.network).collect();
+        let guests: Vec<_> = redirect
+            .iter()
+            .flat_map(|r| &r.vnet.networks.0)
+            .map(|guests| guests.network)
+            .collect();
         let addresses = move || {
-            let others = host::addresses().into_iter().filter(|ip| *ip == Ipv6Addr::LOCALHOST || guests.iter().any(|network| network.contains(ip)));
-            [IpAddr::from(Ipv4Addr::LOCALHOST)].into_iter().chain(others).map(|ip| SocketAddr::new(ip, port)).collect::<Vec<_>>()
+            let others = host::addresses().into_iter().filter(|ip| {
+                *ip == Ipv6Addr::LOCALHOST || guests.iter().any(|network| network.contains(ip))
+            });
+            [IpAddr::from(Ipv4Addr::LOCALHOST)]
+                .into_iter()
+                .chain(others)
+                .map(|ip| SocketAddr::new(ip, port))
+                .collect::<Vec<_>>()
         };
-        let upstream = Upstream::new(args.dns.dns_upstream.clone(), redirect.map_or(RESOLV_CONF.into(), |r| r.dns.resolv_config_path.clone()));
+        let upstream = Upstream::new(
+            args.dns.dns_upstream.clone(),
+            redirect.map_or(RESOLV_CONF.into(), |r| r.dns.resolv_config_path.clone()),
+        );
         let records = self.source.follow("/dns", &mut self.tasks);
         let mut first = records.clone();
         self.needed_records = proxy.is_transparent().then(|| records.clone());
-        let server = dns::Server::new(Vec::new(), records, upstream, self.dns_counters.clone(), self.loader.clone(), args.dns.dns_enable_logging);
+        let server = dns::Server::new(
+            Vec::new(),
+            records,
+            upstream,
+            self.dns_counters.clone(),
+            self.loader.clone(),
+            args.dns.dns_enable_logging,
+        );
         let (is_transparent, is_resumed) = (proxy.is_transparent(), args.reload_step.is_some());
         self.tasks.spawn(async move {
-            // After a hot restart the previous Envoy has the names, and queries wait in the inherited socket meanwhile.
+            // After a hot restart the previous Envoy has the names, and queries wait in the
+            // inherited socket meanwhile.
             if is_resumed {
                 let _ = tokio::time::timeout(RESUME_TIMEOUT, first.wait_for(Option::is_some)).await;
             }
@@ -83,10 +114,19 @@ impl Services {
     }
 
     /// Starts access logs, metrics, OpenTelemetry and the rate limit service.
-    pub fn start_reporting(&mut self, args: &Run, proxy: &Proxy, bootstrap: &Bootstrap, dir: &WorkDir) -> anyhow::Result<()> {
+    pub fn start_reporting(
+        &mut self,
+        args: &Run,
+        proxy: &Proxy,
+        bootstrap: &Bootstrap,
+        dir: &WorkDir,
+    ) -> anyhow::Result<()> {
         let (name, mesh) = (&proxy.identity.name, &proxy.identity.mesh);
-        self.tasks.spawn(Streamer::create(&dir.socket(&format!("kuma-al-{name}-{mesh}")))?.run());
-        let policy = self.source.follow::<metrics::Document>("/meshmetric", &mut self.tasks);
+        self.tasks
+            .spawn(Streamer::create(&dir.socket(&format!("kuma-al-{name}-{mesh}")))?.run());
+        let policy = self
+            .source
+            .follow::<metrics::Document>("/meshmetric", &mut self.tasks);
         let scraper = Scraper {
             admin: bootstrap.admin.clone(),
             address: bootstrap.address.clone(),
@@ -103,23 +143,39 @@ impl Services {
         let collectors = Arc::new(Collectors {
             metrics,
             environment: proxy.otel.clone().unwrap_or_default(),
-            here: args.host_ip.clone().unwrap_or_else(|| Ipv4Addr::LOCALHOST.to_string()),
+            here: args
+                .host_ip
+                .clone()
+                .unwrap_or_else(|| Ipv4Addr::LOCALHOST.to_string()),
             system_ca: proxy.system_ca.clone(),
             dir: dir.path().to_owned(),
         });
         if proxy.otel.is_some() {
-            let (backends, collectors) = (self.source.follow("/otel", &mut self.tasks), collectors.clone());
-            self.tasks.spawn(dynamic::for_each(backends, move |document, tasks| collectors.start_backends(document, tasks)));
+            let (backends, collectors) = (
+                self.source.follow("/otel", &mut self.tasks),
+                collectors.clone(),
+            );
+            self.tasks
+                .spawn(dynamic::for_each(backends, move |document, tasks| {
+                    collectors.start_backends(document, tasks)
+                }));
         }
-        self.tasks.spawn(dynamic::for_each(policy, move |document, tasks| collectors.start_behind_envoy(document, tasks)));
+        self.tasks
+            .spawn(dynamic::for_each(policy, move |document, tasks| {
+                collectors.start_behind_envoy(document, tasks)
+            }));
         Ok(())
     }
 }
 
-/// Each collector keeps a copy of all metrics in memory while they are sent, so their number is limited.
+/// Each collector keeps a copy of all metrics in memory while they are sent, so their number is
+/// limited.
 fn first_collectors<T>(mut all: Vec<T>) -> Vec<T> {
     if all.len() > MAX_COLLECTORS {
-        tracing::warn!("policies name {} OpenTelemetry collectors; only the first {MAX_COLLECTORS} get data", all.len());
+        tracing::warn!(
+            "policies name {} OpenTelemetry collectors; only the first {MAX_COLLECTORS} get data",
+            all.len()
+        );
         all.truncate(MAX_COLLECTORS);
     }
     all
@@ -137,15 +193,31 @@ struct Collectors {
 impl Collectors {
     /// The control plane names sockets, but none of other programs.
     fn own_socket<'p>(&self, path: &'p Path) -> anyhow::Result<&'p Path> {
-        let is_ours = path.parent() == Some(&self.dir) && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("kuma-otel-"));
-        ensure!(is_ours, "{} is not an OpenTelemetry socket in the work directory", path.display());
+        let is_ours = path.parent() == Some(&self.dir)
+            && path
+                .file_name()
+                .is_some_and(|name| name.to_string_lossy().starts_with("kuma-otel-"));
+        ensure!(
+            is_ours,
+            "{} is not an OpenTelemetry socket in the work directory",
+            path.display()
+        );
         Ok(path)
     }
 
     fn start_behind_envoy(&self, document: &metrics::Document, tasks: &mut JoinSet<()>) {
         for collector in first_collectors(document.collectors().collect()) {
-            match self.own_socket(&collector.endpoint).map(|socket| Exporter::through_envoy(Signal::Metrics, socket.to_owned())) {
-                Ok(exporter) => drop(tasks.spawn(self.metrics.clone().push(exporter, collector.refresh_interval))),
+            match self
+                .own_socket(&collector.endpoint)
+                .map(|socket| Exporter::through_envoy(Signal::Metrics, socket.to_owned()))
+            {
+                Ok(exporter) => drop(
+                    tasks.spawn(
+                        self.metrics
+                            .clone()
+                            .push(exporter, collector.refresh_interval),
+                    ),
+                ),
                 Err(e) => tracing::warn!("cannot send metrics to a collector: {e:#}"),
             }
         }
@@ -153,13 +225,22 @@ impl Collectors {
 
     fn start_backends(&self, document: &otel::Document, tasks: &mut JoinSet<()>) {
         for backend in first_collectors(document.backends.iter().flatten().collect()) {
-            if let Some((plan, exporter)) = backend.plan(Signal::Metrics).zip(self.exporter(backend, Signal::Metrics)) {
+            if let Some((plan, exporter)) = backend
+                .plan(Signal::Metrics)
+                .zip(self.exporter(backend, Signal::Metrics))
+            {
                 tasks.spawn(self.metrics.clone().push(exporter, plan.refresh_interval));
             }
-            let exporters = [Signal::Traces, Signal::Logs].into_iter().filter_map(|signal| self.exporter(backend, signal)).collect();
+            let exporters = [Signal::Traces, Signal::Logs]
+                .into_iter()
+                .filter_map(|signal| self.exporter(backend, signal))
+                .collect();
             match self.own_socket(&backend.socket_path).and_then(listen_at) {
                 Ok(listener) => drop(tasks.spawn(otel::relay(listener, exporters))),
-                Err(e) => tracing::warn!(backend = backend.name, "cannot forward traces and logs: {e:#}"),
+                Err(e) => tracing::warn!(
+                    backend = backend.name,
+                    "cannot forward traces and logs: {e:#}"
+                ),
             }
         }
     }
@@ -167,8 +248,15 @@ impl Collectors {
     fn exporter(&self, backend: &otel::Backend, signal: Signal) -> Option<Exporter> {
         backend.plan(signal)?;
         let found = backend.destination(signal, &self.environment, &self.here);
-        let mut destination =
-            found.inspect_err(|e| tracing::warn!(backend = backend.name, "cannot send {} to the collector: {e:#}", signal.name())).ok()?;
+        let mut destination = found
+            .inspect_err(|e| {
+                tracing::warn!(
+                    backend = backend.name,
+                    "cannot send {} to the collector: {e:#}",
+                    signal.name()
+                )
+            })
+            .ok()?;
         destination.ca_file = destination.ca_file.or_else(|| self.system_ca.clone());
         Some(Exporter::new(signal, destination))
     }

@@ -1,4 +1,5 @@
-//! The signals of `ikada-dp run`. They are listened to from the very start: none may end the program without cleaning up.
+//! The signals of `ikada-dp run`. They are listened to from the very start: none may end the
+//! program without cleaning up.
 
 use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -20,7 +21,10 @@ impl Signals {
     pub fn listen(hot_restart: bool) -> anyhow::Result<Signals> {
         let on = |kind| signal(kind).context("cannot install the signal handlers");
         Ok(Signals {
-            exit: ExitSignals { term: on(SignalKind::terminate())?, interrupt: on(SignalKind::interrupt())? },
+            exit: ExitSignals {
+                term: on(SignalKind::terminate())?,
+                interrupt: on(SignalKind::interrupt())?,
+            },
             user1: on(SignalKind::user_defined1())?,
             user2: on(SignalKind::user_defined2())?,
             hangup: hot_restart.then(|| on(SignalKind::hangup())).transpose()?,

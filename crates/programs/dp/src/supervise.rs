@@ -60,38 +60,70 @@ async fn order(admin: Option<&AdminAddress>, path: &str) {
 impl Supervision<'_> {
     /// Whether the next program can read all files again.
     fn can_reload(&self) -> bool {
-        self.handover.is_some() && !self.args.dataplane_file.iter().chain(&self.args.transparent_proxy_config).any(|path| path.as_os_str() == "-")
+        self.handover.is_some()
+            && !self
+                .args
+                .dataplane_file
+                .iter()
+                .chain(&self.args.transparent_proxy_config)
+                .any(|path| path.as_os_str() == "-")
     }
 
-    /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy off gets the plan for a restart.
+    /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy
+    /// off gets the plan for a restart.
     async fn replace(&self, envoy: Pid, change: Option<Change>) -> anyhow::Result<Plan> {
         let is_ready = self.prepared.readiness.state().await.1 == "READY";
         let is_outage = change.as_ref().is_some_and(Change::is_outage);
-        if let Some(handover) = self.handover.filter(|_| is_ready && (change.is_none() || self.can_reload())) {
+        if let Some(handover) = self
+            .handover
+            .filter(|_| is_ready && (change.is_none() || self.can_reload()))
+        {
             if !(is_outage && self.is_stranded) {
                 tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
-                let Err(error) = handover.reload(envoy, &self.prepared.plan, &self.prepared.services.loader).await;
+                let Err(error) = handover
+                    .reload(envoy, &self.prepared.plan, &self.prepared.services.loader)
+                    .await;
                 if !is_outage {
                     return Err(error);
                 }
                 tracing::warn!("the hot restart has failed: {error:#}");
             }
-            // The old Envoy still carries the application's own calls, so it gives way only to a program that runs.
+            // The old Envoy still carries the application's own calls, so it gives way only to a
+            // program that runs.
             envoy::try_out(self.binary, self.dir.path()).await?;
             tracing::warn!("nobody can reach the proxy, so Envoy is restarted");
         }
-        ensure!(is_outage, "Envoy is not ready, so it cannot hand over its listeners");
-        let plan = Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await?;
+        ensure!(
+            is_outage,
+            "Envoy is not ready, so it cannot hand over its listeners"
+        );
+        let plan =
+            Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await?;
         prepare::validate(&plan, self.binary, self.dir).await?;
         Ok(plan)
     }
 
     /// Changes of the machine are followed only after `pause`.
-    pub async fn run(&self, envoy: &mut Envoy, signals: &mut Signals, pause: Duration) -> anyhow::Result<End> {
-        let (Signals { exit, user1, user2, hangup }, args, pid) = (signals, self.args, envoy.pid());
+    pub async fn run(
+        &self,
+        envoy: &mut Envoy,
+        signals: &mut Signals,
+        pause: Duration,
+    ) -> anyhow::Result<End> {
+        let (
+            Signals {
+                exit,
+                user1,
+                user2,
+                hangup,
+            },
+            args,
+            pid,
+        ) = (signals, self.args, envoy.pid());
         let admin = &self.prepared.admin;
         let mut hang = std::pin::pin!(watchdog::hang(admin.as_ref(), pid, args.envoy_hang_timeout));
-        let watch = |pause| machine::change(args, self.prepared, pause, !self.can_reload()).boxed_local();
+        let watch =
+            |pause| machine::change(args, self.prepared, pause, !self.can_reload()).boxed_local();
         let (mut changed, mut is_drained) = (watch(pause), false);
         let mut replacing = None::<LocalBoxFuture<'_, anyhow::Result<Plan>>>;
         loop {
@@ -146,9 +178,18 @@ pub async fn stop(
     readiness.terminate();
     notify(NotifyState::Stopping);
     if !drain_time.is_zero() {
-        tracing::info!(seconds = drain_time.as_secs_f64(), "draining connections; a second signal stops the proxy at once");
+        tracing::info!(
+            seconds = drain_time.as_secs_f64(),
+            "draining connections; a second signal stops the proxy at once"
+        );
         // The drain time may be longer than the unit's TimeoutStopSec.
-        notify(NotifyState::ExtendTimeoutUsec(drain_time.saturating_add(STOP_MARGIN).as_micros().try_into().unwrap_or(u32::MAX)));
+        notify(NotifyState::ExtendTimeoutUsec(
+            drain_time
+                .saturating_add(STOP_MARGIN)
+                .as_micros()
+                .try_into()
+                .unwrap_or(u32::MAX),
+        ));
         order(admin, "/healthcheck/fail").await;
         tokio::select! {
             () = tokio::time::sleep(drain_time) => {}
@@ -156,7 +197,10 @@ pub async fn stop(
             status = envoy.wait() => {
                 let status = status?;
                 ensure!(status.success() || status.signal() == Some(Signal::SIGTERM as i32), "Envoy exited while draining: {status}");
-                tracing::warn!("Envoy received the stop signal too, so its connections were not drained; set KillMode=mixed in the systemd unit");
+                tracing::warn!(
+                    "Envoy received the stop signal too, so its connections were not drained; set \
+                     KillMode=mixed in the systemd unit"
+                );
                 return Ok(());
             }
         }

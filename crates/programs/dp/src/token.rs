@@ -1,9 +1,11 @@
 //! The proxy's token.
 //!
-//! With `dpServer.authn.enableReloadableTokens`, Envoy reads the token from a file for each stream and sends the bytes as they are. A final
-//! line break or a byte order mark then fails every stream. So Envoy gets a clean copy in the work directory, which follows the user's file.
+//! With `dpServer.authn.enableReloadableTokens`, Envoy reads the token from a file for each stream
+//! and sends the bytes as they are. A final line break or a byte order mark then fails every
+//! stream. So Envoy gets a clean copy in the work directory, which follows the user's file.
 //!
-//! A renewed token is saved in the state directory. It replaces the user's only if it has the same id, so a new token in the user's file wins.
+//! A renewed token is saved in the state directory. It replaces the user's only if it has the same
+//! id, so a new token in the user's file wins.
 
 use crate::{
     cli::Run,
@@ -37,7 +39,10 @@ pub struct Lifetime {
 impl Lifetime {
     pub fn of_renewable(token: &str) -> Option<Lifetime> {
         let claims = unverified_claims(token).filter(|claims| claims.get(RENEW_FOR).is_some())?;
-        Some(Lifetime { issued: claims["iat"].as_u64()?, expires: claims["exp"].as_u64()? })
+        Some(Lifetime {
+            issued: claims["iat"].as_u64()?,
+            expires: claims["exp"].as_u64()?,
+        })
     }
 
     pub fn length(self) -> Duration {
@@ -46,7 +51,10 @@ impl Lifetime {
 
     /// A token is renewed after a tenth of its life, so a machine can be off for most of it.
     pub fn is_due(self, now: SystemTime) -> bool {
-        let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = now
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         now.saturating_sub(self.issued) >= self.length().as_secs() / 10
     }
 }
@@ -58,19 +66,31 @@ pub fn id(token: &str) -> Option<String> {
 
 /// The name that the token is bound to.
 pub fn name(token: &str) -> Option<String> {
-    Some(unverified_claims(token)?["Name"].as_str().filter(|name| !name.is_empty())?.to_owned())
+    Some(
+        unverified_claims(token)?["Name"]
+            .as_str()
+            .filter(|name| !name.is_empty())?
+            .to_owned(),
+    )
 }
 
 /// Returns `renewed` if it is a renewal of `token`, and otherwise `token`.
 pub fn newest(token: String, renewed: Option<String>) -> String {
     // A later token may end sooner, if the control plane has got a limit meanwhile.
-    let order = |token: &str| Lifetime::of_renewable(token).map(|lifetime| (lifetime.issued, lifetime.expires));
+    let order = |token: &str| {
+        Lifetime::of_renewable(token).map(|lifetime| (lifetime.issued, lifetime.expires))
+    };
     // A clone's token replaces that of its original, whenever that ends.
-    let is_newer = |renewed: &str| match name(&token).zip(name(renewed)).filter(|(old, new)| old != new) {
+    let is_newer = |renewed: &str| match name(&token)
+        .zip(name(renewed))
+        .filter(|(old, new)| old != new)
+    {
         Some((old, new)) => may_renew_as(&old, &new),
         None => order(renewed) > order(&token),
     };
-    renewed.filter(|renewed| id(renewed) == id(&token) && is_newer(renewed)).unwrap_or(token)
+    renewed
+        .filter(|renewed| id(renewed) == id(&token) && is_newer(renewed))
+        .unwrap_or(token)
 }
 
 #[derive(Clone)]
@@ -95,9 +115,15 @@ impl Token {
     /// Reads the token and writes its copy. Returns `None` if the flags give no token.
     pub fn load(args: &Run, dir: &WorkDir) -> anyhow::Result<Option<Token>> {
         if args.auth.auth_type.is_some() {
-            // The last login has left it, so a reload does not depend on the cloud once it has begun.
+            // The last login has left it, so a reload does not depend on the cloud once it has
+            // begun.
             let copy = dir.path().join(COPY);
-            return Ok(Some(Token { value: Arc::new(Mutex::new(read(&copy)?)), copy, source: None, renewed: None }));
+            return Ok(Some(Token {
+                value: Arc::new(Mutex::new(read(&copy)?)),
+                copy,
+                source: None,
+                renewed: None,
+            }));
         }
         let value = match (&args.dataplane_token_file, &args.dataplane_token) {
             (Some(path), _) => read(path)?,
@@ -107,7 +133,12 @@ impl Token {
         let renewed = args.state_dir.as_ref().map(|dir| dir.join(RENEWED_FILE));
         let value = newest(value, renewed.as_ref().and_then(|path| read(path).ok()));
         let copy = dir.write_secret(COPY, value.as_bytes())?;
-        Ok(Some(Token { copy, value: Arc::new(Mutex::new(value)), source: args.dataplane_token_file.clone(), renewed }))
+        Ok(Some(Token {
+            copy,
+            value: Arc::new(Mutex::new(value)),
+            source: args.dataplane_token_file.clone(),
+            renewed,
+        }))
     }
 
     pub fn current(&self) -> String {
@@ -119,11 +150,14 @@ impl Token {
         let value = newest(self.current(), Some(renewed));
         self.value.lock().clone_from(&value);
         tracing::info!(id = id(&value), "renewed the token");
-        let path = self.renewed.as_ref().context("the renewed token is lost at the next start, because --state-dir is not set")?;
+        let path = self.renewed.as_ref().context(
+            "the renewed token is lost at the next start, because --state-dir is not set",
+        )?;
         write_secret(path, value.as_bytes())
     }
 
-    /// Switches to the token of a new login. An error means that it is in use, but its copy was not written.
+    /// Switches to the token of a new login. An error means that it is in use, but its copy was not
+    /// written.
     pub fn replace(&self, value: String) -> anyhow::Result<()> {
         self.value.lock().clone_from(&value);
         write_secret(&self.copy, value.as_bytes())
@@ -142,7 +176,9 @@ impl Token {
 
     fn reload(&self) -> anyhow::Result<()> {
         // A pipe can be read only once.
-        let Some(source) = self.source.as_ref().filter(|path| path.is_file()) else { return Ok(()) };
+        let Some(source) = self.source.as_ref().filter(|path| path.is_file()) else {
+            return Ok(());
+        };
         let value = newest(read(source)?, Some(self.current()));
         if value != self.current() {
             write_secret(&self.copy, value.as_bytes())?;
@@ -161,9 +197,18 @@ mod tests {
     use std::fs;
 
     fn load(dir: &WorkDir, source: &Path) -> Token {
-        let args = ["ikada-dp", "run", "--dataplane-token-file", source.to_str().unwrap(), "--state-dir", dir.path().to_str().unwrap()];
+        let args = [
+            "ikada-dp",
+            "run",
+            "--dataplane-token-file",
+            source.to_str().unwrap(),
+            "--state-dir",
+            dir.path().to_str().unwrap(),
+        ];
         let cli = parse(args.map(Into::into)).unwrap();
-        let Command::Run(args) = cli.command else { panic!("{cli:?}") };
+        let Command::Run(args) = cli.command else {
+            panic!("{cli:?}")
+        };
         Token::load(&args, dir).unwrap().unwrap()
     }
 
@@ -177,14 +222,26 @@ mod tests {
         // A file is empty for a moment while a shell rewrites it.
         for (written, is_read, expected) in [("", false, "a.b.c"), ("d.e.f\n", true, "d.e.f")] {
             fs::write(&source, written).unwrap();
-            assert_eq!((token.reload().is_ok(), fs::read_to_string(&token.copy).unwrap().as_str()), (is_read, expected));
+            assert_eq!(
+                (
+                    token.reload().is_ok(),
+                    fs::read_to_string(&token.copy).unwrap().as_str()
+                ),
+                (is_read, expected)
+            );
         }
     }
 
     #[test]
     fn a_renewed_token_outlives_a_restart_but_not_another_token() {
         let jwt = |id: &str, exp: u64| {
-            format!("h.{}.s", URL_SAFE_NO_PAD.encode(serde_json::json!({"jti": id, "iat": 0, "exp": exp, RENEW_FOR: 100}).to_string()))
+            format!(
+                "h.{}.s",
+                URL_SAFE_NO_PAD.encode(
+                    serde_json::json!({"jti": id, "iat": 0, "exp": exp, RENEW_FOR: 100})
+                        .to_string()
+                )
+            )
         };
         let dir = WorkDir::open(None).unwrap();
         let source = dir.path().join("web.token");
@@ -192,11 +249,21 @@ mod tests {
         let token = load(&dir, &source);
         token.renew(jwt("a", 200)).unwrap();
         token.reload().unwrap();
-        assert_eq!([token.current(), load(&dir, &source).current()], [jwt("a", 200), jwt("a", 200)]);
+        assert_eq!(
+            [token.current(), load(&dir, &source).current()],
+            [jwt("a", 200), jwt("a", 200)]
+        );
         fs::write(&source, jwt("b", 50)).unwrap();
         token.reload().unwrap();
-        assert_eq!([token.current(), load(&dir, &source).current()], [jwt("b", 50), jwt("b", 50)]);
-        let is_due = |seconds| Lifetime::of_renewable(&jwt("a", 100)).unwrap().is_due(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
+        assert_eq!(
+            [token.current(), load(&dir, &source).current()],
+            [jwt("b", 50), jwt("b", 50)]
+        );
+        let is_due = |seconds| {
+            Lifetime::of_renewable(&jwt("a", 100))
+                .unwrap()
+                .is_due(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+        };
         assert!(!is_due(9) && is_due(10));
     }
 }

@@ -10,9 +10,13 @@ use std::{
     time::Instant,
 };
 
-/// The addresses to poll, and the path. Only loopback hosts are allowed: another machine's answer says nothing about this one.
+/// The addresses to poll, and the path. Only loopback hosts are allowed: another machine's answer
+/// says nothing about this one.
 fn target(args: &Wait) -> anyhow::Result<(Vec<AdminAddress>, String)> {
-    let url: http::Uri = args.url.parse().with_context(|| format!("{} is not a valid URL", args.url))?;
+    let url: http::Uri = args
+        .url
+        .parse()
+        .with_context(|| format!("{} is not a valid URL", args.url))?;
     let path = url.path_and_query().map_or("/", |p| p.as_str()).to_owned();
     if let Some(socket) = &args.unix_socket {
         return Ok((vec![AdminAddress::Pipe(socket.clone())], path));
@@ -24,14 +28,25 @@ fn target(args: &Wait) -> anyhow::Result<(Vec<AdminAddress>, String)> {
     let ips = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => vec![ip],
         // A proxy with an IPv6 address serves readiness on ::1 only.
-        _ if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+        _ if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") => {
+            vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
+        }
         _ => bail!("{host:?} is not a loopback address"),
     };
-    Ok((ips.into_iter().map(|ip| AdminAddress::Tcp(ip, url.port_u16().unwrap_or(80))).collect(), path))
+    Ok((
+        ips.into_iter()
+            .map(|ip| AdminAddress::Tcp(ip, url.port_u16().unwrap_or(80)))
+            .collect(),
+        path,
+    ))
 }
 
 /// The status from the first address that answers, or the first error.
-async fn poll(addresses: &[AdminAddress], path: &str, args: &Wait) -> anyhow::Result<http::StatusCode> {
+async fn poll(
+    addresses: &[AdminAddress],
+    path: &str,
+    args: &Wait,
+) -> anyhow::Result<http::StatusCode> {
     let mut first_error = None;
     for address in addresses {
         match admin::call(address, http::Method::GET, path, args.request_timeout).await {
@@ -70,13 +85,27 @@ mod tests {
 
     fn args(url: &str) -> Wait {
         let ms = Duration::from_millis;
-        Wait { url: url.to_owned(), unix_socket: None, check_frequency: ms(10), request_timeout: ms(100), timeout: ms(50) }
+        Wait {
+            url: url.to_owned(),
+            unix_socket: None,
+            check_frequency: ms(10),
+            request_timeout: ms(100),
+            timeout: ms(50),
+        }
     }
 
     #[test]
     fn only_this_machine_is_asked() {
         let (address, path) = target(&args("http://localhost:9901/ready")).unwrap();
-        assert_eq!((address, path.as_str()), (["127.0.0.1", "::1"].map(|ip| AdminAddress::Tcp(ip.parse().unwrap(), 9901)).to_vec(), "/ready"));
+        assert_eq!(
+            (address, path.as_str()),
+            (
+                ["127.0.0.1", "::1"]
+                    .map(|ip| AdminAddress::Tcp(ip.parse().unwrap(), 9901))
+                    .to_vec(),
+                "/ready"
+            )
+        );
         assert!(target(&args("http://[::1]:1/ready")).is_ok());
         assert!(target(&args("http://10.0.0.1:1/ready")).is_err());
         assert!(target(&args("http://example.org/ready")).is_err());
@@ -85,19 +114,43 @@ mod tests {
 
     #[tokio::test]
     async fn gives_up() {
-        assert!(run(&args("http://127.0.0.1:1/ready")).await.unwrap_err().to_string().contains("not ready after"));
+        assert!(
+            run(&args("http://127.0.0.1:1/ready"))
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("not ready after")
+        );
     }
 
     #[tokio::test]
     async fn localhost_finds_a_proxy_on_either_loopback_address() {
         use crate::readiness::{Readiness, bind, serve};
         // Containers often have no IPv6.
-        let addresses: &[&str] = if std::net::TcpListener::bind("[::1]:0").is_ok() { &["127.0.0.1", "::1"] } else { &["127.0.0.1"] };
+        let addresses: &[&str] = if std::net::TcpListener::bind("[::1]:0").is_ok() {
+            &["127.0.0.1", "::1"]
+        } else {
+            &["127.0.0.1"]
+        };
         for ip in addresses {
-            let listener = bind((ip.parse::<IpAddr>().unwrap(), 0).into()).await.unwrap();
-            let url = format!("http://LocalHost:{}/ready", listener.local_addr().unwrap().port());
-            tokio::spawn(serve(listener, Readiness::new(None, None), Default::default()));
-            run(&Wait { timeout: Duration::from_secs(30), ..args(&url) }).await.unwrap();
+            let listener = bind((ip.parse::<IpAddr>().unwrap(), 0).into())
+                .await
+                .unwrap();
+            let url = format!(
+                "http://LocalHost:{}/ready",
+                listener.local_addr().unwrap().port()
+            );
+            tokio::spawn(serve(
+                listener,
+                Readiness::new(None, None),
+                Default::default(),
+            ));
+            run(&Wait {
+                timeout: Duration::from_secs(30),
+                ..args(&url)
+            })
+            .await
+            .unwrap();
         }
     }
 }

@@ -20,8 +20,8 @@ pub struct WorkDir {
 }
 
 impl WorkDir {
-    /// Takes the given directory, or makes a temporary one (mode 0711: Envoy may run as another user and must reach its sockets).
-    /// Sockets that an earlier process left are removed.
+    /// Takes the given directory, or makes a temporary one (mode 0711: Envoy may run as another
+    /// user and must reach its sockets). Sockets that an earlier process left are removed.
     ///
     /// # Errors
     /// It cannot be made or written, or another process uses it.
@@ -33,11 +33,18 @@ impl WorkDir {
 
     /// The directory of a running proxy, for the check before its hot restart.
     pub fn borrow(path: &Path) -> anyhow::Result<WorkDir> {
-        let path = path.canonicalize().with_context(|| format!("cannot use the work directory {}", path.display()))?;
-        Ok(WorkDir { path, _temporary: None, _lock: None })
+        let path = path
+            .canonicalize()
+            .with_context(|| format!("cannot use the work directory {}", path.display()))?;
+        Ok(WorkDir {
+            path,
+            _temporary: None,
+            _lock: None,
+        })
     }
 
-    /// Like [`WorkDir::open`], but keeps the sockets. After a hot restart they belong to the previous Envoy.
+    /// Like [`WorkDir::open`], but keeps the sockets. After a hot restart they belong to the
+    /// previous Envoy.
     pub fn lock(given: Option<&Path>) -> anyhow::Result<WorkDir> {
         let (path, temporary) = match given {
             Some(path) => {
@@ -45,8 +52,15 @@ impl WorkDir {
                     .recursive(true)
                     .mode(0o711)
                     .create(path)
-                    .with_context(|| format!("cannot create the work directory {}", path.display()))?;
-                (path.canonicalize().with_context(|| format!("cannot use the work directory {}", path.display()))?, None)
+                    .with_context(|| {
+                        format!("cannot create the work directory {}", path.display())
+                    })?;
+                (
+                    path.canonicalize().with_context(|| {
+                        format!("cannot use the work directory {}", path.display())
+                    })?,
+                    None,
+                )
             }
             None => {
                 let dir = tempfile::Builder::new()
@@ -58,16 +72,34 @@ impl WorkDir {
             }
         };
         let lock_path = path.join(LOCK_FILE);
-        let open = || fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
-        let lock = crate::handover::descriptor("lock", open).with_context(|| format!("cannot write to the work directory {}", path.display()))?;
+        let open = || {
+            fs::OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o600)
+                .open(&lock_path)
+        };
+        let lock = crate::handover::descriptor("lock", open)
+            .with_context(|| format!("cannot write to the work directory {}", path.display()))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => {
-                bail!("the work directory {} is in use by another ikada-dp: give each proxy its own with --work-dir", path.display())
+                bail!(
+                    "the work directory {} is in use by another ikada-dp: give each proxy its own \
+                     with --work-dir",
+                    path.display()
+                )
             }
-            Err(fs::TryLockError::Error(e)) => return Err(e).with_context(|| format!("cannot lock {}", lock_path.display())),
+            Err(fs::TryLockError::Error(e)) => {
+                return Err(e).with_context(|| format!("cannot lock {}", lock_path.display()));
+            }
         }
-        Ok(WorkDir { path, _temporary: temporary, _lock: Some(lock) })
+        Ok(WorkDir {
+            path,
+            _temporary: temporary,
+            _lock: Some(lock),
+        })
     }
 
     fn remove_stale_sockets(&self) -> anyhow::Result<()> {
@@ -75,9 +107,14 @@ impl WorkDir {
         for entry in fs::read_dir(&self.path).with_context(failed)? {
             let entry = entry.with_context(failed)?;
             let kind = entry.file_type().with_context(failed)?;
-            let ours = entry.file_name().to_str().is_some_and(|n| n.starts_with("kuma-") && n.ends_with(".sock"));
+            let ours = entry
+                .file_name()
+                .to_str()
+                .is_some_and(|n| n.starts_with("kuma-") && n.ends_with(".sock"));
             if ours && (kind.is_socket() || kind.is_fifo()) {
-                fs::remove_file(entry.path()).with_context(|| format!("cannot remove the old socket {}", entry.path().display()))?;
+                fs::remove_file(entry.path()).with_context(|| {
+                    format!("cannot remove the old socket {}", entry.path().display())
+                })?;
             }
         }
         Ok(())
@@ -98,7 +135,8 @@ impl WorkDir {
         Ok(path)
     }
 
-    /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock`. The control plane derives the same path.
+    /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock`. The control plane derives
+    /// the same path.
     pub fn socket(&self, name: &str) -> PathBuf {
         let mut path = self.path.join(name).display().to_string();
         let mut end = path.len().min(98);
@@ -136,7 +174,10 @@ mod tests {
         assert_eq!(mode(&path), 0o711);
         let file = dir.write_secret("bootstrap.yaml", b"a").unwrap();
         dir.write_secret("bootstrap.yaml", b"b").unwrap();
-        assert_eq!((fs::read(&file).unwrap().as_slice(), mode(&file)), (b"b".as_slice(), 0o600));
+        assert_eq!(
+            (fs::read(&file).unwrap().as_slice(), mode(&file)),
+            (b"b".as_slice(), 0o600)
+        );
         drop(dir);
         assert!(!path.exists());
     }
@@ -146,7 +187,13 @@ mod tests {
         let outer = tempfile::tempdir().unwrap();
         let path = outer.path().join("a/b");
         let dir = WorkDir::open(Some(&path)).unwrap();
-        assert!(WorkDir::open(Some(&path)).err().unwrap().to_string().contains("in use by another"));
+        assert!(
+            WorkDir::open(Some(&path))
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("in use by another")
+        );
         let stale = dir.path().join("kuma-envoy-admin.sock");
         let _socket = std::os::unix::net::UnixListener::bind(&stale).unwrap();
         fs::write(dir.path().join("kuma-notes.sock"), "a plain file").unwrap();

@@ -5,16 +5,20 @@ use ikada_enroll::MachineArgs;
 
 #[derive(Args)]
 #[command(
-    after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, waits until the node is ready, and prints the command for the
-other two nodes. The API is closed to anonymous callers, and the mesh `default` has mTLS. Settings that cp.yaml already has are kept.
+    after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, waits until \
+                  the node is ready, and prints the command for the
+other two nodes. The API is closed to anonymous callers, and the mesh `default` has mTLS. Settings \
+                  that cp.yaml already has are kept.
 
 Examples:
   ikada-cp init
   ikada-cp init --global --tls-name global.example.org
-  ikada-cp init ikada1-...    # a zone, with the token of `ikadactl enroll --zone west` on the global"
+  ikada-cp init ikada1-...    # a zone, with the token of `ikadactl enroll --zone west` on the \
+                  global"
 )]
 pub struct Init {
-    /// Make this the first node of a zone of a global, with the token from `ikadactl enroll --zone`; - reads it from standard input
+    /// Make this the first node of a zone of a global, with the token from
+    /// `ikadactl enroll --zone`; - reads it from standard input
     #[arg(conflicts_with_all = ["global", "zone", "deny_by_default"])]
     pub token: Option<String>,
     /// Make this the first node of a global, which requires a token from each zone
@@ -23,16 +27,19 @@ pub struct Init {
     /// Give a zone without a global this name [default: default]
     #[arg(long, value_name = "NAME", conflicts_with = "global")]
     pub zone: Option<String>,
-    /// Tell nodes, proxies and zones this address of this node [default: the address of the default route]
+    /// Tell nodes, proxies and zones this address of this node [default: the address of the default
+    /// route]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub advertise: Option<String>,
-    /// Add this name to the certificate of every node, such as one DNS name for all of them (repeatable)
+    /// Add this name to the certificate of every node, such as one DNS name for all of them
+    /// (repeatable)
     #[arg(long, value_name = "NAME")]
     pub tls_name: Vec<String>,
     /// Use these Raft timings; wan is for nodes in several sites [default: lan]
     #[arg(long, value_parser = ["lan", "wan"])]
     pub profile: Option<String>,
-    /// Do not create the MeshTrafficPermission allow-mesh, which lets all services of the mesh call each other
+    /// Do not create the MeshTrafficPermission allow-mesh, which lets all services of the mesh call
+    /// each other
     #[arg(long)]
     pub deny_by_default: bool,
     #[command(flatten)]
@@ -40,16 +47,22 @@ pub struct Init {
 }
 
 #[derive(Args)]
-#[command(after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, and waits until the node has caught up.
-The token carries the settings that all nodes must share, but no keys: copy those files first. The command names what is missing or different.
+#[command(
+    after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, and waits \
+                  until the node has caught up.
+The token carries the settings that all nodes must share, but no keys: copy those files first. The \
+                  command names what is missing or different.
 
 Examples:
   ikada-cp join ikada1-...
-  ikada-cp join - --advertise cp-2.example.org < token")]
+  ikada-cp join - --advertise cp-2.example.org < token"
+)]
 pub struct Join {
-    /// The token from `ikada-cp init` or `ikadactl enroll --node`; - reads it from standard input, where other users cannot see it
+    /// The token from `ikada-cp init` or `ikadactl enroll --node`; - reads it from standard input,
+    /// where other users cannot see it
     pub token: String,
-    /// Tell nodes, proxies and zones this address of this node [default: the one that reaches the cluster]
+    /// Tell nodes, proxies and zones this address of this node [default: the one that reaches the
+    /// cluster]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub advertise: Option<String>,
     /// Join although settings that all nodes must share differ from the cluster's
@@ -60,10 +73,13 @@ pub struct Join {
 }
 
 #[derive(Args)]
-#[command(after_help = "It removes this node from its cluster, disables the unit, and deletes the data directory, cp.yaml and cp.env.
+#[command(
+    after_help = "It removes this node from its cluster, disables the unit, and deletes the data \
+                  directory, cp.yaml and cp.env.
 
 Example:
-  ikada-cp leave")]
+  ikada-cp leave"
+)]
 pub struct Leave {
     /// Go on if an even number of voters remains, if this is the last node, or if it does not run
     #[arg(long)]

@@ -1,4 +1,5 @@
-//! `/etc/ikada/cp.yaml`. It holds nothing that is specific to one node. The operator's settings are kept, and ours are added where they are missing.
+//! `/etc/ikada/cp.yaml`. It holds nothing that is specific to one node. The operator's settings are
+//! kept, and ours are added where they are missing.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use ikada_enroll::{ClusterSettings, to_yaml};
@@ -16,13 +17,23 @@ pub struct ConfigFile {
 
 impl ConfigFile {
     pub fn parse(text: Option<String>) -> Result<ConfigFile> {
-        let content = text.as_deref().filter(|text| !ikada_model::yaml::documents(text).is_empty());
-        let read = content.map_or(Ok(json!({})), ikada_cli::parse_yaml).map_err(|e| anyhow!("{PATH} is not valid YAML: {e}"))?;
-        Ok(ConfigFile { text, values: read.clone(), read })
+        let content = text
+            .as_deref()
+            .filter(|text| !ikada_model::yaml::documents(text).is_empty());
+        let read = content
+            .map_or(Ok(json!({})), ikada_cli::parse_yaml)
+            .map_err(|e| anyhow!("{PATH} is not valid YAML: {e}"))?;
+        Ok(ConfigFile {
+            text,
+            values: read.clone(),
+            read,
+        })
     }
 
     pub fn get(&self, key: &str) -> Option<&Value> {
-        key.split('.').try_fold(&self.values, |value, part| value.get(part)).filter(|value| !value.is_null() && **value != "")
+        key.split('.')
+            .try_fold(&self.values, |value, part| value.get(part))
+            .filter(|value| !value.is_null() && **value != "")
     }
 
     pub fn set(&mut self, key: &str, new: Value) -> Result<()> {
@@ -31,36 +42,65 @@ impl ConfigFile {
             if value.is_null() {
                 *value = json!({});
             }
-            value = value.as_object_mut().with_context(|| format!("{PATH} has no section for {key}"))?.entry(part).or_insert(Value::Null);
+            value = value
+                .as_object_mut()
+                .with_context(|| format!("{PATH} has no section for {key}"))?
+                .entry(part)
+                .or_insert(Value::Null);
         }
         *value = new;
         Ok(())
     }
 
     pub fn set_if_missing(&mut self, key: &str, value: Value) -> Result<()> {
-        if self.get(key).is_none() { self.set(key, value) } else { Ok(()) }
+        if self.get(key).is_none() {
+            self.set(key, value)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Closes what Kuma's defaults leave open. That would lock out the clients of a running node, so it is only for a new one.
+    /// Closes what Kuma's defaults leave open. That would lock out the clients of a running node,
+    /// so it is only for a new one.
     pub fn secure(&mut self, is_global: bool, socket: &str) -> Result<()> {
         self.set_if_missing("apiServer.authn.anonymousAccess", json!("none"))?;
         self.set_if_missing("apiServer.authn.localhostIsAdmin", json!(false))?;
         self.set_if_missing("apiServer.unixSocket", json!(socket))?;
         // The mesh that a node creates by itself has no mTLS.
         self.set_if_missing("defaults.skipMeshCreation", json!(true))?;
-        if is_global { self.set_if_missing("multizone.global.kds.auth.type", json!("zoneToken")) } else { Ok(()) }
+        if is_global {
+            self.set_if_missing("multizone.global.kds.auth.type", json!("zoneToken"))
+        } else {
+            Ok(())
+        }
     }
 
-    /// Adds the settings of a cluster. The mode and the zone of a node that has data are never changed.
+    /// Adds the settings of a cluster. The mode and the zone of a node that has data are never
+    /// changed.
     pub fn apply(&mut self, settings: &ClusterSettings, has_data: bool) -> Result<()> {
-        let identity = [("mode", "zone", settings.is_global.then_some("global")), ("multizone.zone.name", "default", settings.zone.as_deref())];
+        let identity = [
+            ("mode", "zone", settings.is_global.then_some("global")),
+            ("multizone.zone.name", "default", settings.zone.as_deref()),
+        ];
         for (key, usual, wanted) in identity {
             let Some(wanted) = wanted else { continue };
-            let present = self.get(key).cloned().or_else(|| has_data.then(|| json!(usual))).unwrap_or_else(|| json!(wanted));
-            ensure!(present == wanted, "this machine has {key}: {present}, not {wanted:?}: edit {PATH}, or start over with `ikada-cp leave`");
+            let present = self
+                .get(key)
+                .cloned()
+                .or_else(|| has_data.then(|| json!(usual)))
+                .unwrap_or_else(|| json!(wanted));
+            ensure!(
+                present == wanted,
+                "this machine has {key}: {present}, not {wanted:?}: edit {PATH}, or start over \
+                 with `ikada-cp leave`"
+            );
             self.set(key, present)?;
         }
-        for (key, value) in settings.shared.iter().filter_map(|(key, value)| Some((key, ikada_config::joining::as_written(key, value)?))) {
+        for (key, value) in settings
+            .shared
+            .iter()
+            .filter_map(|(key, value)| Some((key, ikada_config::joining::as_written(key, value)?)))
+        {
             self.set_if_missing(key, value)?;
         }
         if let Some(profile) = &settings.profile {
@@ -68,7 +108,12 @@ impl ConfigFile {
         }
         let mut names: Vec<Value> = match self.get(TLS_NAMES) {
             Some(Value::Array(names)) => names.clone(),
-            other => other.and_then(Value::as_str).into_iter().flat_map(|list| list.split(',')).map(|name| json!(name.trim())).collect(),
+            other => other
+                .and_then(Value::as_str)
+                .into_iter()
+                .flat_map(|list| list.split(','))
+                .map(|name| json!(name.trim()))
+                .collect(),
         };
         for name in &settings.tls_names {
             if !names.contains(&json!(name)) {
@@ -81,11 +126,17 @@ impl ConfigFile {
 
     /// The text with the operator's comments, if writing [`ConfigFile::text`] would lose them.
     pub fn replaced_text(&self) -> Option<&str> {
-        self.text.as_deref().filter(|text| self.values != self.read && text.contains('#'))
+        self.text
+            .as_deref()
+            .filter(|text| self.values != self.read && text.contains('#'))
     }
 
     pub fn text(&self) -> Result<String> {
-        Ok(self.text.clone().filter(|_| self.values == self.read).map_or_else(|| to_yaml(&self.values), Ok)?)
+        Ok(self
+            .text
+            .clone()
+            .filter(|_| self.values == self.read)
+            .map_or_else(|| to_yaml(&self.values), Ok)?)
     }
 }
 
@@ -95,17 +146,47 @@ mod tests {
 
     #[test]
     fn the_operators_settings_stay_and_a_second_run_changes_nothing() {
-        let settings = ClusterSettings { is_global: true, tls_names: vec!["b".into()], ..ClusterSettings::default() };
+        let settings = ClusterSettings {
+            is_global: true,
+            tls_names: vec!["b".into()],
+            ..ClusterSettings::default()
+        };
         let run = |text: &str| {
             let mut file = ConfigFile::parse(Some(text.to_owned())).unwrap();
-            file.secure(true, "/s").and_then(|()| file.apply(&settings, false)).map(|()| file)
+            file.secure(true, "/s")
+                .and_then(|()| file.apply(&settings, false))
+                .map(|()| file)
         };
-        let file = run("# mine\napiServer: {authn: {anonymousAccess: read}}\ngeneral: {tlsNames: [a]}\nmultizone:\n").unwrap();
-        assert_eq!([file.get("apiServer.authn.anonymousAccess"), file.get(TLS_NAMES)], [Some(&json!("read")), Some(&json!(["a", "b"]))]);
-        assert!(file.get("multizone.global.kds.auth.type") == Some(&json!("zoneToken")) && file.replaced_text().is_some());
+        let file = run(
+            "# mine\napiServer: {authn: {anonymousAccess: read}}\ngeneral: {tlsNames: \
+             [a]}\nmultizone:\n",
+        )
+        .unwrap();
+        assert_eq!(
+            [
+                file.get("apiServer.authn.anonymousAccess"),
+                file.get(TLS_NAMES)
+            ],
+            [Some(&json!("read")), Some(&json!(["a", "b"]))]
+        );
+        assert!(
+            file.get("multizone.global.kds.auth.type") == Some(&json!("zoneToken"))
+                && file.replaced_text().is_some()
+        );
         let commented = format!("# again\n{}", file.text().unwrap());
         assert_eq!(run(&commented).unwrap().text().unwrap(), commented);
-        assert!(run("# nothing yet\n").is_ok() && run("mode: zone").is_err() && run("apiServer: 5").is_err());
-        assert!(ConfigFile::parse(None).unwrap().apply(&settings, true).unwrap_err().to_string().contains("mode: \"zone\""));
+        assert!(
+            run("# nothing yet\n").is_ok()
+                && run("mode: zone").is_err()
+                && run("apiServer: 5").is_err()
+        );
+        assert!(
+            ConfigFile::parse(None)
+                .unwrap()
+                .apply(&settings, true)
+                .unwrap_err()
+                .to_string()
+                .contains("mode: \"zone\"")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Installs and removes the node of a machine: `ikada-cp init`, `join` and `leave`. Each can be run again, also after it was interrupted.
+//! Installs and removes the node of a machine: `ikada-cp init`, `join` and `leave`. Each can be run
+//! again, also after it was interrupted.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -14,7 +15,10 @@ use anyhow::{Context, Result, bail, ensure};
 use file::{ConfigFile, JOIN_ADDRESSES};
 use http::Method;
 use ikada_config::{Config, Flags};
-use ikada_enroll::{API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation, fingerprint};
+use ikada_enroll::{
+    API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation,
+    fingerprint,
+};
 use local_api::LocalApi;
 use serde_json::{Value, json};
 use std::{
@@ -32,9 +36,11 @@ const ENVIRONMENT: &str = "/etc/ikada/cp.env";
 const DATA: &str = "/var/lib/ikada-cp";
 /// Holds the fingerprint of the zone token that was last stored in the cluster.
 const ZONE_TOKEN_STORED: &str = "/etc/ikada/zone-token.sha256";
-/// Exists from the start of the first `init` until its end. A later one must not bring back a permission that the operator has deleted.
+/// Exists from the start of the first `init` until its end. A later one must not bring back a
+/// permission that the operator has deleted.
 const UNFINISHED: &str = "/etc/ikada/init-unfinished";
-const OTHER_DATA: &str = "the unit ikada-cp runs a node whose data is not in /var/lib/ikada-cp, and this command cannot manage such a node";
+const OTHER_DATA: &str = "the unit ikada-cp runs a node whose data is not in /var/lib/ikada-cp, \
+                          and this command cannot manage such a node";
 const ADVERTISE: &str = "IKADA_RAFT_ADVERTISE";
 const JOIN_TOKEN: &str = "IKADA_RAFT_JOIN_TOKEN";
 
@@ -48,57 +54,103 @@ struct Node {
 /// The address from which this machine reaches one of these. Nothing is sent.
 fn address_towards(peers: &[String]) -> Option<String> {
     let source = |peer: SocketAddr| {
-        let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        let socket = UdpSocket::bind(if peer.is_ipv4() {
+            "0.0.0.0:0"
+        } else {
+            "[::]:0"
+        })
+        .ok()?;
         socket.connect(peer).ok()?;
         let ip = socket.local_addr().ok()?.ip();
-        Some(if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() })
+        Some(if ip.is_ipv6() {
+            format!("[{ip}]")
+        } else {
+            ip.to_string()
+        })
     };
-    peers.iter().filter_map(|peer| peer.to_socket_addrs().ok()).flatten().find_map(source)
+    peers
+        .iter()
+        .filter_map(|peer| peer.to_socket_addrs().ok())
+        .flatten()
+        .find_map(source)
 }
 
 impl Node {
     fn open(args: &MachineArgs) -> Result<Node> {
         let machine = Machine::open(args)?;
-        Ok(Node { file: ConfigFile::parse(machine.read(file::PATH)?)?, environment: machine.environment(ENVIRONMENT)?, machine })
+        Ok(Node {
+            file: ConfigFile::parse(machine.read(file::PATH)?)?,
+            environment: machine.environment(ENVIRONMENT)?,
+            machine,
+        })
     }
 
     fn has_data(&self) -> bool {
         // A unit with `DynamicUser` kept its data below /var/lib/private.
-        [DATA, "/var/lib/private/ikada-cp"].iter().any(|data| self.machine.path(data).join("IDENTITY").exists())
+        [DATA, "/var/lib/private/ikada-cp"]
+            .iter()
+            .any(|data| self.machine.path(data).join("IDENTITY").exists())
     }
 
-    /// The variables that the node will have. A background process also inherits those of this command.
+    /// The variables that the node will have. A background process also inherits those of this
+    /// command.
     fn variables(&self) -> BTreeMap<String, String> {
-        let inherited = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        inherited.filter(|_| !self.machine.has_systemd()).chain(self.environment.variables()).collect()
+        let inherited = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        inherited
+            .filter(|_| !self.machine.has_systemd())
+            .chain(self.environment.variables())
+            .collect()
     }
 
     /// The configuration that the node will have.
     fn config(&self) -> Result<Config> {
         let mut file = tempfile::NamedTempFile::new()?;
         file.write_all(self.file.text()?.as_bytes())?;
-        let flags = Flags { data_dir: Some(self.machine.path(DATA)), ..Flags::default() };
+        let flags = Flags {
+            data_dir: Some(self.machine.path(DATA)),
+            ..Flags::default()
+        };
         let loaded = Config::load(Some(file.path()), self.variables(), &flags);
-        let named = |e: anyhow::Error| anyhow::anyhow!(format!("{e:#}").replace(&*file.path().to_string_lossy(), file::PATH));
-        Ok(loaded.map_err(named).context("the node's configuration would not be valid")?.0)
+        let named = |e: anyhow::Error| {
+            anyhow::anyhow!(format!("{e:#}").replace(&*file.path().to_string_lossy(), file::PATH))
+        };
+        Ok(loaded
+            .map_err(named)
+            .context("the node's configuration would not be valid")?
+            .0)
     }
 
-    fn configure(&mut self, settings: &ClusterSettings, advertise: Option<&str>, peers: &[String]) -> Result<()> {
+    fn configure(
+        &mut self,
+        settings: &ClusterSettings,
+        advertise: Option<&str>,
+        peers: &[String],
+    ) -> Result<()> {
         let has_data = self.has_data();
         self.file.apply(settings, has_data)?;
         if !has_data {
             let is_global = self.file.get("mode").is_some_and(|mode| mode == "global");
-            self.file.secure(is_global, &self.machine.path(API_SOCKET).to_string_lossy())?;
+            self.file
+                .secure(is_global, &self.machine.path(API_SOCKET).to_string_lossy())?;
         }
-        let is_set = self.environment.get(ADVERTISE).is_some() || self.file.get("raft.advertise").is_some();
+        let is_set =
+            self.environment.get(ADVERTISE).is_some() || self.file.get("raft.advertise").is_some();
         if let Some(address) = advertise {
             self.environment.set(ADVERTISE, address)?;
         } else if !has_data && !is_set {
-            // A node that chose its address at each start could choose another one while the network is still coming up.
+            // A node that chose its address at each start could choose another one while the
+            // network is still coming up.
             let raft = self.config()?.raft;
-            let address = address_towards(peers).filter(|_| raft.listen.ip().is_unspecified()).unwrap_or(raft.advertise);
+            let address = address_towards(peers)
+                .filter(|_| raft.listen.ip().is_unspecified())
+                .unwrap_or(raft.advertise);
             if address.starts_with("127.") {
-                self.machine.say("Warning: this node advertises a loopback address, which other machines cannot reach; set --advertise");
+                self.machine.say(
+                    "Warning: this node advertises a loopback address, which other machines \
+                     cannot reach; set --advertise",
+                );
             }
             self.environment.set(ADVERTISE, &address)?;
         }
@@ -106,7 +158,13 @@ impl Node {
     }
 
     /// Gives a new node the settings of the cluster that it joins.
-    fn adopt(&mut self, settings: &ClusterSettings, advertise: Option<&str>, peers: &[String], allows_differences: bool) -> Result<()> {
+    fn adopt(
+        &mut self,
+        settings: &ClusterSettings,
+        advertise: Option<&str>,
+        peers: &[String],
+        allows_differences: bool,
+    ) -> Result<()> {
         let missing = self.take_files(settings)?;
         // A certificate without its key is no valid configuration, so missing files come first.
         if !allows_differences {
@@ -121,16 +179,26 @@ impl Node {
 
     fn keep_comments(&self) -> Result<()> {
         if let Some(text) = self.file.replaced_text() {
-            self.machine.write(&format!("{}.orig", file::PATH), text, 0o600)?;
+            self.machine
+                .write(&format!("{}.orig", file::PATH), text, 0o600)?;
         }
         Ok(())
     }
 
-    /// The file may hold a secret of the operator's. With systemd, its directory gives it the group of the node.
+    /// The file may hold a secret of the operator's. With systemd, its directory gives it the group
+    /// of the node.
     fn file_mode(&self) -> u32 {
         use std::os::unix::fs::PermissionsExt;
-        let inherits_group = self.machine.path("/etc/ikada").metadata().is_ok_and(|directory| directory.permissions().mode() & 0o2000 != 0);
-        if inherits_group || !self.machine.has_systemd() { 0o640 } else { 0o644 }
+        let inherits_group = self
+            .machine
+            .path("/etc/ikada")
+            .metadata()
+            .is_ok_and(|directory| directory.permissions().mode() & 0o2000 != 0);
+        if inherits_group || !self.machine.has_systemd() {
+            0o640
+        } else {
+            0o644
+        }
     }
 
     /// Writes the files, starts the node, and waits until it is ready.
@@ -142,11 +210,24 @@ impl Node {
         machine.configure(UNIT, file::PATH, &self.file.text()?, self.file_mode())?;
         machine.configure(UNIT, ENVIRONMENT, &self.environment.text(), 0o600)?;
         if !machine.has_systemd() {
-            std::fs::create_dir_all(machine.path(API_SOCKET).with_file_name("")).context("cannot create the directory of the API's socket")?;
+            std::fs::create_dir_all(machine.path(API_SOCKET).with_file_name(""))
+                .context("cannot create the directory of the API's socket")?;
         }
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("run").arg("--config-file").arg(machine.path(file::PATH)).arg("--data-dir").arg(machine.path(DATA));
-        machine.start(UNIT, Some(command.env_remove("IKADA_ROOT").envs(self.environment.variables())))?;
+        command
+            .arg("run")
+            .arg("--config-file")
+            .arg(machine.path(file::PATH))
+            .arg("--data-dir")
+            .arg(machine.path(DATA));
+        machine.start(
+            UNIT,
+            Some(
+                command
+                    .env_remove("IKADA_ROOT")
+                    .envs(self.environment.variables()),
+            ),
+        )?;
         let mut wait = machine.wait(UNIT);
         while let Err(reason) = api.check_ready().await {
             wait.pause(&reason.to_string())?;
@@ -156,55 +237,122 @@ impl Node {
     }
 
     async fn create_mesh(&self, api: &LocalApi, allows_all: bool) -> Result<()> {
-        let mtls = json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
-        let mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}, "mtls": mtls});
-        if !api.get("/meshes/default").await.is_ok_and(|present| present["mtls"]["enabledBackend"].is_string()) {
-            api.call(Method::PUT, "/meshes/default", Some(&mesh)).await?;
+        let mtls =
+            json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
+        let mesh = json!({
+            "type": "Mesh",
+            "name": "default",
+            "meshServices": {"mode": "Exclusive"},
+            "mtls": mtls,
+        });
+        if !api
+            .get("/meshes/default")
+            .await
+            .is_ok_and(|present| present["mtls"]["enabledBackend"].is_string())
+        {
+            api.call(Method::PUT, "/meshes/default", Some(&mesh))
+                .await?;
             self.machine.changed("Created the mesh default, with mTLS");
         }
         if allows_all {
-            let rule = json!({"default": {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]}});
-            let permission = json!({"type": "MeshTrafficPermission", "mesh": "default", "name": "allow-mesh", "spec": {"rules": [rule]}});
-            api.call(Method::PUT, "/meshes/default/meshtrafficpermissions/allow-mesh", Some(&permission)).await?;
-            self.machine.changed("Created the MeshTrafficPermission allow-mesh, which lets its services call each other");
+            let rule = json!({
+                "default": {
+                    "allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}],
+                },
+            });
+            let permission = json!({
+                "type": "MeshTrafficPermission",
+                "mesh": "default",
+                "name": "allow-mesh",
+                "spec": {"rules": [rule]},
+            });
+            api.call(
+                Method::PUT,
+                "/meshes/default/meshtrafficpermissions/allow-mesh",
+                Some(&permission),
+            )
+            .await?;
+            self.machine.changed(
+                "Created the MeshTrafficPermission allow-mesh, which lets its services call each \
+                 other",
+            );
         }
         Ok(())
     }
 
-    /// Stores the global's addresses, CA and token in the cluster, as `ikadactl zone join` does. Nodes that join later need no files for them.
+    /// Stores the global's addresses, CA and token in the cluster, as `ikadactl zone join` does.
+    /// Nodes that join later need no files for them.
     async fn connect_to_global(&self, api: &LocalApi, zone: &ZoneInvitation) -> Result<()> {
-        let is_synced = |status: &Value| status["state"] == "member" && status["globalClusterId"] == zone.global_id;
+        let is_synced = |status: &Value| {
+            status["state"] == "member" && status["globalClusterId"] == zone.global_id
+        };
         let (stored, status) = (fingerprint(&zone.token), api.get("/zone").await?);
-        let (is_member, was_joining) =
-            (is_synced(&status), status["state"] == "member" && self.machine.read(ZONE_TOKEN_STORED)?.as_ref() == Some(&stored));
+        let (is_member, was_joining) = (
+            is_synced(&status),
+            status["state"] == "member"
+                && self.machine.read(ZONE_TOKEN_STORED)?.as_ref() == Some(&stored),
+        );
         if is_member && was_joining {
             return Ok(());
         }
         let has_meshes = api.get("/meshes?size=1").await?["total"] != 0;
         ensure!(
             is_member || was_joining || !has_meshes,
-            "this zone has meshes of its own: use `ikadactl zone join`, which shows what happens to them"
+            "this zone has meshes of its own: use `ikadactl zone join`, which shows what happens \
+             to them"
         );
-        let access = json!({"addresses": zone.addresses, "caPem": zone.ca_pem, "token": zone.token});
-        let probed = api.call(Method::POST, "/zone/probe", Some(&json!({"global": access}))).await?;
+        let access =
+            json!({"addresses": zone.addresses, "caPem": zone.ca_pem, "token": zone.token});
+        let probed = api
+            .call(
+                Method::POST,
+                "/zone/probe",
+                Some(&json!({"global": access})),
+            )
+            .await?;
         let results = probed["items"].as_array().cloned().unwrap_or_default();
-        let errors: Vec<String> = results.iter().filter_map(|r| Some(format!("\n* {}: {}", r["address"].as_str()?, r["error"].as_str()?))).collect();
-        ensure!(errors.len() < results.len(), "the zone cannot connect to its global; fix that and run this command again{}", errors.concat());
-        let request = json!({"digest": api.get("/zone/export").await?["digest"], "globalClusterId": zone.global_id, "global": access});
+        let errors: Vec<String> = results
+            .iter()
+            .filter_map(|r| {
+                Some(format!(
+                    "\n* {}: {}",
+                    r["address"].as_str()?,
+                    r["error"].as_str()?
+                ))
+            })
+            .collect();
+        ensure!(
+            errors.len() < results.len(),
+            "the zone cannot connect to its global; fix that and run this command again{}",
+            errors.concat()
+        );
+        let request = json!({
+            "digest": api.get("/zone/export").await?["digest"],
+            "globalClusterId": zone.global_id,
+            "global": access,
+        });
         api.call(Method::POST, "/zone/join", Some(&request)).await?;
         self.machine.write(ZONE_TOKEN_STORED, &stored, 0o644)?;
         let mut wait = self.machine.wait(UNIT);
         while !is_synced(&api.get("/zone").await?) {
             wait.pause("it has not synced with the global yet; see `ikadactl zone status`")?;
         }
-        self.machine.changed(&format!("The zone {} has synced with its global", zone.zone));
+        self.machine.changed(&format!(
+            "The zone {} has synced with its global",
+            zone.zone
+        ));
         Ok(())
     }
 }
 
 /// Sets up the first node of a cluster, and prints the command for the others.
 pub async fn init(args: &Init) -> Result<()> {
-    let zone = match args.token.as_deref().map(Invitation::from_argument).transpose()? {
+    let zone = match args
+        .token
+        .as_deref()
+        .map(Invitation::from_argument)
+        .transpose()?
+    {
         Some(Invitation::Zone(zone)) => Some(zone),
         Some(other) => bail!(other.wrong_command()),
         None => None,
@@ -213,15 +361,27 @@ pub async fn init(args: &Init) -> Result<()> {
     let was_member = node.file.get(JOIN_ADDRESSES).is_some();
     ensure!(
         node.has_data() || !was_member,
-        "{} names a cluster, but {DATA} has no data, and a second cluster must not be created by accident: mount the disk, rejoin with \
-         `ikada-cp join`, or start over with `ikada-cp leave --force`",
+        "{} names a cluster, but {DATA} has no data, and a second cluster must not be created by \
+         accident: mount the disk, rejoin with `ikada-cp join`, or start over with `ikada-cp \
+         leave --force`",
         file::PATH
     );
-    let is_foreign = !node.has_data() && !node.machine.path(UNFINISHED).exists() && node.machine.is_running(UNIT)?;
+    let is_foreign = !node.has_data()
+        && !node.machine.path(UNFINISHED).exists()
+        && node.machine.is_running(UNIT)?;
     ensure!(!is_foreign, OTHER_DATA);
-    let name = zone.as_ref().map(|zone| zone.zone.clone()).or_else(|| args.zone.clone());
+    let name = zone
+        .as_ref()
+        .map(|zone| zone.zone.clone())
+        .or_else(|| args.zone.clone());
     let (tls_names, profile) = (args.tls_name.clone(), args.profile.clone());
-    let settings = ClusterSettings { is_global: args.global, zone: name, tls_names, profile, ..ClusterSettings::default() };
+    let settings = ClusterSettings {
+        is_global: args.global,
+        zone: name,
+        tls_names,
+        profile,
+        ..ClusterSettings::default()
+    };
     node.configure(&settings, args.advertise.as_deref(), &[])?;
     let config = node.config()?;
     if !node.has_data() {
@@ -236,15 +396,32 @@ pub async fn init(args: &Init) -> Result<()> {
     }
     if is_unfinished {
         // A node that has these addresses never creates a second cluster when its disk is lost.
-        node.file.set(JOIN_ADDRESSES, json!([config.raft.advertise]))?;
+        node.file
+            .set(JOIN_ADDRESSES, json!([config.raft.advertise]))?;
         node.keep_comments()?;
-        node.machine.write(file::PATH, &node.file.text()?, node.file_mode())?;
-        std::fs::remove_file(node.machine.path(UNFINISHED)).with_context(|| format!("cannot remove {UNFINISHED}"))?;
+        node.machine
+            .write(file::PATH, &node.file.text()?, node.file_mode())?;
+        std::fs::remove_file(node.machine.path(UNFINISHED))
+            .with_context(|| format!("cannot remove {UNFINISHED}"))?;
     }
-    let enrollment = api.call(Method::POST, "/enrollments", Some(&json!({"type": "node", "uses": 2}))).await?;
-    node.machine.say("For high availability, run this on two more machines within an hour:");
-    writeln!(std::io::stdout(), "ikada-cp join {}", enrollment["token"].as_str().context("the node returned no token")?)?;
-    node.machine.finish(&format!("The node at {} is ready.", config.raft.advertise));
+    let enrollment = api
+        .call(
+            Method::POST,
+            "/enrollments",
+            Some(&json!({"type": "node", "uses": 2})),
+        )
+        .await?;
+    node.machine
+        .say("For high availability, run this on two more machines within an hour:");
+    writeln!(
+        std::io::stdout(),
+        "ikada-cp join {}",
+        enrollment["token"]
+            .as_str()
+            .context("the node returned no token")?
+    )?;
+    node.machine
+        .finish(&format!("The node at {} is ready.", config.raft.advertise));
     Ok(())
 }
 
@@ -259,9 +436,21 @@ pub async fn join(args: &Join) -> Result<()> {
         // The token may be for another cluster, so it changes no setting.
         node.configure(&ClusterSettings::default(), args.advertise.as_deref(), &[])?;
     } else {
-        node.adopt(&invitation.settings, args.advertise.as_deref(), &invitation.peers, args.allow_differences)?;
-        for (key, value) in invitation.settings.shared.iter().filter(|(key, value)| node.file.get(key) == Some(*value)) {
-            node.machine.say(&format!("This node has {key}: {value}, as its cluster does"));
+        node.adopt(
+            &invitation.settings,
+            args.advertise.as_deref(),
+            &invitation.peers,
+            args.allow_differences,
+        )?;
+        for (key, value) in invitation
+            .settings
+            .shared
+            .iter()
+            .filter(|(key, value)| node.file.get(key) == Some(*value))
+        {
+            node.machine.say(&format!(
+                "This node has {key}: {value}, as its cluster does"
+            ));
         }
         node.file.set(JOIN_ADDRESSES, json!(invitation.peers))?;
         node.environment.set(JOIN_TOKEN, &invitation.join_token)?;
@@ -274,12 +463,26 @@ pub async fn join(args: &Join) -> Result<()> {
     }
     let status = started?.get("/cluster").await?;
     node.environment.remove(JOIN_TOKEN);
-    node.machine.write(ENVIRONMENT, &node.environment.text(), 0o600)?;
-    ensure!(status["cluster"] == invitation.cluster, "this machine is a node of another cluster, {}: run `ikada-cp leave` first", status["cluster"]);
-    if status["members"].as_array().is_some_and(|members| members.len() % 2 == 0) {
-        node.machine.say("An even number of nodes tolerates no more failures than one node fewer, so add another.");
+    node.machine
+        .write(ENVIRONMENT, &node.environment.text(), 0o600)?;
+    ensure!(
+        status["cluster"] == invitation.cluster,
+        "this machine is a node of another cluster, {}: run `ikada-cp leave` first",
+        status["cluster"]
+    );
+    if status["members"]
+        .as_array()
+        .is_some_and(|members| members.len() % 2 == 0)
+    {
+        node.machine.say(
+            "An even number of nodes tolerates no more failures than one node fewer, so add \
+             another.",
+        );
     }
-    node.machine.finish(&format!("The node at {} is ready.", node.config()?.raft.advertise));
+    node.machine.finish(&format!(
+        "The node at {} is ready.",
+        node.config()?.raft.advertise
+    ));
     Ok(())
 }
 
@@ -289,25 +492,52 @@ pub async fn leave(args: &Leave) -> Result<()> {
     let machine = &node.machine;
     if node.has_data() && machine.is_running(UNIT)? {
         let api = LocalApi::new(&node.config()?)?;
-        let status = api.get("/cluster").await.context("cannot ask the node for its cluster; stop it to leave with --force")?;
-        if status["members"].as_array().is_some_and(|members| members.len() > 1) {
+        let status = api
+            .get("/cluster")
+            .await
+            .context("cannot ask the node for its cluster; stop it to leave with --force")?;
+        if status["members"]
+            .as_array()
+            .is_some_and(|members| members.len() > 1)
+        {
             let path = format!("/cluster/members/{}:remove", status["node"]);
-            api.call(Method::POST, &path, Some(&json!({"force": args.force}))).await.context("the node was not removed, and keeps its data")?;
+            api.call(Method::POST, &path, Some(&json!({"force": args.force})))
+                .await
+                .context("the node was not removed, and keeps its data")?;
             machine.changed(&format!("Removed node {} from its cluster", status["node"]));
         } else {
-            ensure!(args.force, "this is the last node, so leaving deletes all meshes and keys: give --force to do that");
+            ensure!(
+                args.force,
+                "this is the last node, so leaving deletes all meshes and keys: give --force to \
+                 do that"
+            );
         }
     } else if node.has_data() || node.file.get(JOIN_ADDRESSES).is_some() {
-        ensure!(args.force, "the node does not run, so it cannot leave by itself: run `ikadactl cluster remove` on a member, then give --force here");
+        ensure!(
+            args.force,
+            "the node does not run, so it cannot leave by itself: run `ikadactl cluster remove` \
+             on a member, then give --force here"
+        );
     } else if machine.is_running(UNIT)? {
         ensure!(args.force, OTHER_DATA);
     }
     machine.disable(UNIT)?;
     // The directory stays, because it may be a mount point.
-    for entry in std::fs::read_dir(machine.path(DATA)).into_iter().flatten().flatten().filter(|entry| entry.file_name() != "lost+found") {
+    for entry in std::fs::read_dir(machine.path(DATA))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.file_name() != "lost+found")
+    {
         machine.remove(&format!("{DATA}/{}", entry.file_name().to_string_lossy()))?;
     }
-    for path in ["/var/lib/private/ikada-cp", ZONE_TOKEN_STORED, UNFINISHED, ENVIRONMENT, file::PATH] {
+    for path in [
+        "/var/lib/private/ikada-cp",
+        ZONE_TOKEN_STORED,
+        UNFINISHED,
+        ENVIRONMENT,
+        file::PATH,
+    ] {
         machine.remove(path)?;
     }
     machine.uninstall_unit(UNIT)?;

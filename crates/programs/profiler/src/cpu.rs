@@ -9,7 +9,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Samples per second of processor time. Not 100, which would go in step with what runs every 10 ms.
+/// Samples per second of processor time. Not 100, which would go in step with what runs every 10
+/// ms.
 const HERTZ: i32 = 99;
 
 /// A running profile; dropping it ends it.
@@ -25,8 +26,15 @@ impl Running {
     /// # Errors
     /// The timer or the signal handler cannot be set, or one is running.
     pub fn begin() -> Result<Self, ProfileError> {
-        let guard = pprof::ProfilerGuardBuilder::default().frequency(HERTZ).build().map_err(ProfileError::Begin)?;
-        Ok(Running { guard, began: SystemTime::now(), clock: Instant::now() })
+        let guard = pprof::ProfilerGuardBuilder::default()
+            .frequency(HERTZ)
+            .build()
+            .map_err(ProfileError::Begin)?;
+        Ok(Running {
+            guard,
+            began: SystemTime::now(),
+            clock: Instant::now(),
+        })
     }
 
     /// Ends the profile and encodes it. This is slow, because it resolves symbols.
@@ -47,14 +55,25 @@ impl Running {
             let thread = frames.thread_name_or_id();
             let name = |s: &pprof::Symbol| Symbol {
                 name: s.name(),
-                file: s.filename.as_ref().map_or_else(String::new, |f| f.to_string_lossy().into_owned()),
+                file: s
+                    .filename
+                    .as_ref()
+                    .map_or_else(String::new, |f| f.to_string_lossy().into_owned()),
                 line: s.lineno.unwrap_or(0),
             };
-            let stack: Vec<Vec<Symbol>> = frames.frames.iter().map(|f| f.iter().map(name).collect()).collect();
+            let stack: Vec<Vec<Symbol>> = frames
+                .frames
+                .iter()
+                .map(|f| f.iter().map(name).collect())
+                .collect();
             *stacks.entry((thread, stack)).or_default() += i64::try_from(*count).unwrap_or(0);
         }
         for ((thread, stack), count) in stacks {
-            profile.sample(&stack, vec![count, count.saturating_mul(nanos)], &[("thread", &thread)]);
+            profile.sample(
+                &stack,
+                vec![count, count.saturating_mul(nanos)],
+                &[("thread", &thread)],
+            );
         }
         profile.finish().map_err(ProfileError::Write)
     }

@@ -3,10 +3,15 @@
 /// Arguments whose value is a secret.
 const SECRETS: [&str; 1] = ["--join-token"];
 
-/// Forbids or allows core dumps, and with them debuggers of other users than root: the memory of a control plane holds keys and tokens.
+/// Forbids or allows core dumps, and with them debuggers of other users than root: the memory of a
+/// control plane holds keys and tokens.
 pub fn allow_core_dumps(allowed: bool) {
     if let Err(error) = nix::sys::prctl::set_dumpable(allowed) {
-        tracing::warn!(%error, "core dumps cannot be {}", if allowed { "allowed" } else { "forbidden" });
+        tracing::warn!(
+            %error,
+            "core dumps cannot be {}",
+            if allowed {"allowed"} else {"forbidden"}
+        );
     }
 }
 
@@ -35,10 +40,22 @@ mod tests {
     #[test]
     fn no_token_is_in_the_command_line() {
         let line = |text: &str| command_line(text.split(' ').map(str::to_owned)).replace('\0', " ");
-        assert_eq!(line("ikada-cp run --join a:1 --join-token t1 --api-only"), "ikada-cp run --join a:1 --join-token ***** --api-only");
-        assert_eq!(line("ikada-cp run --join-token=t1=x --join a:1"), "ikada-cp run --join-token=***** --join a:1");
-        assert_eq!(line("ikada-cp run --join-token --join-token x"), "ikada-cp run --join-token ***** x");
-        assert_eq!(line("ikada-cp run --join-token-file /t"), "ikada-cp run --join-token-file /t");
+        assert_eq!(
+            line("ikada-cp run --join a:1 --join-token t1 --api-only"),
+            "ikada-cp run --join a:1 --join-token ***** --api-only"
+        );
+        assert_eq!(
+            line("ikada-cp run --join-token=t1=x --join a:1"),
+            "ikada-cp run --join-token=***** --join a:1"
+        );
+        assert_eq!(
+            line("ikada-cp run --join-token --join-token x"),
+            "ikada-cp run --join-token ***** x"
+        );
+        assert_eq!(
+            line("ikada-cp run --join-token-file /t"),
+            "ikada-cp run --join-token-file /t"
+        );
     }
 
     #[test]

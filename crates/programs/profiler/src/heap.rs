@@ -1,7 +1,7 @@
 //! Heap profiles, from the live allocations that jemalloc has sampled.
 //!
-//! The allocator starts with profiling enabled but inactive, which costs a counter per allocation. While it is active, it records a stack every
-//! 512 KiB on average.
+//! The allocator starts with profiling enabled but inactive, which costs a counter per allocation.
+//! While it is active, it records a stack every 512 KiB on average.
 
 use crate::{
     error::ProfileError,
@@ -18,20 +18,29 @@ use std::{
 };
 use tikv_jemalloc_ctl::{profiling, raw};
 
-/// Options that the allocator starts with; `_RJEM_MALLOC_CONF` in the environment wins over them. Without the background thread an idle process
-/// would never give back what a storm of connections needed.
+/// Options that the allocator starts with; `_RJEM_MALLOC_CONF` in the environment wins over them.
+/// Without the background thread an idle process would never give back what a storm of connections
+/// needed.
 #[repr(transparent)]
 pub struct Conf(*const c_char);
 
-#[expect(unsafe_code, reason = "a pointer to text that is constant and lives as long as the program")]
+#[expect(
+    unsafe_code,
+    reason = "a pointer to text that is constant and lives as long as the program"
+)]
 // SAFETY: nothing writes through the pointer.
 unsafe impl Sync for Conf {}
 
 /// Read by the allocator when it starts.
-#[expect(unsafe_code, reason = "the symbol by which the allocator finds its options")]
-// SAFETY: the name is the allocator's own for this purpose, and the type is what it declares, `const char *`.
+#[expect(
+    unsafe_code,
+    reason = "the symbol by which the allocator finds its options"
+)]
+// SAFETY: the name is the allocator's own for this purpose, and the type is what it declares,
+// `const char *`.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-pub static CONF: Conf = Conf(c"prof:true,prof_active:false,lg_prof_sample:19,background_thread:true".as_ptr());
+pub static CONF: Conf =
+    Conf(c"prof:true,prof_active:false,lg_prof_sample:19,background_thread:true".as_ptr());
 
 /// Largest dump that is read, in bytes.
 const MAX_DUMP: u64 = 256 << 20;
@@ -127,12 +136,17 @@ pub fn profile(took: Duration) -> Result<Vec<u8>, HeapError> {
 #[expect(unsafe_code, reason = "the allocator's controls are untyped")]
 fn dump() -> Result<String, HeapError> {
     let memory = memfd_create(c"ikada-heap", MFdFlags::MFD_CLOEXEC).map_err(dump_failed)?;
-    let path = CString::new(format!("/proc/self/fd/{}", memory.as_raw_fd())).map_err(dump_failed)?;
-    // SAFETY: the type of this control is `const char *`, and the text lives until the call returns.
+    let path =
+        CString::new(format!("/proc/self/fd/{}", memory.as_raw_fd())).map_err(dump_failed)?;
+    // SAFETY: the type of this control is `const char *`, and the text lives until the call
+    // returns.
     unsafe { raw::write(b"prof.dump\0", path.as_ptr()) }.map_err(dump_failed)?;
     let mut text = String::new();
     // The allocator opened the file again, so this descriptor is still at offset 0.
-    File::from(memory).take(MAX_DUMP).read_to_string(&mut text).map_err(dump_failed)?;
+    File::from(memory)
+        .take(MAX_DUMP)
+        .read_to_string(&mut text)
+        .map_err(dump_failed)?;
     Ok(text)
 }
 
@@ -143,13 +157,17 @@ fn counts(line: &str) -> Option<(f64, f64)> {
     Some((objects.trim().parse().ok()?, bytes.trim().parse().ok()?))
 }
 
-/// What a sample stands for: one of `size` bytes is taken with probability 1 − exp(−size / interval).
+/// What a sample stands for: one of `size` bytes is taken with probability 1 − exp(−size /
+/// interval).
 fn scaled((objects, bytes): (f64, f64), interval: f64) -> (i64, i64) {
     if objects <= 0.0 || bytes <= 0.0 {
         return (0, 0);
     }
     let scale = 1.0 / (1.0 - (-(bytes / objects) / interval).exp());
-    ((objects * scale).round() as i64, (bytes * scale).round() as i64)
+    (
+        (objects * scale).round() as i64,
+        (bytes * scale).round() as i64,
+    )
 }
 
 /// Addresses, the innermost first, with objects and bytes.
@@ -158,7 +176,9 @@ type Stack = (Vec<u64>, (i64, i64));
 /// Stacks of a dump, format `heap_v2`.
 fn parse(text: &str) -> Result<Vec<Stack>, HeapError> {
     let mut lines = text.lines();
-    let interval = lines.next().and_then(|l| l.strip_prefix("heap_v2/")?.trim().parse::<f64>().ok());
+    let interval = lines
+        .next()
+        .and_then(|l| l.strip_prefix("heap_v2/")?.trim().parse::<f64>().ok());
     let interval = interval.filter(|i| *i >= 1.0).ok_or(HeapError::Format)?;
     let mut stacks = Vec::new();
     let mut stack: Option<Vec<u64>> = None;
@@ -167,8 +187,17 @@ fn parse(text: &str) -> Result<Vec<Stack>, HeapError> {
             break;
         }
         if let Some(addresses) = line.strip_prefix('@') {
-            let address = |a: &str| a.strip_prefix("0x").and_then(|hex| u64::from_str_radix(hex, 16).ok());
-            stack = Some(addresses.split_whitespace().map(address).collect::<Option<_>>().ok_or_else(|| HeapError::Stack(line.to_owned()))?);
+            let address = |a: &str| {
+                a.strip_prefix("0x")
+                    .and_then(|hex| u64::from_str_radix(hex, 16).ok())
+            };
+            stack = Some(
+                addresses
+                    .split_whitespace()
+                    .map(address)
+                    .collect::<Option<_>>()
+                    .ok_or_else(|| HeapError::Stack(line.to_owned()))?,
+            );
         } else if let Some(of_all) = line.trim_start().strip_prefix("t*: ")
             && let Some(stack) = stack.take()
         {
@@ -182,12 +211,26 @@ fn parse(text: &str) -> Result<Vec<Stack>, HeapError> {
 /// The functions at an address, the innermost inlined one first.
 fn frame(address: u64) -> Frame {
     let mut frame = Vec::new();
-    backtrace::resolve(std::ptr::without_provenance_mut(usize::try_from(address).unwrap_or(0)), |s| {
-        let name = s.name().map_or_else(|| format!("{address:#x}"), |n| format!("{n:#}"));
-        frame.push(Symbol { name, file: s.filename().map_or_else(String::new, |f| f.to_string_lossy().into_owned()), line: s.lineno().unwrap_or(0) });
-    });
+    backtrace::resolve(
+        std::ptr::without_provenance_mut(usize::try_from(address).unwrap_or(0)),
+        |s| {
+            let name = s
+                .name()
+                .map_or_else(|| format!("{address:#x}"), |n| format!("{n:#}"));
+            frame.push(Symbol {
+                name,
+                file: s
+                    .filename()
+                    .map_or_else(String::new, |f| f.to_string_lossy().into_owned()),
+                line: s.lineno().unwrap_or(0),
+            });
+        },
+    );
     if frame.is_empty() {
-        frame.push(Symbol { name: format!("{address:#x}"), ..Symbol::default() });
+        frame.push(Symbol {
+            name: format!("{address:#x}"),
+            ..Symbol::default()
+        });
     }
     frame
 }
@@ -200,10 +243,18 @@ fn is_allocator(frame: &Frame) -> bool {
 fn to_profile(dump: &str, took: Duration) -> Result<Vec<u8>, HeapError> {
     let stacks = parse(dump)?;
     let mut profile = Builder::new(&[("inuse_objects", "count"), ("inuse_space", "bytes")]);
-    profile.period(("space", "bytes"), i64::try_from(interval()).unwrap_or(0), SystemTime::now(), took);
+    profile.period(
+        ("space", "bytes"),
+        i64::try_from(interval()).unwrap_or(0),
+        SystemTime::now(),
+        took,
+    );
     let mut known: HashMap<u64, Frame> = HashMap::new();
     for (addresses, (objects, bytes)) in stacks {
-        let mut frames: Vec<Frame> = addresses.iter().map(|a| known.entry(*a).or_insert_with(|| frame(*a)).clone()).collect();
+        let mut frames: Vec<Frame> = addresses
+            .iter()
+            .map(|a| known.entry(*a).or_insert_with(|| frame(*a)).clone())
+            .collect();
         // The allocator's own frames are left out.
         if let Some(last) = frames.iter().rposition(is_allocator) {
             frames.drain(..=last);
@@ -217,25 +268,44 @@ fn to_profile(dump: &str, took: Duration) -> Result<Vec<u8>, HeapError> {
 mod tests {
     use super::*;
 
-    const DUMP: &str = "heap_v2/524288\n  t*: 3: 1049600 [0: 0]\n  t0: 3: 1049600 [0: 0]\n@ 0x10 0x20\n  t*: 2: 1048576 [0: 0]\n  t0: 2: 1048576 [0: 0]\n\
-        @ 0x30\n  t*: 1: 1024 [0: 0]\n\nMAPPED_LIBRARIES:\n@ no stack\n";
+    const DUMP: &str = "heap_v2/524288\n  t*: 3: 1049600 [0: 0]\n  t0: 3: 1049600 [0: 0]\n@ 0x10 \
+                        0x20\n  t*: 2: 1048576 [0: 0]\n  t0: 2: 1048576 [0: 0]\n@ 0x30\n  t*: 1: \
+                        1024 [0: 0]\n\nMAPPED_LIBRARIES:\n@ no stack\n";
 
     #[test]
     fn dumps_are_read_and_scaled() {
         let stacks = parse(DUMP).unwrap();
-        // Half a megabyte is sampled with probability 1 - 1/e; a kilobyte stands for half a megabyte.
+        // Half a megabyte is sampled with probability 1 - 1/e; a kilobyte stands for half a
+        // megabyte.
         assert_eq!(stacks[0], (vec![0x10, 0x20], (3, 1_658_823)));
         assert_eq!(stacks[1].0, [0x30]);
-        assert!((511..=514).contains(&stacks[1].1.0) && (524_000..=526_000).contains(&stacks[1].1.1), "{stacks:?}");
+        assert!(
+            (511..=514).contains(&stacks[1].1.0) && (524_000..=526_000).contains(&stacks[1].1.1),
+            "{stacks:?}"
+        );
         assert_eq!(stacks.len(), 2);
     }
 
     #[test]
     fn what_is_no_dump_is_refused() {
-        for text in ["", "heap_v1/1\n", "heap_v2/0\n", "heap_v2/x\n", "heap_v2/512\n@ 0xzz\n", "heap_v2/512\n@ 0x1\n t*: 1 [\n"] {
+        for text in [
+            "",
+            "heap_v1/1\n",
+            "heap_v2/0\n",
+            "heap_v2/x\n",
+            "heap_v2/512\n@ 0xzz\n",
+            "heap_v2/512\n@ 0x1\n t*: 1 [\n",
+        ] {
             assert!(parse(text).is_err(), "{text:?}");
         }
-        assert_eq!(parse("heap_v2/512\n@ 0x1\n  t*: 0: 0 [0: 0]\n").unwrap(), [(vec![1], (0, 0))]);
-        assert_eq!(parse("heap_v2/512\n  t*: 1: 5 [0: 0]\n").unwrap(), [], "counts without a stack are the sum");
+        assert_eq!(
+            parse("heap_v2/512\n@ 0x1\n  t*: 0: 0 [0: 0]\n").unwrap(),
+            [(vec![1], (0, 0))]
+        );
+        assert_eq!(
+            parse("heap_v2/512\n  t*: 1: 5 [0: 0]\n").unwrap(),
+            [],
+            "counts without a stack are the sum"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Serves profiles of this process below `/debug/pprof`, with Go's paths and in its format. The endpoints are off unless they are configured.
+//! Serves profiles of this process below `/debug/pprof`, with Go's paths and in its format. The
+//! endpoints are off unless they are configured.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -49,9 +50,13 @@ pub struct Profiler {
 /// Why a request gets no profile.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
-    #[error("debug endpoints are off: diagnostics.debugEndpoints (KUMA_DIAGNOSTICS_DEBUG_ENDPOINTS=true) opens them")]
+    #[error(
+        "debug endpoints are off: diagnostics.debugEndpoints (KUMA_DIAGNOSTICS_DEBUG_ENDPOINTS=true) opens them"
+    )]
     Disabled,
-    #[error("debug endpoints accept only local requests and those from the networks in diagnostics.debugPeers (IKADA_DIAGNOSTICS_DEBUG_PEERS)")]
+    #[error(
+        "debug endpoints accept only local requests and those from the networks in diagnostics.debugPeers (IKADA_DIAGNOSTICS_DEBUG_PEERS)"
+    )]
     Forbidden,
     #[error("there is no {0} here\n\n{index}", index = INDEX)]
     UnknownPath(String),
@@ -82,30 +87,47 @@ impl Rejection {
         match self {
             Rejection::Disabled | Rejection::UnknownPath(_) => StatusCode::NOT_FOUND,
             Rejection::Forbidden => StatusCode::FORBIDDEN,
-            Rejection::InvalidSeconds | Rejection::InvalidDebug | Rejection::AlwaysSampling => StatusCode::BAD_REQUEST,
+            Rejection::InvalidSeconds | Rejection::InvalidDebug | Rejection::AlwaysSampling => {
+                StatusCode::BAD_REQUEST
+            }
             Rejection::Busy | Rejection::NotSampling => StatusCode::CONFLICT,
             Rejection::HeapUnavailable => StatusCode::NOT_IMPLEMENTED,
-            Rejection::Profile(_) | Rejection::Heap(_) | Rejection::Panicked(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Rejection::Profile(_) | Rejection::Heap(_) | Rejection::Panicked(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         }
     }
 }
 
-fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
+fn reply(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
 /// Encodes a profile on the blocking pool, and returns it as a download.
-async fn attachment<E>(name: &str, encode: impl FnOnce() -> Result<Vec<u8>, E> + Send + 'static) -> Result<Response<Bytes>, Rejection>
+async fn attachment<E>(
+    name: &str,
+    encode: impl FnOnce() -> Result<Vec<u8>, E> + Send + 'static,
+) -> Result<Response<Bytes>, Rejection>
 where
     E: Into<Rejection> + Send + 'static,
 {
-    let bytes = tokio::task::spawn_blocking(encode).await?.map_err(E::into)?;
+    let bytes = tokio::task::spawn_blocking(encode)
+        .await?
+        .map_err(E::into)?;
     let mut response = reply(StatusCode::OK, "application/octet-stream", bytes);
     if let Ok(value) = HeaderValue::from_str(&format!("attachment; filename=\"{name}.pb.gz\"")) {
-        response.headers_mut().insert(header::CONTENT_DISPOSITION, value);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_DISPOSITION, value);
     }
     Ok(response)
 }
@@ -120,23 +142,47 @@ impl Profiler {
                 (false, _) => tracing::warn!("memory is not sampled: {}", heap::MISSING),
             }
         }
-        Profiler { settings, recording: Arc::new(Semaphore::new(1)), tasks: Tasks::default() }
+        Profiler {
+            settings,
+            recording: Arc::new(Semaphore::new(1)),
+            tasks: Tasks::default(),
+        }
     }
 
-    /// Answers a request for the path below `/debug/pprof`. `streams` lists the streams and proxies.
-    pub async fn answer(&self, path: &str, query: &str, peer: Option<IpAddr>, streams: impl FnOnce() -> Vec<Line>) -> Response<Bytes> {
-        self.route(path, query, peer, streams).await.unwrap_or_else(|rejection| reply(rejection.status(), TEXT, format!("{rejection}\n")))
+    /// Answers a request for the path below `/debug/pprof`. `streams` lists the streams and
+    /// proxies.
+    pub async fn answer(
+        &self,
+        path: &str,
+        query: &str,
+        peer: Option<IpAddr>,
+        streams: impl FnOnce() -> Vec<Line>,
+    ) -> Response<Bytes> {
+        self.route(path, query, peer, streams)
+            .await
+            .unwrap_or_else(|rejection| reply(rejection.status(), TEXT, format!("{rejection}\n")))
     }
 
-    async fn route(&self, path: &str, query: &str, peer: Option<IpAddr>, streams: impl FnOnce() -> Vec<Line>) -> Result<Response<Bytes>, Rejection> {
+    async fn route(
+        &self,
+        path: &str,
+        query: &str,
+        peer: Option<IpAddr>,
+        streams: impl FnOnce() -> Vec<Line>,
+    ) -> Result<Response<Bytes>, Rejection> {
         let settings = self.settings.as_ref().ok_or(Rejection::Disabled)?;
         if !peer.is_some_and(|ip| settings.allows(ip)) {
             return Err(Rejection::Forbidden);
         }
-        let parameters: HashMap<&str, &str> = query.split('&').filter_map(|p| p.split_once('=')).collect();
+        let parameters: HashMap<&str, &str> =
+            query.split('&').filter_map(|p| p.split_once('=')).collect();
         match path {
             "" | "/" => Ok(reply(StatusCode::OK, TEXT, INDEX)),
-            "/cmdline" => Ok(reply(StatusCode::OK, TEXT, dumps::command_line(std::env::args_os().map(|a| a.to_string_lossy().into_owned())))),
+            "/cmdline" => Ok(reply(
+                StatusCode::OK,
+                TEXT,
+                dumps::command_line(std::env::args_os().map(|a| a.to_string_lossy().into_owned())),
+            )),
             "/profile" => self.cpu(&parameters).await,
             "/heap" => self.heap(settings, &parameters).await,
             "/goroutine" => self.goroutine(&parameters, streams()).await,
@@ -145,7 +191,10 @@ impl Profiler {
     }
 
     fn permit(&self) -> Result<OwnedSemaphorePermit, Rejection> {
-        self.recording.clone().try_acquire_owned().map_err(|_| Rejection::Busy)
+        self.recording
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| Rejection::Busy)
     }
 
     async fn cpu(&self, parameters: &HashMap<&str, &str>) -> Result<Response<Bytes>, Rejection> {
@@ -161,7 +210,11 @@ impl Profiler {
         .await
     }
 
-    async fn heap(&self, settings: &DebugEndpoints, parameters: &HashMap<&str, &str>) -> Result<Response<Bytes>, Rejection> {
+    async fn heap(
+        &self,
+        settings: &DebugEndpoints,
+        parameters: &HashMap<&str, &str>,
+    ) -> Result<Response<Bytes>, Rejection> {
         let wait = seconds(parameters)?;
         let permit = self.permit()?;
         if !heap::available() {
@@ -184,7 +237,11 @@ impl Profiler {
         .await
     }
 
-    async fn goroutine(&self, parameters: &HashMap<&str, &str>, streams: Vec<Line>) -> Result<Response<Bytes>, Rejection> {
+    async fn goroutine(
+        &self,
+        parameters: &HashMap<&str, &str>,
+        streams: Vec<Line>,
+    ) -> Result<Response<Bytes>, Rejection> {
         let mut lines = self.tasks.lines();
         lines.extend(streams);
         match parameters.get("debug").copied().unwrap_or("0") {
@@ -197,8 +254,14 @@ impl Profiler {
 }
 
 fn seconds(parameters: &HashMap<&str, &str>) -> Result<Option<Duration>, Rejection> {
-    let Some(text) = parameters.get("seconds") else { return Ok(None) };
-    let seconds = text.parse().ok().filter(|s| cpu::SECONDS.contains(s)).ok_or(Rejection::InvalidSeconds)?;
+    let Some(text) = parameters.get("seconds") else {
+        return Ok(None);
+    };
+    let seconds = text
+        .parse()
+        .ok()
+        .filter(|s| cpu::SECONDS.contains(s))
+        .ok_or(Rejection::InvalidSeconds)?;
     Ok(Some(Duration::from_secs(seconds)))
 }
 

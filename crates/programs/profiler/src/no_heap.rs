@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 /// Why no samples can be taken.
-pub const MISSING: &str = "this program was built without the feature \"jemalloc\", which profiles of memory need";
+pub const MISSING: &str =
+    "this program was built without the feature \"jemalloc\", which profiles of memory need";
 
 /// The answer to every request for samples.
 #[derive(Debug, thiserror::Error)]

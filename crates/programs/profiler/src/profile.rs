@@ -1,4 +1,5 @@
-//! The profile format of pprof (`profile.proto`, gzipped): what `go tool pprof` and speedscope read.
+//! The profile format of pprof (`profile.proto`, gzipped): what `go tool pprof` and speedscope
+//! read.
 
 use flate2::{Compression, write::GzEncoder};
 use prost::Message;
@@ -147,12 +148,29 @@ fn number<K: Hash + Eq>(table: &HashMap<K, u64>) -> u64 {
 impl Builder {
     /// Of values with these types and units; the last one is shown unless another is chosen.
     pub fn new(types: &[(&str, &str)]) -> Self {
-        let mut builder = Builder { profile: Profile::default(), strings: HashMap::new(), functions: HashMap::new(), locations: HashMap::new() };
+        let mut builder = Builder {
+            profile: Profile::default(),
+            strings: HashMap::new(),
+            functions: HashMap::new(),
+            locations: HashMap::new(),
+        };
         builder.string("");
-        builder.profile.sample_type = types.iter().map(|(of, unit)| builder.value_type(of, unit)).collect();
+        builder.profile.sample_type = types
+            .iter()
+            .map(|(of, unit)| builder.value_type(of, unit))
+            .collect();
         builder.profile.default_sample_type = types.last().map_or(0, |(of, _)| builder.string(of));
-        let filename = std::env::current_exe().ok().map_or(0, |exe| builder.string(&exe.to_string_lossy()));
-        let mapping = Mapping { id: 1, filename, has_functions: true, has_filenames: true, has_line_numbers: true, has_inline_frames: true };
+        let filename = std::env::current_exe()
+            .ok()
+            .map_or(0, |exe| builder.string(&exe.to_string_lossy()));
+        let mapping = Mapping {
+            id: 1,
+            filename,
+            has_functions: true,
+            has_filenames: true,
+            has_line_numbers: true,
+            has_inline_frames: true,
+        };
         builder.profile.mapping.push(mapping);
         builder
     }
@@ -166,13 +184,24 @@ impl Builder {
         index
     }
     fn value_type(&mut self, of: &str, unit: &str) -> ValueType {
-        ValueType { r#type: self.string(of), unit: self.string(unit) }
+        ValueType {
+            r#type: self.string(of),
+            unit: self.string(unit),
+        }
     }
     /// When it began, how long it took, and what one sample stands for.
-    pub fn period(&mut self, (of, unit): (&str, &str), period: i64, began: SystemTime, took: Duration) {
+    pub fn period(
+        &mut self,
+        (of, unit): (&str, &str),
+        period: i64,
+        began: SystemTime,
+        took: Duration,
+    ) {
         self.profile.period_type = Some(self.value_type(of, unit));
         self.profile.period = period;
-        self.profile.time_nanos = began.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| i64::try_from(d.as_nanos()).unwrap_or(i64::MAX));
+        self.profile.time_nanos = began
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |d| i64::try_from(d.as_nanos()).unwrap_or(i64::MAX));
         self.profile.duration_nanos = i64::try_from(took.as_nanos()).unwrap_or(i64::MAX);
     }
     fn function(&mut self, symbol: &Symbol) -> u64 {
@@ -181,8 +210,20 @@ impl Builder {
             return *id;
         }
         let id = number(&self.functions);
-        let (name, filename) = (self.string(if symbol.name.is_empty() { "[unknown]" } else { &symbol.name }), self.string(&symbol.file));
-        self.profile.function.push(Function { id, name, system_name: name, filename });
+        let (name, filename) = (
+            self.string(if symbol.name.is_empty() {
+                "[unknown]"
+            } else {
+                &symbol.name
+            }),
+            self.string(&symbol.file),
+        );
+        self.profile.function.push(Function {
+            id,
+            name,
+            system_name: name,
+            filename,
+        });
         self.functions.insert(key, id);
         id
     }
@@ -191,9 +232,20 @@ impl Builder {
             return *id;
         }
         let id = number(&self.locations);
-        let line = frame.iter().map(|s| Line { function_id: self.function(s), line: i64::from(s.line) }).collect();
+        let line = frame
+            .iter()
+            .map(|s| Line {
+                function_id: self.function(s),
+                line: i64::from(s.line),
+            })
+            .collect();
         // The functions are told already; an address of its own keeps the places apart.
-        self.profile.location.push(Location { id, mapping_id: 1, address: id, line });
+        self.profile.location.push(Location {
+            id,
+            mapping_id: 1,
+            address: id,
+            line,
+        });
         self.locations.insert(frame.clone(), id);
         id
     }
@@ -203,8 +255,18 @@ impl Builder {
         let unknown = [vec![Symbol::default()]];
         let stack = if stack.is_empty() { &unknown } else { stack };
         let location_id = stack.iter().map(|f| self.location(f)).collect();
-        let label = labels.iter().map(|(key, value)| Label { key: self.string(key), str: self.string(value) }).collect();
-        self.profile.sample.push(Sample { location_id, value, label });
+        let label = labels
+            .iter()
+            .map(|(key, value)| Label {
+                key: self.string(key),
+                str: self.string(value),
+            })
+            .collect();
+        self.profile.sample.push(Sample {
+            location_id,
+            value,
+            label,
+        });
     }
     /// The file.
     pub fn finish(self) -> io::Result<Vec<u8>> {

@@ -1,7 +1,8 @@
 //! Lists the long-lived tasks of the process, as Go lists its goroutines.
 //!
-//! The runtime does not tell what its tasks do (that needs `tokio_unstable`), so those that live long are named here. Connections and streams, of which
-//! there may be very many, are looked up where they are known when somebody asks.
+//! The runtime does not tell what its tasks do (that needs `tokio_unstable`), so those that live
+//! long are named here. Connections and streams, of which there may be very many, are looked up
+//! where they are known when somebody asks.
 
 use crate::{
     error::ProfileError,
@@ -70,7 +71,8 @@ impl<F: Future> Future for Named<F> {
         task.running.store(0, Ordering::Relaxed);
         task.last.store(to, Ordering::Relaxed);
         task.polls.fetch_add(1, Ordering::Relaxed);
-        task.busy.fetch_add(to.saturating_sub(from), Ordering::Relaxed);
+        task.busy
+            .fetch_add(to.saturating_sub(from), Ordering::Relaxed);
         poll
     }
 }
@@ -80,7 +82,15 @@ impl Tasks {
     pub fn named<F: Future>(&self, name: &'static str, inner: F) -> Named<F> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
         let zero = || AtomicU64::new(0);
-        let task = Arc::new(Task { id, name, began: Instant::now(), polls: zero(), busy: zero(), running: zero(), last: zero() });
+        let task = Arc::new(Task {
+            id,
+            name,
+            began: Instant::now(),
+            polls: zero(),
+            busy: zero(),
+            running: zero(),
+            last: zero(),
+        });
         let mut all = self.all.lock();
         all.retain(|t| t.strong_count() > 0);
         all.push(Arc::downgrade(&task));
@@ -98,7 +108,10 @@ impl Task {
         let now = nanos(self.began.elapsed());
         let age = Duration::from_nanos;
         let state = match self.running.load(Ordering::Relaxed) {
-            0 => format!("waits for {:.1?}", age(now.saturating_sub(self.last.load(Ordering::Relaxed)))),
+            0 => format!(
+                "waits for {:.1?}",
+                age(now.saturating_sub(self.last.load(Ordering::Relaxed)))
+            ),
             since => format!("runs for {:.1?}", age(now.saturating_sub(since - 1))),
         };
         let detail = format!(
@@ -108,23 +121,45 @@ impl Task {
             age(self.busy.load(Ordering::Relaxed)),
             age(now)
         );
-        Line { path: vec!["task".into(), self.name.into()], state, detail }
+        Line {
+            path: vec!["task".into(), self.name.into()],
+            state,
+            detail,
+        }
     }
 }
 
 /// The runtime's own counters.
 fn runtime() -> String {
-    let Ok(handle) = tokio::runtime::Handle::try_current() else { return String::new() };
+    let Ok(handle) = tokio::runtime::Handle::try_current() else {
+        return String::new();
+    };
     let m = handle.metrics();
-    format!("runtime: {} workers, {} tasks, {} of them in the common queue\n", m.num_workers(), m.num_alive_tasks(), m.global_queue_depth())
+    format!(
+        "runtime: {} workers, {} tasks, {} of them in the common queue\n",
+        m.num_workers(),
+        m.num_alive_tasks(),
+        m.global_queue_depth()
+    )
 }
 
 /// Counts the lines by kind. With `each`, it prints a paragraph for each line instead.
 pub fn text(lines: &[Line], each: bool) -> String {
-    let mut out = format!("{} tasks, streams and connections are known\n{}\n", lines.len(), runtime());
+    let mut out = format!(
+        "{} tasks, streams and connections are known\n{}\n",
+        lines.len(),
+        runtime()
+    );
     if each {
         for line in lines {
-            writeln!(out, "{} [{}]:\n    {}\n", line.path.join(" "), line.state, line.detail).ok();
+            writeln!(
+                out,
+                "{} [{}]:\n    {}\n",
+                line.path.join(" "),
+                line.state,
+                line.detail
+            )
+            .ok();
         }
         return out;
     }
@@ -132,7 +167,16 @@ pub fn text(lines: &[Line], each: bool) -> String {
     for line in lines {
         // Many of a kind have names that tell them apart last.
         let named = line.path.len() - usize::from(line.path.len() > 2);
-        *kinds.entry(line.path.iter().take(named).map(String::as_str).collect::<Vec<_>>().join(" ")).or_default() += 1;
+        *kinds
+            .entry(
+                line.path
+                    .iter()
+                    .take(named)
+                    .map(String::as_str)
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            )
+            .or_default() += 1;
     }
     for (kind, n) in kinds {
         writeln!(out, "{n:>6} {kind}").ok();
@@ -146,9 +190,24 @@ pub fn text(lines: &[Line], each: bool) -> String {
 /// The file cannot be written.
 pub fn profile(lines: &[Line]) -> Result<Vec<u8>, ProfileError> {
     let mut profile = Builder::new(&[("goroutine", "count")]);
-    profile.period(("goroutine", "count"), 1, std::time::SystemTime::now(), Duration::ZERO);
+    profile.period(
+        ("goroutine", "count"),
+        1,
+        std::time::SystemTime::now(),
+        Duration::ZERO,
+    );
     for line in lines {
-        let stack: Vec<_> = line.path.iter().rev().map(|name| vec![Symbol { name: name.clone(), ..Symbol::default() }]).collect();
+        let stack: Vec<_> = line
+            .path
+            .iter()
+            .rev()
+            .map(|name| {
+                vec![Symbol {
+                    name: name.clone(),
+                    ..Symbol::default()
+                }]
+            })
+            .collect();
         profile.sample(&stack, vec![1], &[("state", &line.state)]);
     }
     profile.finish().map_err(ProfileError::Write)
@@ -166,8 +225,14 @@ mod tests {
         let never = tasks.named("never polled", std::future::ready(()));
         tokio::task::yield_now().await;
         let lines = tasks.lines();
-        assert_eq!(lines.iter().map(|l| l.path.join("/")).collect::<Vec<_>>(), ["task/one", "task/never polled"]);
-        assert!(lines[0].state.starts_with("waits for") && lines[0].detail.contains("1 polls"), "{lines:?}");
+        assert_eq!(
+            lines.iter().map(|l| l.path.join("/")).collect::<Vec<_>>(),
+            ["task/one", "task/never polled"]
+        );
+        assert!(
+            lines[0].state.starts_with("waits for") && lines[0].detail.contains("1 polls"),
+            "{lines:?}"
+        );
         drop(never);
         tell.send(()).unwrap();
         one.await.unwrap();
@@ -176,11 +241,21 @@ mod tests {
 
     #[test]
     fn text_counts_or_lists() {
-        let line = |path: &[&str]| Line { path: path.iter().map(|p| (*p).to_owned()).collect(), state: "waits".into(), detail: "d".into() };
-        let lines = [line(&["task", "reconcile"]), line(&["stream", "ads", "default.a"]), line(&["stream", "ads", "default.b"])];
+        let line = |path: &[&str]| Line {
+            path: path.iter().map(|p| (*p).to_owned()).collect(),
+            state: "waits".into(),
+            detail: "d".into(),
+        };
+        let lines = [
+            line(&["task", "reconcile"]),
+            line(&["stream", "ads", "default.a"]),
+            line(&["stream", "ads", "default.b"]),
+        ];
         let counted = text(&lines, false);
         assert!(
-            counted.starts_with("3 tasks") && counted.contains("     2 stream ads\n") && counted.contains("     1 task reconcile\n"),
+            counted.starts_with("3 tasks")
+                && counted.contains("     2 stream ads\n")
+                && counted.contains("     1 task reconcile\n"),
             "{counted}"
         );
         assert!(text(&lines, true).contains("stream ads default.b [waits]:\n    d\n"));

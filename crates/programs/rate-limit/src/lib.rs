@@ -1,7 +1,8 @@
 //! The rate limit service of MeshGlobalRateLimit, which `ikada-dp` serves behind its own Envoy.
 //!
-//! It has no configuration: the control plane puts each limit into the descriptors that proxies send. Every counter belongs to the identity in the
-//! caller's certificate, so a caller that invents a descriptor spends only its own counters.
+//! It has no configuration: the control plane puts each limit into the descriptors that proxies
+//! send. Every counter belongs to the identity in the caller's certificate, so a caller that
+//! invents a descriptor spends only its own counters.
 
 mod grpc;
 mod question;
@@ -33,7 +34,8 @@ pub struct Stats {
     pub over_limit: AtomicU64,
     /// The questions that had no identity or could not be read.
     pub rejected: AtomicU64,
-    /// The requests that were counted together with those of other clients, because there were too many counters.
+    /// The requests that were counted together with those of other clients, because there were too
+    /// many counters.
     pub overflows: AtomicU64,
     /// The decisions that were made from memory because Redis did not answer.
     pub redis_failures: AtomicU64,
@@ -48,13 +50,23 @@ pub struct Limiter {
 }
 
 fn now_millis() -> u64 {
-    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or_default()
+    u64::try_from(
+        SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_millis(),
+    )
+    .unwrap_or_default()
 }
 
 impl Limiter {
     /// An instance without counters.
     pub fn new(redis: Option<Redis>) -> Limiter {
-        Limiter { table: Mutex::default(), redis, stats: Stats::default() }
+        Limiter {
+            table: Mutex::default(),
+            redis,
+            stats: Stats::default(),
+        }
     }
 
     /// The number of counters in memory.
@@ -76,18 +88,29 @@ impl Limiter {
         }
     }
 
-    /// Memory always counts. That bounds the keys in Redis too, and has the counts ready when Redis fails.
+    /// Memory always counts. That bounds the keys in Redis too, and has the counts ready when Redis
+    /// fails.
     async fn decide(&self, question: &mut Question) -> Vec<Verdict> {
         let (mut verdicts, has_overflowed) = self.table.lock().count(question, now_millis());
-        self.stats.overflows.fetch_add(has_overflowed.into(), Ordering::Relaxed);
+        self.stats
+            .overflows
+            .fetch_add(has_overflowed.into(), Ordering::Relaxed);
         // Counters that have found no room at all stay out of Redis.
-        if let Some(redis) = self.redis.as_ref().filter(|_| question.counters.iter().all(|counter| counter.has_room)) {
+        if let Some(redis) = self
+            .redis
+            .as_ref()
+            .filter(|_| question.counters.iter().all(|counter| counter.has_room))
+        {
             match redis.count(&question.counters).await {
                 Some(shared) => verdicts = shared,
                 None => drop(self.stats.redis_failures.fetch_add(1, Ordering::Relaxed)),
             }
         }
-        let outcome = if verdicts.iter().all(|verdict| verdict.is_allowed) { &self.stats.allowed } else { &self.stats.over_limit };
+        let outcome = if verdicts.iter().all(|verdict| verdict.is_allowed) {
+            &self.stats.allowed
+        } else {
+            &self.stats.over_limit
+        };
         outcome.fetch_add(1, Ordering::Relaxed);
         verdicts
     }

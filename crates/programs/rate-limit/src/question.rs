@@ -14,7 +14,8 @@ const MAX_ENTRIES: usize = 8;
 /// The entries that tell clients apart. Envoy names the second.
 const CLIENT_ENTRIES: [&str; 2] = [CLIENT_ENTRY, "masked_remote_address"];
 
-/// `RateLimitRequest`. Its texts are read as bytes, because a header need not be UTF-8. The descriptors are counted before they are decoded.
+/// `RateLimitRequest`. Its texts are read as bytes, because a header need not be UTF-8. The
+/// descriptors are counted before they are decoded.
 #[derive(Clone, PartialEq, Message)]
 struct Request {
     #[prost(bytes = "bytes", repeated, tag = "2")]
@@ -35,7 +36,8 @@ struct Entry {
     value: Bytes,
 }
 
-/// The first half of a SHA-256 hash. Neither memory nor Redis holds the value of a header, which may be a secret.
+/// The first half of a SHA-256 hash. Neither memory nor Redis holds the value of a header, which
+/// may be a secret.
 pub type Key = u128;
 
 /// One limit that applies to a request.
@@ -66,22 +68,39 @@ fn hash<'p>(first: Key, parts: impl Iterator<Item = &'p [u8]>) -> Key {
         text.extend((part.len() as u64).to_be_bytes());
         text.extend_from_slice(part);
     }
-    ikada_pki::sha256(&text).first_chunk().map_or(0, |half| Key::from_be_bytes(*half))
+    ikada_pki::sha256(&text)
+        .first_chunk()
+        .map_or(0, |half| Key::from_be_bytes(*half))
 }
 
 /// The SPIFFE IDs in an `x-forwarded-client-cert` header.
 pub fn identities(header: &str) -> impl Iterator<Item = &str> {
-    header.split(';').filter_map(|pair| pair.strip_prefix("URI=")).map(|uri| uri.trim_matches('"')).filter(|uri| uri.starts_with("spiffe://"))
+    header
+        .split(';')
+        .filter_map(|pair| pair.strip_prefix("URI="))
+        .map(|uri| uri.trim_matches('"'))
+        .filter(|uri| uri.starts_with("spiffe://"))
 }
 
-/// A proxy with several services has an ID for each. It counts under that of the limited service, as that service's other proxies do.
+/// A proxy with several services has an ID for each. It counts under that of the limited service,
+/// as that service's other proxies do.
 fn owner<'h>(header: &'h str, service: &[u8]) -> Option<&'h str> {
-    let is_of_service = |id: &&str| id.splitn(4, '/').nth(3).is_some_and(|path| path.as_bytes() == service);
-    identities(header).find(is_of_service).or_else(|| identities(header).next())
+    let is_of_service = |id: &&str| {
+        id.splitn(4, '/')
+            .nth(3)
+            .is_some_and(|path| path.as_bytes() == service)
+    };
+    identities(header)
+        .find(is_of_service)
+        .or_else(|| identities(header).next())
 }
 
 fn value<'d>(descriptor: &'d Descriptor, key: &str) -> Option<&'d [u8]> {
-    descriptor.entries.iter().find(|entry| entry.key == key).map(|entry| &*entry.value)
+    descriptor
+        .entries
+        .iter()
+        .find(|entry| entry.key == key)
+        .map(|entry| &*entry.value)
 }
 
 impl Question {
@@ -91,18 +110,40 @@ impl Question {
         if !(1..=MAX_DESCRIPTORS).contains(&request.descriptors.len()) {
             return Err("the request has no descriptor, or too many");
         }
-        let mut question = Question { owner: 0, counters: Vec::with_capacity(request.descriptors.len()), is_shadow: false };
+        let mut question = Question {
+            owner: 0,
+            counters: Vec::with_capacity(request.descriptors.len()),
+            is_shadow: false,
+        };
         for bytes in request.descriptors {
-            let descriptor = Descriptor::decode(bytes).ok().filter(|it| it.entries.len() <= MAX_ENTRIES).ok_or("a descriptor cannot be decoded")?;
-            let limit = value(&descriptor, LIMIT_ENTRY).and_then(|text| Limit::parse(str::from_utf8(text).ok()?));
-            let limit = limit.ok_or("a descriptor has no valid limit; the policy's url must be mesh://SERVICE")?;
+            let descriptor = Descriptor::decode(bytes)
+                .ok()
+                .filter(|it| it.entries.len() <= MAX_ENTRIES)
+                .ok_or("a descriptor cannot be decoded")?;
+            let limit = value(&descriptor, LIMIT_ENTRY)
+                .and_then(|text| Limit::parse(str::from_utf8(text).ok()?));
+            let limit = limit.ok_or(
+                "a descriptor has no valid limit; the policy's url must be mesh://SERVICE",
+            )?;
             if question.counters.is_empty() {
-                let id = owner(caller, value(&descriptor, TAG_SERVICE).unwrap_or_default()).ok_or("the caller has no SPIFFE ID")?;
-                (question.owner, question.is_shadow) = (hash(0, [id.as_bytes()].into_iter()), value(&descriptor, SHADOW_ENTRY).is_some());
+                let id = owner(caller, value(&descriptor, TAG_SERVICE).unwrap_or_default())
+                    .ok_or("the caller has no SPIFFE ID")?;
+                (question.owner, question.is_shadow) = (
+                    hash(0, [id.as_bytes()].into_iter()),
+                    value(&descriptor, SHADOW_ENTRY).is_some(),
+                );
             }
-            let shared = descriptor.entries.iter().filter(|entry| CLIENT_ENTRIES.iter().all(|key| entry.key != *key));
-            let common = hash(question.owner, shared.flat_map(|entry| [&*entry.key, &*entry.value]));
-            let client = CLIENT_ENTRIES.iter().find_map(|key| value(&descriptor, key));
+            let shared = descriptor
+                .entries
+                .iter()
+                .filter(|entry| CLIENT_ENTRIES.iter().all(|key| entry.key != *key));
+            let common = hash(
+                question.owner,
+                shared.flat_map(|entry| [&*entry.key, &*entry.value]),
+            );
+            let client = CLIENT_ENTRIES
+                .iter()
+                .find_map(|key| value(&descriptor, key));
             question.counters.push(Counter {
                 limit,
                 common,
@@ -120,16 +161,43 @@ mod tests {
     use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
     fn ask(caller: &str, entries: &[(&str, &[u8])]) -> Result<Question, &'static str> {
-        let entries = entries.iter().map(|(key, value)| Entry { key: key.as_bytes().to_vec().into(), value: value.to_vec().into() }).collect();
-        Question::read(caller, Request { descriptors: vec![Descriptor { entries }.encode_to_vec().into()] }.encode_to_vec().into())
+        let entries = entries
+            .iter()
+            .map(|(key, value)| Entry {
+                key: key.as_bytes().to_vec().into(),
+                value: value.to_vec().into(),
+            })
+            .collect();
+        Question::read(
+            caller,
+            Request {
+                descriptors: vec![Descriptor { entries }.encode_to_vec().into()],
+            }
+            .encode_to_vec()
+            .into(),
+        )
     }
 
     #[test]
     fn a_counter_belongs_to_the_identity_of_its_caller() {
-        let key = |caller| ask(caller, &[(TAG_SERVICE, b"web"), (LIMIT_ENTRY, b"5/1000/fixed")]).map(|question| question.counters[0].key);
-        let web = key("By=spiffe://m/ratelimit;Hash=1;URI=spiffe://m/web;URI=kuma://version/v1").unwrap();
-        assert_eq!(key("Hash=2;URI=spiffe://m/admin;URI=spiffe://m/web"), Ok(web));
-        for other in ["URI=spiffe://m/db", "URI=spiffe://other/web", "By=spiffe://m/web;URI=spiffe://m/db;URI=kuma://m/web"] {
+        let key = |caller| {
+            ask(
+                caller,
+                &[(TAG_SERVICE, b"web"), (LIMIT_ENTRY, b"5/1000/fixed")],
+            )
+            .map(|question| question.counters[0].key)
+        };
+        let web =
+            key("By=spiffe://m/ratelimit;Hash=1;URI=spiffe://m/web;URI=kuma://version/v1").unwrap();
+        assert_eq!(
+            key("Hash=2;URI=spiffe://m/admin;URI=spiffe://m/web"),
+            Ok(web)
+        );
+        for other in [
+            "URI=spiffe://m/db",
+            "URI=spiffe://other/web",
+            "By=spiffe://m/web;URI=spiffe://m/db;URI=kuma://m/web",
+        ] {
             assert_ne!(key(other).unwrap(), web, "{other}");
         }
         assert!(key("By=spiffe://m/web").is_err());
@@ -137,10 +205,26 @@ mod tests {
 
     #[test]
     fn a_descriptor_without_a_valid_limit_is_an_error() {
-        for limit in ["", "0/1000/fixed", "1/0/fixed", "1/1000/other", "1/99999999999999/fixed", "-1/1/fixed"] {
-            assert!(ask("URI=spiffe://m/web", &[(LIMIT_ENTRY, limit.as_bytes())]).is_err(), "{limit}");
+        for limit in [
+            "",
+            "0/1000/fixed",
+            "1/0/fixed",
+            "1/1000/other",
+            "1/99999999999999/fixed",
+            "-1/1/fixed",
+        ] {
+            assert!(
+                ask("URI=spiffe://m/web", &[(LIMIT_ENTRY, limit.as_bytes())]).is_err(),
+                "{limit}"
+            );
         }
-        assert!(ask("URI=spiffe://m/web", &[(LIMIT_ENTRY, b"1/1/sliding"), (CLIENT_ENTRY, b"\xff")]).is_ok());
+        assert!(
+            ask(
+                "URI=spiffe://m/web",
+                &[(LIMIT_ENTRY, b"1/1/sliding"), (CLIENT_ENTRY, b"\xff")]
+            )
+            .is_ok()
+        );
     }
 
     proptest! {

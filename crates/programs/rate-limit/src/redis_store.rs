@@ -1,4 +1,5 @@
-//! Counters in Redis or Valkey, which outlive an instance. No error and no log line has the URL, because that may contain a password.
+//! Counters in Redis or Valkey, which outlive an instance. No error and no log line has the URL,
+//! because that may contain a password.
 
 use crate::{
     question::Counter,
@@ -9,19 +10,22 @@ use redis::{AsyncConnectionConfig, Client, RedisResult, aio::MultiplexedConnecti
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A decision waits this long, which leaves time to answer from memory within a policy's default timeout.
+/// A decision waits this long, which leaves time to answer from memory within a policy's default
+/// timeout.
 const TIMEOUT: Duration = Duration::from_millis(150);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// It counts a request against all keys or against none, by the clock of Redis. Each key has three arguments: the limit, the interval, and the
-/// afterlife. It returns the time, and then the two counts of each key before the request.
+/// It counts a request against all keys or against none, by the clock of Redis. Each key has three
+/// arguments: the limit, the interval, and the afterlife. It returns the time, and then the two
+/// counts of each key before the request.
 const SCRIPT: &str = "
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local result, windows, allowed = {now}, {}, true
 for i, key in ipairs(KEYS) do
-  local num, interval, afterlife = tonumber(ARGV[3 * i - 2]), tonumber(ARGV[3 * i - 1]), tonumber(ARGV[3 * i])
+  local num, interval, afterlife = tonumber(ARGV[3 * i - 2]), tonumber(ARGV[3 * i - 1]), \
+                      tonumber(ARGV[3 * i])
   local window, stored = math.floor(now / interval), redis.call('HMGET', key, 'w', 'c', 'p')
   local last, current, previous = tonumber(stored[1]) or -2, 0, 0
   if last >= window then
@@ -29,20 +33,25 @@ for i, key in ipairs(KEYS) do
   elseif last == window - 1 and afterlife > 0 then
     previous = tonumber(stored[2])
   end
-  allowed = allowed and math.floor(previous * (interval - now % interval) / interval) + current < num
+  allowed = allowed and math.floor(previous * (interval - now % interval) / interval) + current < \
+                      num
   windows[i], result[2 * i], result[2 * i + 1] = window, current, previous
 end
 if allowed then
   for i, key in ipairs(KEYS) do
     redis.call('HSET', key, 'w', windows[i], 'c', result[2 * i] + 1, 'p', result[2 * i + 1])
-    redis.call('PEXPIREAT', key, string.format('%d', (windows[i] + 1) * ARGV[3 * i - 1] + ARGV[3 * i]))
+    redis.call('PEXPIREAT', key, string.format('%d', (windows[i] + 1) * ARGV[3 * i - 1] + ARGV[3 * \
+                      i]))
   end
 end
 return result";
 
 /// The text is not a URL of Redis.
 #[derive(Debug, thiserror::Error)]
-#[error("the URL must have the form redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] or redis+unix:///PATH; TLS is not supported")]
+#[error(
+    "the URL must have the form redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] or \
+     redis+unix:///PATH; TLS is not supported"
+)]
 pub struct RedisUrlError;
 
 /// A server, and the connection to it.
@@ -59,15 +68,34 @@ impl Redis {
     /// # Errors
     /// The URL is not valid.
     pub fn new(url: &str) -> Result<Redis, RedisUrlError> {
-        Ok(Redis { client: Client::open(url.trim()).map_err(|_| RedisUrlError)?, connected: Mutex::default(), lost: Notify::new() })
+        Ok(Redis {
+            client: Client::open(url.trim()).map_err(|_| RedisUrlError)?,
+            connected: Mutex::default(),
+            lost: Notify::new(),
+        })
     }
 
     /// The trial request shows that the server takes writes, which a replica does not.
     async fn connect(&self) -> RedisResult<(MultiplexedConnection, String)> {
-        let config = AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_TIMEOUT)).set_response_timeout(Some(CONNECT_TIMEOUT));
-        let mut connection = self.client.get_multiplexed_async_connection_with_config(&config).await?;
-        let hash: String = redis::cmd("SCRIPT").arg("LOAD").arg(SCRIPT).query_async(&mut connection).await?;
-        redis::cmd("EVALSHA").arg(&hash).arg(1).arg("ikada:rl:trial").arg(&[u32::MAX, 1000, 0]).exec_async(&mut connection).await?;
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(CONNECT_TIMEOUT))
+            .set_response_timeout(Some(CONNECT_TIMEOUT));
+        let mut connection = self
+            .client
+            .get_multiplexed_async_connection_with_config(&config)
+            .await?;
+        let hash: String = redis::cmd("SCRIPT")
+            .arg("LOAD")
+            .arg(SCRIPT)
+            .query_async(&mut connection)
+            .await?;
+        redis::cmd("EVALSHA")
+            .arg(&hash)
+            .arg(1)
+            .arg("ikada:rl:trial")
+            .arg(&[u32::MAX, 1000, 0])
+            .exec_async(&mut connection)
+            .await?;
         Ok((connection, hash))
     }
 
@@ -84,7 +112,10 @@ impl Redis {
                 Err(e) => {
                     if !std::mem::replace(&mut is_reported, true) {
                         // The text of a server's error can quote the arguments of AUTH.
-                        tracing::warn!(error = e.code().unwrap_or(e.category()), "the rate limit service cannot use Redis, and counts in memory");
+                        tracing::warn!(
+                            error = e.code().unwrap_or(e.category()),
+                            "the rate limit service cannot use Redis, and counts in memory"
+                        );
                     }
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
@@ -101,18 +132,46 @@ impl Redis {
             command.arg(format!("ikada:rl:{:032x}", counter.key));
         }
         for Counter { limit, .. } in counters {
-            command.arg(limit.num).arg(limit.interval).arg(limit.afterlife());
+            command
+                .arg(limit.num)
+                .arg(limit.interval)
+                .arg(limit.afterlife());
         }
-        let answer = tokio::time::timeout(TIMEOUT, command.query_async::<Vec<u64>>(&mut connection)).await.ok().and_then(Result::ok);
-        let Some((now, counts)) = answer.as_deref().and_then(<[u64]>::split_first).filter(|(_, counts)| counts.len() == 2 * counters.len()) else {
+        let answer =
+            tokio::time::timeout(TIMEOUT, command.query_async::<Vec<u64>>(&mut connection))
+                .await
+                .ok()
+                .and_then(Result::ok);
+        let Some((now, counts)) = answer
+            .as_deref()
+            .and_then(<[u64]>::split_first)
+            .filter(|(_, counts)| counts.len() == 2 * counters.len())
+        else {
             if self.connected.lock().take().is_some() {
-                tracing::warn!("Redis has failed to answer, so the rate limit service counts in memory until it has connected again");
+                tracing::warn!(
+                    "Redis has failed to answer, so the rate limit service counts in memory until \
+                     it has connected again"
+                );
                 self.lost.notify_one();
             }
             return None;
         };
         let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let judge = |(counter, pair): (&Counter, &[u64])| counter.limit.judge(Counts { current: narrow(pair[0]), previous: narrow(pair[1]) }, *now);
-        Some(counters.iter().zip(counts.chunks_exact(2)).map(judge).collect())
+        let judge = |(counter, pair): (&Counter, &[u64])| {
+            counter.limit.judge(
+                Counts {
+                    current: narrow(pair[0]),
+                    previous: narrow(pair[1]),
+                },
+                *now,
+            )
+        };
+        Some(
+            counters
+                .iter()
+                .zip(counts.chunks_exact(2))
+                .map(judge)
+                .collect(),
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! The counters in memory. Their number is bounded, and none is evicted before it expires: a client could otherwise reset its own by inventing keys.
+//! The counters in memory. Their number is bounded, and none is evicted before it expires: a client
+//! could otherwise reset its own by inventing keys.
 
 use crate::{
     question::{Counter, Key, Question},
@@ -9,7 +10,8 @@ use std::collections::HashMap;
 /// The counters of single clients that one owner may have, and that all owners may have together.
 const CLIENTS_OF_OWNER: usize = 100_000;
 const CLIENTS: usize = 1_000_000;
-/// Beyond that, an owner still gets this many counters of clients, and its common counters. A full table therefore takes no limit from any service.
+/// Beyond that, an owner still gets this many counters of clients, and its common counters. A full
+/// table therefore takes no limit from any service.
 const RESERVE: usize = 1000;
 const COMMON_OF_OWNER: usize = 16_384;
 
@@ -38,11 +40,15 @@ fn expiry(limit: Limit, now: u64) -> u64 {
     now - now % limit.interval + limit.interval + limit.afterlife()
 }
 
-/// The counts as seen from the window of `now`. After the clock was set back, those of the later window stay in force.
+/// The counts as seen from the window of `now`. After the clock was set back, those of the later
+/// window stay in force.
 fn counts(entry: Option<&Entry>, limit: Limit, now: u64) -> Counts {
     match entry {
         Some(entry) if entry.expires >= expiry(limit, now) => entry.counts,
-        Some(entry) if entry.expires > now => Counts { current: 0, previous: entry.counts.current },
+        Some(entry) if entry.expires > now => Counts {
+            current: 0,
+            previous: entry.counts.current,
+        },
         _ => Counts::default(),
     }
 }
@@ -52,13 +58,19 @@ impl Table {
         self.len
     }
 
-    /// Counts a request against all its limits, or against none if one denies it. A client that finds no room gets the common key, and then the
-    /// second value is true.
+    /// Counts a request against all its limits, or against none if one denies it. A client that
+    /// finds no room gets the common key, and then the second value is true.
     pub fn count(&mut self, question: &mut Question, now: u64) -> (Vec<Verdict>, bool) {
         let (owned, mut has_overflowed) = (self.owners.entry(question.owner).or_default(), false);
-        let is_full = owned.entries.len() - owned.common >= if self.len < CLIENTS { CLIENTS_OF_OWNER } else { RESERVE };
+        let is_full = owned.entries.len() - owned.common
+            >= if self.len < CLIENTS {
+                CLIENTS_OF_OWNER
+            } else {
+                RESERVE
+            };
         for counter in &mut question.counters {
-            if is_full && counter.key != counter.common && !owned.entries.contains_key(&counter.key) {
+            if is_full && counter.key != counter.common && !owned.entries.contains_key(&counter.key)
+            {
                 (counter.key, has_overflowed) = (counter.common, true);
             }
             // The entry is made also for a denied request, because Redis may allow that.
@@ -66,21 +78,38 @@ impl Table {
                 let is_common = counter.key == counter.common;
                 counter.has_room = !is_common || owned.common < COMMON_OF_OWNER;
                 if counter.has_room {
-                    owned.entries.insert(counter.key, Entry { counts: Counts::default(), expires: expiry(counter.limit, now), is_common });
-                    (owned.common, self.len) = (owned.common + usize::from(is_common), self.len + 1);
+                    owned.entries.insert(
+                        counter.key,
+                        Entry {
+                            counts: Counts::default(),
+                            expires: expiry(counter.limit, now),
+                            is_common,
+                        },
+                    );
+                    (owned.common, self.len) =
+                        (owned.common + usize::from(is_common), self.len + 1);
                 }
             }
         }
         let judge = |counter: &Counter| match owned.entries.get(&counter.key) {
-            None => Verdict { is_allowed: false, remaining: 0, reset: counter.limit.interval },
+            None => Verdict {
+                is_allowed: false,
+                remaining: 0,
+                reset: counter.limit.interval,
+            },
             entry => counter.limit.judge(counts(entry, counter.limit, now), now),
         };
         let verdicts: Vec<Verdict> = question.counters.iter().map(judge).collect();
         if verdicts.iter().all(|verdict| verdict.is_allowed) {
             for counter in &question.counters {
-                let Some(entry) = owned.entries.get_mut(&counter.key) else { continue };
+                let Some(entry) = owned.entries.get_mut(&counter.key) else {
+                    continue;
+                };
                 let before = counts(Some(entry), counter.limit, now);
-                entry.counts = Counts { current: before.current.saturating_add(1), ..before };
+                entry.counts = Counts {
+                    current: before.current.saturating_add(1),
+                    ..before
+                };
                 entry.expires = entry.expires.max(expiry(counter.limit, now));
             }
         }
@@ -92,7 +121,11 @@ impl Table {
         self.owners.retain(|_, owned| {
             owned.entries.retain(|_, entry| entry.expires > now);
             owned.entries.shrink_to(2 * owned.entries.len());
-            owned.common = owned.entries.values().filter(|entry| entry.is_common).count();
+            owned.common = owned
+                .entries
+                .values()
+                .filter(|entry| entry.is_common)
+                .count();
             !owned.entries.is_empty()
         });
         self.len = self.owners.values().map(|owned| owned.entries.len()).sum();
@@ -104,24 +137,49 @@ mod tests {
     use super::*;
 
     fn counter(limit: &str, common: Key, key: Key) -> Counter {
-        Counter { limit: Limit::parse(limit).unwrap(), common, key, has_room: true }
+        Counter {
+            limit: Limit::parse(limit).unwrap(),
+            common,
+            key,
+            has_room: true,
+        }
     }
 
     fn ask(table: &mut Table, owner: Key, counters: &[Counter], now: u64) -> Verdict {
-        let (verdicts, _) = table.count(&mut Question { owner, counters: counters.to_vec(), is_shadow: false }, now);
-        verdicts.into_iter().min_by_key(|verdict| verdict.is_allowed).unwrap()
+        let (verdicts, _) = table.count(
+            &mut Question {
+                owner,
+                counters: counters.to_vec(),
+                is_shadow: false,
+            },
+            now,
+        );
+        verdicts
+            .into_iter()
+            .min_by_key(|verdict| verdict.is_allowed)
+            .unwrap()
     }
 
     fn allowed(table: &mut Table, counters: &[Counter], times: impl Iterator<Item = u64>) -> usize {
-        times.filter(|now| ask(table, 0, counters, *now).is_allowed).count()
+        times
+            .filter(|now| ask(table, 0, counters, *now).is_allowed)
+            .count()
     }
 
     #[test]
     fn only_a_fixed_window_allows_twice_the_limit_at_its_edge() {
         for (limit, at_edge) in [("100/10000/fixed", 200), ("100/10000/sliding", 102)] {
             let counters = [counter(limit, 1, 1)];
-            assert_eq!(allowed(&mut Table::default(), &counters, 9800..10_200), at_edge, "{limit}");
-            assert_eq!(allowed(&mut Table::default(), &counters, (0..100_000).step_by(10)), 1000, "{limit}");
+            assert_eq!(
+                allowed(&mut Table::default(), &counters, 9800..10_200),
+                at_edge,
+                "{limit}"
+            );
+            assert_eq!(
+                allowed(&mut Table::default(), &counters, (0..100_000).step_by(10)),
+                1000,
+                "{limit}"
+            );
         }
     }
 
@@ -133,7 +191,10 @@ mod tests {
                 let verdict = ask(&mut table, 0, &counters, now);
                 if !verdict.is_allowed {
                     now += verdict.reset;
-                    assert!(ask(&mut table, 0, &counters, now).is_allowed, "{limit} at {now}");
+                    assert!(
+                        ask(&mut table, 0, &counters, now).is_allowed,
+                        "{limit} at {now}"
+                    );
                 }
             }
         }
@@ -141,7 +202,11 @@ mod tests {
 
     #[test]
     fn a_denied_request_spends_no_limit_and_an_earlier_clock_resets_none() {
-        let (mut table, wide, narrow) = (Table::default(), counter("10/1000/fixed", 1, 1), counter("2/1000/fixed", 2, 2));
+        let (mut table, wide, narrow) = (
+            Table::default(),
+            counter("10/1000/fixed", 1, 1),
+            counter("2/1000/fixed", 2, 2),
+        );
         assert_eq!(allowed(&mut table, &[wide, narrow], 5000..5100), 2);
         assert_eq!(allowed(&mut table, &[wide], 5100..5200), 8);
         assert_eq!(allowed(&mut table, &[wide], 4000..4100), 0);
@@ -149,11 +214,23 @@ mod tests {
 
     #[test]
     fn clients_beyond_the_bound_share_a_counter_and_other_owners_keep_theirs() {
-        let (mut table, client) = (Table::default(), |key: usize| [counter("1/1000/fixed", 0, key as Key)]);
-        let passed = (1..CLIENTS_OF_OWNER + 100).filter(|key| ask(&mut table, 0, &client(*key), 0).is_allowed).count();
-        assert_eq!((passed, table.len()), (CLIENTS_OF_OWNER + 1, CLIENTS_OF_OWNER + 1));
-        assert!(!ask(&mut table, 0, &client(1), 0).is_allowed && (1..4).all(|key| ask(&mut table, 1, &client(key), 0).is_allowed));
-        let invented = (1..20_000).filter(|key| ask(&mut table, 2, &[counter("1/1000/fixed", *key, *key)], 0).is_allowed).count();
+        let (mut table, client) = (Table::default(), |key: usize| {
+            [counter("1/1000/fixed", 0, key as Key)]
+        });
+        let passed = (1..CLIENTS_OF_OWNER + 100)
+            .filter(|key| ask(&mut table, 0, &client(*key), 0).is_allowed)
+            .count();
+        assert_eq!(
+            (passed, table.len()),
+            (CLIENTS_OF_OWNER + 1, CLIENTS_OF_OWNER + 1)
+        );
+        assert!(
+            !ask(&mut table, 0, &client(1), 0).is_allowed
+                && (1..4).all(|key| ask(&mut table, 1, &client(key), 0).is_allowed)
+        );
+        let invented = (1..20_000)
+            .filter(|key| ask(&mut table, 2, &[counter("1/1000/fixed", *key, *key)], 0).is_allowed)
+            .count();
         assert_eq!(invented, COMMON_OF_OWNER);
         table.sweep(1000);
         assert_eq!(table.len(), 0);

@@ -1,4 +1,5 @@
-//! The arithmetic of fixed and sliding windows. Times are milliseconds since the Unix epoch, and windows begin at multiples of their length.
+//! The arithmetic of fixed and sliding windows. Times are milliseconds since the Unix epoch, and
+//! windows begin at multiples of their length.
 
 use ikada_model::kinds::mesh_global_rate_limit::MAX_INTERVAL;
 
@@ -33,9 +34,16 @@ impl Limit {
     pub fn parse(text: &str) -> Option<Limit> {
         let (num, rest) = text.split_once('/')?;
         let (interval, algorithm) = rest.split_once('/')?;
-        let limit = Limit { num: num.parse().ok()?, interval: interval.parse().ok()?, is_sliding: algorithm == "sliding" };
+        let limit = Limit {
+            num: num.parse().ok()?,
+            interval: interval.parse().ok()?,
+            is_sliding: algorithm == "sliding",
+        };
         let longest = MAX_INTERVAL.secs().unsigned_abs() * 1000;
-        (limit.num > 0 && (1..=longest).contains(&limit.interval) && (limit.is_sliding || algorithm == "fixed")).then_some(limit)
+        (limit.num > 0
+            && (1..=longest).contains(&limit.interval)
+            && (limit.is_sliding || algorithm == "fixed"))
+            .then_some(limit)
     }
 
     /// For how long a window's count matters after the window has ended.
@@ -45,8 +53,14 @@ impl Limit {
 
     /// Judges one more request. The script of `redis_store` has the same condition.
     pub fn judge(self, counts: Counts, now: u64) -> Verdict {
-        let scale = |value: u32, by: u64, over: u64| u64::try_from(u128::from(value) * u128::from(by) / u128::from(over.max(1))).unwrap_or(u64::MAX);
-        let (left, previous) = (self.interval - now % self.interval, if self.is_sliding { counts.previous } else { 0 });
+        let scale = |value: u32, by: u64, over: u64| {
+            u64::try_from(u128::from(value) * u128::from(by) / u128::from(over.max(1)))
+                .unwrap_or(u64::MAX)
+        };
+        let (left, previous) = (
+            self.interval - now % self.interval,
+            if self.is_sliding { counts.previous } else { 0 },
+        );
         let used = scale(previous, left, self.interval) + u64::from(counts.current);
         let free = u32::try_from(used).map_or(0, |used| self.num.saturating_sub(used));
         let reset = match self.num.saturating_sub(counts.current) {
@@ -54,6 +68,10 @@ impl Limit {
             0 => left + 1,
             room => left.saturating_sub(scale(room, self.interval, previous.into())) + 1,
         };
-        Verdict { is_allowed: free > 0, remaining: free.saturating_sub(1), reset }
+        Verdict {
+            is_allowed: free > 0,
+            remaining: free.saturating_sub(1),
+            reset,
+        }
     }
 }

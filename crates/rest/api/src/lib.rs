@@ -1,9 +1,11 @@
-//! The REST API of the control plane on ports 5681 and 5682, compatible with Kuma 2.14.3 on Universal.
+//! The REST API of the control plane on ports 5681 and 5682, compatible with Kuma 2.14.3 on
+//! Universal.
 //!
-//! [`handle`] serves every request, from the table in [`endpoints`]. `ikada-admission` validates writes.
+//! [`handle`] serves every request, from the table in [`endpoints`]. `ikada-admission` validates
+//! writes.
 //!
-//! Imports point downwards: `router`, then `endpoints` with `openapi`, then `handlers`, then `base`. Log lines name their targets, so that
-//! log filters do not depend on these folders.
+//! Imports point downwards: `router`, then `endpoints` with `openapi`, then `handlers`, then
+//! `base`. Log lines name their targets, so that log filters do not depend on these folders.
 
 mod base;
 pub mod endpoints;
@@ -14,8 +16,9 @@ mod router;
 pub use base::{
     auth,
     backends::{
-        ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage, EnvoyQuestion, Envoys, GlobalProber, InspectError,
-        ProbeError, PropagationError, RolloutSource,
+        ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage,
+        EnvoyQuestion, Envoys, GlobalProber, InspectError, ProbeError, PropagationError,
+        RolloutSource,
     },
     call::Call,
     caller::Caller,

@@ -39,20 +39,26 @@ use receive::read_body;
 use route::Route;
 use std::{sync::Arc, time::Instant};
 
-/// Answers a request to any endpoint. The server has to insert [`ConnectInfo`](axum::extract::ConnectInfo) of the peer or [`OverSocket`] (without either nobody is
-/// local), and [`OverTls`](crate::OverTls) for TLS.
+/// Answers a request to any endpoint. The server has to insert
+/// [`ConnectInfo`](axum::extract::ConnectInfo) of the peer or [`OverSocket`] (without either nobody
+/// is local), and [`OverTls`](crate::OverTls) for TLS.
 pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
     let is_head = request.method() == Method::HEAD;
     let options = state.options.clone();
     let origin = cors::origin_of(&options.allowed_origins, request.headers());
-    let preflight = origin.as_ref().and_then(|_| cors::preflight(request.method(), request.headers()));
+    let preflight = origin
+        .as_ref()
+        .and_then(|_| cors::preflight(request.method(), request.headers()));
     let mut response = match preflight {
         Some(response) => response,
         None => guarded(state, request).await,
     };
     cors::label(&options.allowed_origins, origin, &mut response);
     if is_head && let Some(length) = std::mem::take(response.body_mut()).size_hint().exact() {
-        response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
+        response
+            .headers_mut()
+            .entry(header::CONTENT_LENGTH)
+            .or_insert(length.into());
     }
     response
 }
@@ -63,10 +69,17 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     // A read, which may wait for long, ends with its client.
     let only_reads = method.is_safe()
         || method == Method::POST
-            && route::find(&state.options, &method, &path).is_some_and(|route| route.endpoint.only_reads && route.endpoint.method == method);
-    let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), !only_reads).await;
+            && route::find(&state.options, &method, &path)
+                .is_some_and(|route| route.endpoint.only_reads && route.endpoint.method == method);
+    let mut response = Guarded::new(
+        Box::pin(answer(state.in_current_mode(), request)),
+        !only_reads,
+    )
+    .await;
     if !response.headers().contains_key(REVISION) {
-        response.headers_mut().insert(REVISION, HeaderValue::from(replicator.world().revision()));
+        response
+            .headers_mut()
+            .insert(REVISION, HeaderValue::from(replicator.world().revision()));
     }
     tracing::debug!(%method, path, status = response.status().as_u16(), "request");
     response
@@ -74,29 +87,46 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
 
 async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let Some(Route { endpoint, target, methods }) = route::find(&state.options, &parts.method, parts.uri.path()) else {
+    let Some(Route {
+        endpoint,
+        target,
+        methods,
+    }) = route::find(&state.options, &parts.method, parts.uri.path())
+    else {
         return body::plain(StatusCode::NOT_FOUND, "404: Page Not Found");
     };
-    if let Some(observer) = parts.extensions.get::<Arc<dyn RequestObserver>>().filter(|_| endpoint.method == parts.method) {
+    if let Some(observer) = parts
+        .extensions
+        .get::<Arc<dyn RequestObserver>>()
+        .filter(|_| endpoint.method == parts.method)
+    {
         observer.routed(endpoint);
     }
     let (user, credential) = match identify(&state, &parts, endpoint.permission).await {
         Ok(who) => who,
         Err(e) => {
-            Caller::new(state.clone(), User::anonymous(), &parts)
-                .record(Record { reason: &e.detail, ..Record::new(Activity::Login, Outcome::Denied) });
+            Caller::new(state.clone(), User::anonymous(), &parts).record(Record {
+                reason: &e.detail,
+                ..Record::new(Activity::Login, Outcome::Denied)
+            });
             return e.into_response();
         }
     };
     let caller = Caller::new(state.clone(), user, &parts);
     let deny = |error: ApiError| match endpoint.attempt {
         Some(access) => {
-            caller.record(Record { reason: &error.detail, ..Record::new(Activity::Access(access), Outcome::Denied) });
+            caller.record(Record {
+                reason: &error.detail,
+                ..Record::new(Activity::Access(access), Outcome::Denied)
+            });
             error.into_response()
         }
-        None => caller.denied(&endpoint.permission.first_action(&target), error).into_response(),
+        None => caller
+            .denied(&endpoint.permission.first_action(&target), error)
+            .into_response(),
     };
-    let is_confidential = matches!(endpoint.permission, Permission::Do(Action::Cluster)) || (endpoint.is_confidential)(&target);
+    let is_confidential = matches!(endpoint.permission, Permission::Do(Action::Cluster))
+        || (endpoint.is_confidential)(&target);
     // An endpoint that ignores who calls it lends a foreign page no rights.
     if credential.is_none()
         && !matches!(endpoint.permission, Permission::Unauthenticated)
@@ -105,7 +135,10 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         return deny(e);
     }
     if !endpoint.permission.is_open()
-        && let Err(denied) = state.options.anonymous_access.check(&caller.user, !parts.method.is_safe())
+        && let Err(denied) = state
+            .options
+            .anonymous_access
+            .check(&caller.user, !parts.method.is_safe())
     {
         return deny(ApiError::denied(denied.to_string()));
     }
@@ -117,16 +150,39 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         return r;
     }
     if endpoint.request.is_some() && !is_json(&parts) {
-        return body::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, "415: Unsupported Media Type");
+        return body::plain(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "415: Unsupported Media Type",
+        );
     }
     // These answers contain only the secrets that the caller may read.
-    let reads_secrets = matches!(endpoint.permission, Permission::Get | Permission::List) && target.kind.descriptor().admin_only;
-    let (is_audited, mesh) = (state.audit.is_some(), if target.kind == Kind::Mesh { target.name() } else { target.mesh() }.to_owned());
+    let reads_secrets = matches!(endpoint.permission, Permission::Get | Permission::List)
+        && target.kind.descriptor().admin_only;
+    let (is_audited, mesh) = (
+        state.audit.is_some(),
+        if target.kind == Kind::Mesh {
+            target.name()
+        } else {
+            target.mesh()
+        }
+        .to_owned(),
+    );
     let query = Query::parse(parts.uri.query().unwrap_or(""));
     let compresses = !is_confidential && compress::is_wanted(endpoint, &parts);
-    let call = Call { state: state.clone(), caller: caller.clone(), target, query, parts, reading: Reading::default(), endpoint, awaited: None };
+    let call = Call {
+        state: state.clone(),
+        caller: caller.clone(),
+        target,
+        query,
+        parts,
+        reading: Reading::default(),
+        endpoint,
+        awaited: None,
+    };
     // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
-    let mut response = serve(call, body).await.unwrap_or_else(IntoResponse::into_response);
+    let mut response = serve(call, body)
+        .await
+        .unwrap_or_else(IntoResponse::into_response);
     if let Some(credential) = credential.filter(|_| endpoint.method.is_safe()) {
         response = credential.guard(state, response);
     }
@@ -136,7 +192,10 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     // A right can be lost while a read waits or streams, so it is asked for when the data leaves.
     let reader = caller.clone();
     let sees_keys = move || reads_secrets || caller.reads_all(Kind::Secret, None);
-    if !(response.body().size_hint().exact().is_some() && (reads_secrets || !is_audited) && sees_keys()) {
+    if !(response.body().size_hint().exact().is_some()
+        && (reads_secrets || !is_audited)
+        && sees_keys())
+    {
         // A read of a secret has its own record.
         let on_shown = move || {
             if !reads_secrets {
@@ -145,7 +204,11 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         };
         response = Box::pin(redact::response(response, sees_keys, on_shown)).await;
     }
-    if compresses { Box::pin(compress::response(response)).await } else { response }
+    if compresses {
+        Box::pin(compress::response(response)).await
+    } else {
+        response
+    }
 }
 
 /// Cuts off a streamed body, such as a backup, when its caller loses the permission.
@@ -153,8 +216,13 @@ fn while_allowed(caller: Caller, action: Action<'static>, response: Response) ->
     if response.body().size_hint().exact().is_some() {
         return response;
     }
-    let checked =
-        move |piece: Result<Bytes, axum::Error>| if caller.may(action) { piece } else { Err(axum::Error::new("the permission was removed")) };
+    let checked = move |piece: Result<Bytes, axum::Error>| {
+        if caller.may(action) {
+            piece
+        } else {
+            Err(axum::Error::new("the permission was removed"))
+        }
+    };
     response.map(|body| Body::from_stream(body.into_data_stream().map(checked)))
 }
 
@@ -164,7 +232,9 @@ async fn serve(mut call: Call, body: Body) -> Result<Response, ApiError> {
     if endpoint.method == Method::GET {
         call.reading = Reading::parse(&call.parts.headers, &call.query)?;
         if call.reading.index.is_some() && matches!(endpoint.watches, Watches::Nothing) {
-            return Err(ApiError::bad_request("bad request: this path does not wait for changes: leave \"index\" out"));
+            return Err(ApiError::bad_request(
+                "bad request: this path does not wait for changes: leave \"index\" out",
+            ));
         }
     }
     endpoint.permission.require(&call)?;
@@ -179,40 +249,67 @@ async fn serve(mut call: Call, body: Body) -> Result<Response, ApiError> {
         }
     };
     if response.status().is_success() && caller.is_undecided() {
-        return Err(ApiError::internal(endpoint.error_title, format_args!("the handler of {} did not ask for a permission", endpoint.path)));
+        return Err(ApiError::internal(
+            endpoint.error_title,
+            format_args!(
+                "the handler of {} did not ask for a permission",
+                endpoint.path
+            ),
+        ));
     }
     Ok(response)
 }
 
 fn is_json(parts: &Parts) -> bool {
-    let value = parts.headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("");
+    let value = parts
+        .headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or("");
     value.split(',').any(|t| {
         let t = t.split(';').next().unwrap_or("").trim();
         t.eq_ignore_ascii_case("application/json") || t == "*/*"
     })
 }
 
-/// Who asks, and the token that proved it. What is sent decides, also when it is wrong: a proxy or a script that passes a bad token on must not
-/// get more than with a good one. Errors when a token is given and is not valid, unless the endpoint ignores tokens.
-async fn identify(state: &ApiState, parts: &Parts, permission: Permission) -> Result<(User, Option<Credential>), ApiError> {
-    let reads_tokens = state.options.user_tokens && !matches!(permission, Permission::Unauthenticated);
+/// Who asks, and the token that proved it. What is sent decides, also when it is wrong: a proxy or
+/// a script that passes a bad token on must not get more than with a good one. Errors when a token
+/// is given and is not valid, unless the endpoint ignores tokens.
+async fn identify(
+    state: &ApiState,
+    parts: &Parts,
+    permission: Permission,
+) -> Result<(User, Option<Credential>), ApiError> {
+    let reads_tokens =
+        state.options.user_tokens && !matches!(permission, Permission::Unauthenticated);
     let token = match origin::bearer(&parts.headers) {
         // A reverse proxy may add basic authentication to a browser's session.
         None if reads_tokens => cookies::session(&state.options, parts)?,
         bearer => bearer.filter(|_| reads_tokens),
     };
     if let Some(token) = token {
-        return Credential::verify(state, token).await.map(|(user, credential)| (user, Some(credential)));
+        return Credential::verify(state, token)
+            .await
+            .map(|(user, credential)| (user, Some(credential)));
     }
     if parts.headers.contains_key(header::AUTHORIZATION) {
         return Ok((User::anonymous(), None));
     }
-    // Root and our own user can read the data directory as well: the socket gives them nothing that they do not have.
+    // Root and our own user can read the data directory as well: the socket gives them nothing that
+    // they do not have.
     let lends = state.options.localhost_is_admin || parts.extensions.get::<OverSocket>().is_some();
-    Ok((if lends && origin::is_local(parts) { User::admin() } else { User::anonymous() }, None))
+    Ok((
+        if lends && origin::is_local(parts) {
+            User::admin()
+        } else {
+            User::anonymous()
+        },
+        None,
+    ))
 }
 
-/// Serves a request that reads the world: at its level, and after what it waits for. An error also says at which revision it is true.
+/// Serves a request that reads the world: at its level, and after what it waits for. An error also
+/// says at which revision it is true.
 async fn read(mut call: Call, interest: Interest) -> Result<Response, ApiError> {
     let (endpoint, state, reading) = (call.endpoint, call.state.clone(), call.reading.clone());
     if reading.index.is_some() {
@@ -227,10 +324,23 @@ async fn read(mut call: Call, interest: Interest) -> Result<Response, ApiError> 
             }
             let revision = interest.revision(&world);
             call.awaited = Some(world);
-            let (observer, kind, began) = (call.parts.extensions.get::<Arc<dyn RequestObserver>>().cloned(), call.target.kind, Instant::now());
+            let (observer, kind, began) = (
+                call.parts
+                    .extensions
+                    .get::<Arc<dyn RequestObserver>>()
+                    .cloned(),
+                call.target.kind,
+                Instant::now(),
+            );
             let answered = (endpoint.handler)(call, Bytes::new()).await;
-            if let Some(observer) = observer.filter(|_| matches!(endpoint.permission, Permission::Get | Permission::List)) {
-                observer.read(kind, matches!(endpoint.permission, Permission::List), began.elapsed());
+            if let Some(observer) = observer
+                .filter(|_| matches!(endpoint.permission, Permission::Get | Permission::List))
+            {
+                observer.read(
+                    kind,
+                    matches!(endpoint.permission, Permission::List),
+                    began.elapsed(),
+                );
             }
             (revision, answered)
         }

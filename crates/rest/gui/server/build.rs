@@ -1,4 +1,5 @@
-//! Lists the files that Vite wrote to `dist/site`. It never runs Node, so a build without that folder succeeds and has no GUI.
+//! Lists the files that Vite wrote to `dist/site`. It never runs Node, so a build without that
+//! folder succeeds and has no GUI.
 
 use std::{env, fs, io, path::Path};
 
@@ -16,7 +17,8 @@ fn list(folder: &Path, prefix: &str, names: &mut Vec<String>) -> io::Result<()> 
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Cargo would run this script in every build if it watched a missing path, so `dist` is in the repository.
+    // Cargo would run this script in every build if it watched a missing path, so `dist` is in the
+    // repository.
     println!("cargo::rerun-if-changed=dist");
     let (site, mut names) = (Path::new("dist/site"), Vec::new());
     if site.join("index.html").is_file() {
@@ -24,10 +26,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     names.sort();
     let mut rows = String::new();
-    for stored in names.iter().filter(|name| !names.contains(&format!("{name}.gz"))) {
-        let (name, is_gzipped) = stored.strip_suffix(".gz").map_or((stored.as_str(), false), |name| (name, true));
-        let content = format!("include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/dist/site/\", {stored:?}))");
-        rows += &format!("File {{ name: {name:?}, is_gzipped: {is_gzipped}, content: {content} }},\n");
+    for stored in names
+        .iter()
+        .filter(|name| !names.contains(&format!("{name}.gz")))
+    {
+        let (name, is_gzipped) = stored
+            .strip_suffix(".gz")
+            .map_or((stored.as_str(), false), |name| (name, true));
+        let content = format!(
+            "include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/dist/site/\", {stored:?}))"
+        );
+        rows +=
+            &format!("File {{ name: {name:?}, is_gzipped: {is_gzipped}, content: {content} }},\n");
     }
-    Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("files.rs"), format!("&[\n{rows}]\n"))?)
+    Ok(fs::write(
+        Path::new(&env::var("OUT_DIR")?).join("files.rs"),
+        format!("&[\n{rows}]\n"),
+    )?)
 }

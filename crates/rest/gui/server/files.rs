@@ -17,10 +17,19 @@ pub struct File {
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let mut codings = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    let mut codings = headers
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(','));
     codings.any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
-        name.trim().eq_ignore_ascii_case("gzip") && weight.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok()) != Some(0.0)
+        name.trim().eq_ignore_ascii_case("gzip")
+            && weight
+                .trim()
+                .strip_prefix("q=")
+                .and_then(|weight| weight.parse::<f32>().ok())
+                != Some(0.0)
     })
 }
 
@@ -38,13 +47,28 @@ impl File {
             set(&mut response, header::CONTENT_ENCODING, "gzip");
         } else if self.is_gzipped {
             let mut plain = Vec::new();
-            if GzDecoder::new(self.content).read_to_end(&mut plain).is_err() {
-                return respond(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "This file of the GUI is damaged. Build ikada-cp again.");
+            if GzDecoder::new(self.content)
+                .read_to_end(&mut plain)
+                .is_err()
+            {
+                return respond(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "text/plain",
+                    "This file of the GUI is damaged. Build ikada-cp again.",
+                );
             }
             *response.body_mut() = plain.into();
         }
         set(&mut response, header::VARY, "Accept-Encoding");
-        set(&mut response, header::CACHE_CONTROL, if self.name.starts_with(HASHED) { "max-age=31536000, immutable" } else { "max-age=3600" });
+        set(
+            &mut response,
+            header::CACHE_CONTROL,
+            if self.name.starts_with(HASHED) {
+                "max-age=31536000, immutable"
+            } else {
+                "max-age=3600"
+            },
+        );
         response
     }
 }

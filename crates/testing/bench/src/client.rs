@@ -1,6 +1,8 @@
-//! The client of the benchmark: a process of its own that speaks etcd's KV interface, to etcd and to our nodes alike.
+//! The client of the benchmark: a process of its own that speaks etcd's KV interface, to etcd and
+//! to our nodes alike.
 //!
-//! Each of `clients` has a connection of its own and one request in flight (a closed loop). Prints one JSON line of [`Figures`].
+//! Each of `clients` has a connection of its own and one request in flight (a closed loop). Prints
+//! one JSON line of [`Figures`].
 
 use crate::{
     kv::{PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse},
@@ -98,10 +100,19 @@ async fn one(kv: &mut Unary, operation: Operation, key: u64, value: &[u8]) -> Re
     let key = format!("k-{key}").into_bytes();
     match operation {
         Operation::Put => {
-            kv.call::<PutResponse>(&PutRequest { key, value: value.to_vec() }).await?;
+            kv.call::<PutResponse>(&PutRequest {
+                key,
+                value: value.to_vec(),
+            })
+            .await?;
         }
         Operation::Get => {
-            let answer: RangeResponse = kv.call(&RangeRequest { key, serializable: false }).await?;
+            let answer: RangeResponse = kv
+                .call(&RangeRequest {
+                    key,
+                    serializable: false,
+                })
+                .await?;
             if answer.kvs.is_empty() {
                 bail!("a key that was written is not there");
             }
@@ -126,7 +137,11 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
         tasks.push(tokio::spawn(async move {
             barrier.wait().await;
             let begin = Instant::now();
-            let warm = if share.is_some() { Duration::ZERO } else { Duration::from_millis(500) };
+            let warm = if share.is_some() {
+                Duration::ZERO
+            } else {
+                Duration::from_millis(500)
+            };
             let until = warm + Duration::from_secs_f64(args.seconds);
             let mut times = Vec::new();
             let mut i = 0;
@@ -135,7 +150,13 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
                 if share.map_or(start >= until, |s| i >= s) {
                     return Ok::<_, anyhow::Error>((times, begin.elapsed() - warm));
                 }
-                one(&mut kv, args.operation, (n + i * args.clients as u64) % args.keys, &value).await?;
+                one(
+                    &mut kv,
+                    args.operation,
+                    (n + i * args.clients as u64) % args.keys,
+                    &value,
+                )
+                .await?;
                 let end = begin.elapsed();
                 i += 1;
                 if start >= warm {

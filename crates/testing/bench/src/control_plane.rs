@@ -31,20 +31,39 @@ impl Program {
 
     /// The program in a file.
     pub fn at(path: &Path) -> Result<Program> {
-        let path = fs::canonicalize(path).with_context(|| format!("cannot find the program {}", path.display()))?;
+        let path = fs::canonicalize(path)
+            .with_context(|| format!("cannot find the program {}", path.display()))?;
         ensure!(path.is_file(), "{} is not a program", path.display());
-        Ok(Program { path, wrapper: Vec::new() })
+        Ok(Program {
+            path,
+            wrapper: Vec::new(),
+        })
     }
 
     /// The first line that `PROGRAM version` prints.
     pub fn version(&self) -> Result<String> {
-        let out = Command::new(&self.path).arg("version").output().with_context(|| format!("cannot run {}", self.path.display()))?;
-        ensure!(out.status.success(), "`{} version` failed: {}", self.path.display(), String::from_utf8_lossy(&out.stderr).trim());
-        Ok(String::from_utf8_lossy(&out.stdout).lines().next().unwrap_or_default().trim().to_owned())
+        let out = Command::new(&self.path)
+            .arg("version")
+            .output()
+            .with_context(|| format!("cannot run {}", self.path.display()))?;
+        ensure!(
+            out.status.success(),
+            "`{} version` failed: {}",
+            self.path.display(),
+            String::from_utf8_lossy(&out.stderr).trim()
+        );
+        Ok(String::from_utf8_lossy(&out.stdout)
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_owned())
     }
 
     fn command(&self) -> Command {
-        let Some((first, rest)) = self.wrapper.split_first() else { return Command::new(&self.path) };
+        let Some((first, rest)) = self.wrapper.split_first() else {
+            return Command::new(&self.path);
+        };
         let mut command = Command::new(first);
         command.args(rest).arg(&self.path);
         command
@@ -72,13 +91,17 @@ struct Launch {
 }
 
 impl Launch {
-    /// Without `join` it passes only what both Ikada and Kuma accept. Ikada then keeps its data in the working directory, and Kuma in memory.
+    /// Without `join` it passes only what both Ikada and Kuma accept. Ikada then keeps its data in
+    /// the working directory, and Kuma in memory.
     fn spawn(&self) -> Result<Process> {
         let [api, api_tls, dp, diagnostics, peer, mads, inter_cp] = self.ports;
         let mut command = self.program.command();
         command.arg("run").current_dir(&self.dir);
         if let Some(join) = &self.join {
-            command.args(["--join", &join.peer]).arg("--join-token-file").arg(std::path::absolute(&join.token_file)?);
+            command
+                .args(["--join", &join.peer])
+                .arg("--join-token-file")
+                .arg(std::path::absolute(&join.token_file)?);
             command.env("IKADA_RAFT_LEARNER", join.learner.to_string());
         }
         command.env("HOME", &self.dir).envs([
@@ -113,13 +136,42 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Starts a control plane in the directory `dir/name`.
-    pub fn start(program: &Program, dir: &Path, name: &str, join: Option<Join>) -> Result<ControlPlane> {
-        let ports = [free_port()?, free_port()?, free_port()?, free_port()?, free_port()?, free_port()?, free_port()?];
-        let (own, log) = (std::path::absolute(dir.join(name))?, dir.join(format!("{name}.log")));
+    pub fn start(
+        program: &Program,
+        dir: &Path,
+        name: &str,
+        join: Option<Join>,
+    ) -> Result<ControlPlane> {
+        let ports = [
+            free_port()?,
+            free_port()?,
+            free_port()?,
+            free_port()?,
+            free_port()?,
+            free_port()?,
+            free_port()?,
+        ];
+        let (own, log) = (
+            std::path::absolute(dir.join(name))?,
+            dir.join(format!("{name}.log")),
+        );
         fs::create_dir_all(&own).with_context(|| format!("cannot create {}", own.display()))?;
-        let launch = Launch { program: program.clone(), dir: own, log, ports, join };
+        let launch = Launch {
+            program: program.clone(),
+            dir: own,
+            log,
+            ports,
+            join,
+        };
         let at = |i: usize| format!("127.0.0.1:{}", ports[i]);
-        Ok(ControlPlane { process: launch.spawn()?, api: at(0), dp: at(2), diagnostics: at(3), peer: at(4), launch })
+        Ok(ControlPlane {
+            process: launch.spawn()?,
+            api: at(0),
+            dp: at(2),
+            diagnostics: at(3),
+            peer: at(4),
+            launch,
+        })
     }
 
     /// Its working directory.
@@ -135,9 +187,15 @@ impl ControlPlane {
 
     /// The number of proxies that are connected to it.
     pub async fn proxies(&self) -> Result<usize> {
-        let (_, page) = Connection::open(&self.diagnostics).await?.ask(Method::GET, "/metrics", &[], Bytes::new()).await?;
+        let (_, page) = Connection::open(&self.diagnostics)
+            .await?
+            .ask(Method::GET, "/metrics", &[], Bytes::new())
+            .await?;
         let page = String::from_utf8_lossy(&page);
-        let value = page.lines().find(|line| line.starts_with("xds_streams_active")).and_then(|line| line.rsplit(' ').next()?.parse().ok());
+        let value = page
+            .lines()
+            .find(|line| line.starts_with("xds_streams_active"))
+            .and_then(|line| line.rsplit(' ').next()?.parse().ok());
         value.context("the metrics lack xds_streams_active")
     }
 
@@ -146,12 +204,18 @@ impl ControlPlane {
         let end = Instant::now() + START;
         loop {
             if let Ok(mut c) = Connection::open(&self.api).await
-                && let Ok((200, _)) = c.ask(Method::GET, "/meshes/default", &[], Bytes::new()).await
+                && let Ok((200, _)) = c
+                    .ask(Method::GET, "/meshes/default", &[], Bytes::new())
+                    .await
             {
                 return Ok(());
             }
             if Instant::now() > end {
-                bail!("{} does not serve: see {}", self.api, self.launch.log.display());
+                bail!(
+                    "{} does not serve: see {}",
+                    self.api,
+                    self.launch.log.display()
+                );
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -160,7 +224,14 @@ impl ControlPlane {
     /// Resident memory in bytes.
     pub fn resident(&self) -> Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id()))?;
-        let kib = status.lines().find_map(|l| l.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
+        let kib = status.lines().find_map(|l| {
+            l.strip_prefix("VmRSS:")?
+                .trim()
+                .strip_suffix(" kB")?
+                .trim()
+                .parse::<u64>()
+                .ok()
+        });
         Ok(kib.context("VmRSS")? * 1024)
     }
 }

@@ -21,7 +21,9 @@ pub struct Etcd {
 
 /// The binary, if it is there.
 pub fn binary() -> Option<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH")?).map(|d| d.join("etcd")).find(|p| p.is_file())
+    std::env::split_paths(&std::env::var_os("PATH")?)
+        .map(|d| d.join("etcd"))
+        .find(|p| p.is_file())
 }
 
 impl Etcd {
@@ -31,18 +33,51 @@ impl Etcd {
         for i in 0..3 {
             names.push((format!("e{i}"), free_port()?, free_port()?));
         }
-        let cluster: Vec<String> = names.iter().map(|(name, _, peer)| format!("{name}=http://127.0.0.1:{peer}")).collect();
+        let cluster: Vec<String> = names
+            .iter()
+            .map(|(name, _, peer)| format!("{name}=http://127.0.0.1:{peer}"))
+            .collect();
         let mut members = Vec::new();
         for (name, port, peer) in &names {
-            let (client_url, peer_url) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer}"));
+            let (client_url, peer_url) = (
+                format!("http://127.0.0.1:{port}"),
+                format!("http://127.0.0.1:{peer}"),
+            );
             let mut command = Command::new(binary);
-            command.args(["--name", name, "--data-dir"]).arg(dir.join(name));
-            command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
-            command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
-            command.args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"]);
-            members.push(Process::start(name, &mut command, &dir.join(format!("{name}.log")))?);
+            command
+                .args(["--name", name, "--data-dir"])
+                .arg(dir.join(name));
+            command.args([
+                "--listen-client-urls",
+                &client_url,
+                "--advertise-client-urls",
+                &client_url,
+            ]);
+            command.args([
+                "--listen-peer-urls",
+                &peer_url,
+                "--initial-advertise-peer-urls",
+                &peer_url,
+            ]);
+            command.args([
+                "--initial-cluster",
+                &cluster.join(","),
+                "--initial-cluster-state",
+                "new",
+            ]);
+            members.push(Process::start(
+                name,
+                &mut command,
+                &dir.join(format!("{name}.log")),
+            )?);
         }
-        let etcd = Etcd { _members: members, addresses: names.iter().map(|(_, port, _)| format!("127.0.0.1:{port}")).collect() };
+        let etcd = Etcd {
+            _members: members,
+            addresses: names
+                .iter()
+                .map(|(_, port, _)| format!("127.0.0.1:{port}"))
+                .collect(),
+        };
         etcd.leader().await.context("etcd does not start")?;
         Ok(etcd)
     }

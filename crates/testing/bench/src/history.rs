@@ -25,13 +25,27 @@ const PUTS_PER_TURN: usize = 100;
 const MIB: f64 = (1 << 20) as f64;
 
 async fn open(dir: &Path, history: Retention) -> Result<Arc<RaftStore>> {
-    let store = RaftStore::open(Options { history, ..Options::new(dir) }).await?;
-    let mesh = Put::new(Key::new(Kind::Mesh, "", "default"), Labels::new(), Json::default());
-    store.propose(Command { id: store.new_id(), ops: vec![Op::Put(mesh)] }).await?;
+    let store = RaftStore::open(Options {
+        history,
+        ..Options::new(dir)
+    })
+    .await?;
+    let mesh = Put::new(
+        Key::new(Kind::Mesh, "", "default"),
+        Labels::new(),
+        Json::default(),
+    );
+    store
+        .propose(Command {
+            id: store.new_id(),
+            ops: vec![Op::Put(mesh)],
+        })
+        .await?;
     Ok(store)
 }
 
-/// Changes a policy so many times, each in a command of its own. Returns the largest size that the history had.
+/// Changes a policy so many times, each in a command of its own. Returns the largest size that the
+/// history had.
 async fn churn(store: &Arc<RaftStore>, writes: usize) -> Result<u64> {
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
@@ -40,22 +54,48 @@ async fn churn(store: &Arc<RaftStore>, writes: usize) -> Result<u64> {
             let mut largest = 0;
             for n in (writer..writes).step_by(WRITERS) {
                 let key = Key::new(Kind::MeshTimeout, "default", &format!("t{}", n % POLICIES));
-                let ops = vec![Op::Put(Put::new(key, Labels::new(), Json::from_value(&policy(n % POLICIES, n + 1))))];
-                store.propose_as(Command { id: store.new_id(), ops }, Author::user("bench", ["bench"])).await?;
+                let ops = vec![Op::Put(Put::new(
+                    key,
+                    Labels::new(),
+                    Json::from_value(&policy(n % POLICIES, n + 1)),
+                ))];
+                store
+                    .propose_as(
+                        Command {
+                            id: store.new_id(),
+                            ops,
+                        },
+                        Author::user("bench", ["bench"]),
+                    )
+                    .await?;
                 largest = largest.max(store.world().versions().bytes());
             }
             anyhow::Ok(largest)
         });
     }
-    writers.join_all().await.into_iter().try_fold(0, |largest: u64, found| Ok(largest.max(found?)))
+    writers
+        .join_all()
+        .await
+        .into_iter()
+        .try_fold(0, |largest: u64, found| Ok(largest.max(found?)))
 }
 
 /// The microseconds of one PUT that changes a policy, through the API and the durable store.
 async fn put(api: &Arc<ApiState>, n: usize) -> Result<f64> {
     let name = format!("t{}", n % POLICIES);
-    let body = json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": policy(n % POLICIES, n + 1)});
-    let request = Request::builder().method(Method::PUT).uri(format!("/meshes/default/meshtimeouts/{name}")).header("host", "localhost:5681");
-    let request = request.header("content-type", "application/json").body(Body::from(body.to_string()))?;
+    let body = json!({
+        "type": "MeshTimeout",
+        "mesh": "default",
+        "name": name,
+        "spec": policy(n % POLICIES, n + 1),
+    });
+    let request = Request::builder()
+        .method(Method::PUT)
+        .uri(format!("/meshes/default/meshtimeouts/{name}"))
+        .header("host", "localhost:5681");
+    let request = request
+        .header("content-type", "application/json")
+        .body(Body::from(body.to_string()))?;
     let start = Instant::now();
     let status = handle(api.clone(), request).await.status();
     ensure!(status.is_success(), "a PUT was answered with {status}");
@@ -64,13 +104,28 @@ async fn put(api: &Arc<ApiState>, n: usize) -> Result<f64> {
 
 /// A PUT with a full history, so that each also drops a version, beside a PUT without history.
 pub async fn cost(dir: &Path) -> Result<Vec<Row>> {
-    let off = Retention { max_bytes: 0, ..Retention::default() };
-    let stores = [open(&dir.join("on"), Retention::default()).await?, open(&dir.join("off"), off).await?];
+    let off = Retention {
+        max_bytes: 0,
+        ..Retention::default()
+    };
+    let stores = [
+        open(&dir.join("on"), Retention::default()).await?,
+        open(&dir.join("off"), off).await?,
+    ];
     for store in &stores {
         churn(store, 40_000).await?;
     }
-    ensure!(stores[0].world().versions().oldest_complete(None) > Some(1), "the history is not full");
-    let apis = stores.clone().map(|store| Arc::new(ApiState::new(store, Arc::new(NoProxies), ApiOptions::default())));
+    ensure!(
+        stores[0].world().versions().oldest_complete(None) > Some(1),
+        "the history is not full"
+    );
+    let apis = stores.clone().map(|store| {
+        Arc::new(ApiState::new(
+            store,
+            Arc::new(NoProxies),
+            ApiOptions::default(),
+        ))
+    });
     // Requests come from a task, as those of a connection do.
     let measure = async move {
         let mut times = [Vec::new(), Vec::new()];
@@ -98,7 +153,13 @@ pub async fn cost(dir: &Path) -> Result<Vec<Row>> {
 }
 
 fn size_of_files(dir: &Path) -> Result<u64> {
-    let size = |entry: std::fs::DirEntry| if entry.file_type()?.is_dir() { size_of_files(&entry.path()) } else { Ok(entry.metadata()?.len()) };
+    let size = |entry: std::fs::DirEntry| {
+        if entry.file_type()?.is_dir() {
+            size_of_files(&entry.path())
+        } else {
+            Ok(entry.metadata()?.len())
+        }
+    };
     std::fs::read_dir(dir)?.map(|entry| size(entry?)).sum()
 }
 
@@ -112,13 +173,23 @@ pub async fn bound(dir: &Path, writes: usize) -> Result<Vec<Row>> {
     let kept = store.world().versions().clone();
     store.shutdown().await?;
     let store = RaftStore::open(Options::new(&data)).await?;
-    ensure!(*store.world().versions() == kept, "the history is different after a restart");
+    ensure!(
+        *store.world().versions() == kept,
+        "the history is different after a restart"
+    );
     store.shutdown().await?;
-    let (cache, snapshots) = (size_of_files(&data.join("state"))? as f64 / MIB, size_of_files(&data.join("snapshots"))? as f64 / MIB);
+    let (cache, snapshots) = (
+        size_of_files(&data.join("state"))? as f64 / MIB,
+        size_of_files(&data.join("snapshots"))? as f64 / MIB,
+    );
     Ok(vec![Row {
-        what: format!("the history during {writes} writes ({:.0}/s)", writes as f64 / seconds),
+        what: format!(
+            "the history during {writes} writes ({:.0}/s)",
+            writes as f64 / seconds
+        ),
         ours: format!(
-            "at most {:.2} MiB, {} versions; state cache {cache:.0} MiB, snapshots {snapshots:.0} MiB",
+            "at most {:.2} MiB, {} versions; state cache {cache:.0} MiB, snapshots {snapshots:.0} \
+             MiB",
             largest as f64 / MIB,
             kept.edits().len()
         ),

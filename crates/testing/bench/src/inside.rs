@@ -1,4 +1,5 @@
-//! What the REST API costs inside of a process that has many resources: no network, and without the time that the store takes.
+//! What the REST API costs inside of a process that has many resources: no network, and without the
+//! time that the store takes.
 
 use crate::store::at_most;
 use anyhow::{Result, bail};
@@ -34,7 +35,10 @@ struct Timed {
 
 impl Timed {
     fn add(&self, since: Instant) {
-        self.nanos.fetch_add(u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.nanos.fetch_add(
+            u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
 }
 
@@ -79,22 +83,47 @@ impl ConfigInspector for NoProxies {
 }
 
 pub fn policy(i: usize, seconds: usize) -> Value {
-    let to = json!([{"targetRef": {"kind": "MeshService", "name": format!("s{i}")}, "default": {"http": {"requestTimeout": format!("{seconds}s")}}}]);
+    let to = json!([{
+        "targetRef": {"kind": "MeshService", "name": format!("s{i}")},
+        "default": {"http": {"requestTimeout": format!("{seconds}s")}},
+    }]);
     json!({"targetRef": {"kind": "Mesh"}, "to": to})
 }
 
 async fn fill(store: &RaftStore) -> Result<()> {
-    let put = |kind, name: &str, spec: &Value| Op::Put(Put::new(Key::new(kind, "default", name), Labels::new(), Json::from_value(spec)));
-    store.propose(Command { id: store.new_id(), ops: vec![put(Kind::Mesh, "default", &json!({}))] }).await?;
+    let put = |kind, name: &str, spec: &Value| {
+        Op::Put(Put::new(
+            Key::new(kind, "default", name),
+            Labels::new(),
+            Json::from_value(spec),
+        ))
+    };
+    store
+        .propose(Command {
+            id: store.new_id(),
+            ops: vec![put(Kind::Mesh, "default", &json!({}))],
+        })
+        .await?;
     for batch in 0..RESOURCES / BATCH {
-        let ops = (batch * BATCH..(batch + 1) * BATCH).map(|i| put(Kind::MeshTimeout, &format!("t{i:06}"), &policy(i, 1))).collect();
-        store.propose(Command { id: store.new_id(), ops }).await?;
+        let ops = (batch * BATCH..(batch + 1) * BATCH)
+            .map(|i| put(Kind::MeshTimeout, &format!("t{i:06}"), &policy(i, 1)))
+            .collect();
+        store
+            .propose(Command {
+                id: store.new_id(),
+                ops,
+            })
+            .await?;
     }
     Ok(())
 }
 
 /// Microseconds of each request beside the store, in order.
-async fn ask(timed: &Timed, service: &Arc<ApiState>, request: impl Fn(usize) -> Result<Request<Body>>) -> Result<Vec<f64>> {
+async fn ask(
+    timed: &Timed,
+    service: &Arc<ApiState>,
+    request: impl Fn(usize) -> Result<Request<Body>>,
+) -> Result<Vec<f64>> {
     let mut times = Vec::new();
     for i in 0..REQUESTS {
         let request = request(i)?;
@@ -115,38 +144,82 @@ async fn ask(timed: &Timed, service: &Arc<ApiState>, request: impl Fn(usize) -> 
 
 /// A page of a long list, and a PUT.
 pub async fn rows(dir: &Path) -> Result<Vec<Row>> {
-    // Requests come from a task, as those of a connection do. From the main thread each would wake two threads more.
+    // Requests come from a task, as those of a connection do. From the main thread each would wake
+    // two threads more.
     tokio::spawn(measure(Options::new(dir.join("inside")))).await?
 }
 
 async fn measure(options: Options) -> Result<Vec<Row>> {
     let store = RaftStore::open(options).await?;
     fill(&store).await?;
-    let timed = Arc::new(Timed { store: store.clone(), nanos: AtomicU64::new(0) });
-    let service = Arc::new(ApiState::new(timed.clone(), Arc::new(NoProxies), ApiOptions::default()));
+    let timed = Arc::new(Timed {
+        store: store.clone(),
+        nanos: AtomicU64::new(0),
+    });
+    let service = Arc::new(ApiState::new(
+        timed.clone(),
+        Arc::new(NoProxies),
+        ApiOptions::default(),
+    ));
     let host = ("host", "localhost:5681");
     let page = ask(&timed, &service, |i| {
         let offset = i * 97 % RESOURCES;
-        Ok(Request::builder().uri(format!("/meshes/default/meshtimeouts?size=100&offset={offset}")).header(host.0, host.1).body(Body::empty())?)
+        Ok(Request::builder()
+            .uri(format!(
+                "/meshes/default/meshtimeouts?size=100&offset={offset}"
+            ))
+            .header(host.0, host.1)
+            .body(Body::empty())?)
     })
     .await?;
     let put = ask(&timed, &service, |i| {
         let n = i * 97 % RESOURCES;
         let mut body = policy(n, i + 2);
         let spec = body.take();
-        let body = json!({"type": "MeshTimeout", "mesh": "default", "name": format!("t{n:06}"), "spec": spec});
-        let request = Request::builder().method(Method::PUT).uri(format!("/meshes/default/meshtimeouts/t{n:06}"));
-        Ok(request.header(host.0, host.1).header("content-type", "application/json").body(Body::from(body.to_string()))?)
+        let body = json!({
+            "type": "MeshTimeout",
+            "mesh": "default",
+            "name": format!("t{n:06}"),
+            "spec": spec,
+        });
+        let request = Request::builder()
+            .method(Method::PUT)
+            .uri(format!("/meshes/default/meshtimeouts/t{n:06}"));
+        Ok(request
+            .header(host.0, host.1)
+            .header("content-type", "application/json")
+            .body(Body::from(body.to_string()))?)
     })
     .await?;
     store.shutdown().await?;
     let row = |what: &str, times: &[f64], target: &str, limit: f64| {
         let (p50, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
-        let (what, ours, target) = (what.to_owned(), format!("p50 {p50:.0} µs, p99 {p99:.0} µs"), target.to_owned());
-        Row { what, ours, peer: String::new(), ratio: String::new(), target, met: at_most(p50, limit) }
+        let (what, ours, target) = (
+            what.to_owned(),
+            format!("p50 {p50:.0} µs, p99 {p99:.0} µs"),
+            target.to_owned(),
+        );
+        Row {
+            what,
+            ours,
+            peer: String::new(),
+            ratio: String::new(),
+            target,
+            met: at_most(p50, limit),
+        }
     };
     Ok(vec![
-        row("a page of 100 out of 100 000 resources, inside of the process", &page, "≤ 5 ms", 5000.0),
-        row("a policy PUT among them, beside what the store takes", &put, "none", f64::INFINITY),
+        row(
+            "a page of 100 out of 100 000 resources, inside of the process",
+            &page,
+            "≤ 5 ms",
+            5000.0,
+        ),
+        row(
+            "a policy PUT among them, beside what the store takes",
+            &put,
+            "none",
+            f64::INFINITY,
+        ),
     ])
 }

@@ -1,6 +1,8 @@
-//! `bench-store`: what the replicated store does, beside etcd and beside what the disk does (`make bench-store`).
+//! `bench-store`: what the replicated store does, beside etcd and beside what the disk does
+//! (`make bench-store`).
 //!
-//! The program starts copies of itself as nodes and as clients, so that what is measured and what measures are processes of their own.
+//! The program starts copies of itself as nodes and as clients, so that what is measured and what
+//! measures are processes of their own.
 
 mod client;
 mod etcd;
@@ -84,19 +86,91 @@ async fn run(args: &StoreArgs) -> Result<()> {
     std::fs::remove_dir_all(&dir).ok();
     let mut rows = Vec::new();
     let only = args.only.as_deref();
-    group(&mut rows, only, "compare", "p50 ≤ 0.5 × etcd, writes ≥ 2 × etcd, reads ≥ 3 × etcd", &dir, |d| async move {
-        store::compare(args, &d).await
+    group(
+        &mut rows,
+        only,
+        "compare",
+        "p50 ≤ 0.5 × etcd, writes ≥ 2 × etcd, reads ≥ 3 × etcd",
+        &dir,
+        |d| async move { store::compare(args, &d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "rest",
+        "PUT p50 ≤ 1.5 ms, ≥ 5000/s",
+        &dir,
+        |d| async move { store::rest_rows(args, &d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "memory-read",
+        "< 1 µs",
+        &dir,
+        |d| async move { store::memory_read(args, &d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "inside",
+        "page ≤ 5 ms",
+        &dir,
+        |d| async move { inside::rows(&d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "history-put",
+        "≤ 1.1 × without",
+        &dir,
+        |d| async move { history::cost(&d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "history-bound",
+        "≤ 16 MiB",
+        &dir,
+        |d| async move { history::bound(&d, args.history_writes).await },
+    )
+    .await;
+    group(&mut rows, only, "rbac", "≤ 1.10", &dir, |d| async move {
+        rbac::rows(&d).await
     })
     .await;
-    group(&mut rows, only, "rest", "PUT p50 ≤ 1.5 ms, ≥ 5000/s", &dir, |d| async move { store::rest_rows(args, &d).await }).await;
-    group(&mut rows, only, "memory-read", "< 1 µs", &dir, |d| async move { store::memory_read(args, &d).await }).await;
-    group(&mut rows, only, "inside", "page ≤ 5 ms", &dir, |d| async move { inside::rows(&d).await }).await;
-    group(&mut rows, only, "history-put", "≤ 1.1 × without", &dir, |d| async move { history::cost(&d).await }).await;
-    group(&mut rows, only, "history-bound", "≤ 16 MiB", &dir, |d| async move { history::bound(&d, args.history_writes).await }).await;
-    group(&mut rows, only, "rbac", "≤ 1.10", &dir, |d| async move { rbac::rows(&d).await }).await;
-    group(&mut rows, only, "failover", "p50 ≤ 1.5 s, worst ≤ 3 s", &dir, |d| async move { store::failover(args, &d).await }).await;
-    group(&mut rows, only, "large", "≤ 500 MB, ≤ 3 s, ≤ 10 s", &dir, |d| async move { store::large(args, &d).await }).await;
-    group(&mut rows, only, "disk", "≤ 6 × live data", &dir, |d| async move { store::disk(args, &d).await }).await;
+    group(
+        &mut rows,
+        only,
+        "failover",
+        "p50 ≤ 1.5 s, worst ≤ 3 s",
+        &dir,
+        |d| async move { store::failover(args, &d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "large",
+        "≤ 500 MB, ≤ 3 s, ≤ 10 s",
+        &dir,
+        |d| async move { store::large(args, &d).await },
+    )
+    .await;
+    group(
+        &mut rows,
+        only,
+        "disk",
+        "≤ 6 × live data",
+        &dir,
+        |d| async move { store::disk(args, &d).await },
+    )
+    .await;
     report::publish(&rows, &target.join("store.json"))
 }
 
@@ -109,11 +183,17 @@ fn main() -> Result<()> {
         Action::Run(args) => many.enable_all().build()?.block_on(run(&args)),
         Action::Node(args) => many.enable_all().build()?.block_on(node::run(args)),
         Action::Client(args) => {
-            println!("{}", serde_json::to_string(&one.enable_all().build()?.block_on(client::run(args))?)?);
+            println!(
+                "{}",
+                serde_json::to_string(&one.enable_all().build()?.block_on(client::run(args))?)?
+            );
             Ok(())
         }
         Action::Rest(args) => {
-            println!("{}", serde_json::to_string(&one.enable_all().build()?.block_on(rest::run(args))?)?);
+            println!(
+                "{}",
+                serde_json::to_string(&one.enable_all().build()?.block_on(rest::run(args))?)?
+            );
             Ok(())
         }
     }

@@ -17,7 +17,13 @@ use std::{
 const START: Duration = Duration::from_secs(60);
 
 /// Runs `bench-store client …` in a process of its own.
-pub async fn client(address: &str, operation: Operation, clients: usize, seconds: f64, extra: &[&str]) -> Result<Figures> {
+pub async fn client(
+    address: &str,
+    operation: Operation,
+    clients: usize,
+    seconds: f64,
+    extra: &[&str],
+) -> Result<Figures> {
     let operation = match operation {
         Operation::Put => "put",
         Operation::Get => "get",
@@ -26,7 +32,13 @@ pub async fn client(address: &str, operation: Operation, clients: usize, seconds
 }
 
 /// Runs `bench-store rest …` in a process of its own.
-pub async fn rest(address: &str, operation: RestOperation, clients: usize, seconds: f64, extra: &[&str]) -> Result<Figures> {
+pub async fn rest(
+    address: &str,
+    operation: RestOperation,
+    clients: usize,
+    seconds: f64,
+    extra: &[&str],
+) -> Result<Figures> {
     let operation = match operation {
         RestOperation::Put => "put",
         RestOperation::Get => "get",
@@ -34,14 +46,35 @@ pub async fn rest(address: &str, operation: RestOperation, clients: usize, secon
     measure("rest", address, operation, clients, seconds, extra).await
 }
 
-async fn measure(command: &str, address: &str, operation: &str, clients: usize, seconds: f64, extra: &[&str]) -> Result<Figures> {
+async fn measure(
+    command: &str,
+    address: &str,
+    operation: &str,
+    clients: usize,
+    seconds: f64,
+    extra: &[&str],
+) -> Result<Figures> {
     let out = tokio::process::Command::new(std::env::current_exe()?)
-        .args([command, "--address", address, "--operation", operation, "--clients", &clients.to_string(), "--seconds", &seconds.to_string()])
+        .args([
+            command,
+            "--address",
+            address,
+            "--operation",
+            operation,
+            "--clients",
+            &clients.to_string(),
+            "--seconds",
+            &seconds.to_string(),
+        ])
         .args(extra)
         .output()
         .await?;
     if !out.status.success() {
-        bail!("the client of {address} failed: {}: {}", out.status, String::from_utf8_lossy(&out.stderr).trim());
+        bail!(
+            "the client of {address} failed: {}: {}",
+            out.status,
+            String::from_utf8_lossy(&out.stderr).trim()
+        );
     }
     serde_json::from_slice(&out.stdout).context("figures of the client")
 }
@@ -65,17 +98,34 @@ impl Ours {
             let (kv, peer) = (free_port()?, if i == 0 { first_peer } else { free_port()? });
             let data = dir.join(format!("n{i}"));
             let mut command = Command::new(std::env::current_exe()?);
-            command.args(["node", "--kv", &format!("127.0.0.1:{kv}"), "--peer", &format!("127.0.0.1:{peer}")]);
-            command.arg("--token-file").arg(&token).arg("--data-dir").arg(&data);
+            command.args([
+                "node",
+                "--kv",
+                &format!("127.0.0.1:{kv}"),
+                "--peer",
+                &format!("127.0.0.1:{peer}"),
+            ]);
+            command
+                .arg("--token-file")
+                .arg(&token)
+                .arg("--data-dir")
+                .arg(&data);
             if i > 0 {
                 command.args(["--join", &format!("127.0.0.1:{first_peer}")]);
             }
-            nodes.push(Process::start(&format!("node {i}"), &mut command, &dir.join(format!("n{i}.log")))?);
+            nodes.push(Process::start(
+                &format!("node {i}"),
+                &mut command,
+                &dir.join(format!("n{i}.log")),
+            )?);
             if i == 0 {
                 let end = Instant::now() + START;
                 while !token.exists() {
                     if Instant::now() > end {
-                        bail!("the first node does not start: see {}", dir.join("n0.log").display());
+                        bail!(
+                            "the first node does not start: see {}",
+                            dir.join("n0.log").display()
+                        );
                     }
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -85,9 +135,15 @@ impl Ours {
         }
         // A node answers its KV port when it is ready and as many voters as nodes are there.
         for address in &addresses {
-            wait_for_port(address).await.with_context(|| format!("see the logs in {}", dir.display()))?;
+            wait_for_port(address)
+                .await
+                .with_context(|| format!("see the logs in {}", dir.display()))?;
         }
-        let ours = Ours { _nodes: nodes, addresses, dirs };
+        let ours = Ours {
+            _nodes: nodes,
+            addresses,
+            dirs,
+        };
         ours.leader().await?;
         Ok(ours)
     }

@@ -16,7 +16,8 @@ pub struct Row {
     pub what: String,
     /// Our figure, or why there is none.
     pub ours: String,
-    /// The peer's figure in the same run, or the physical limit, or the recorded constant; empty where there is none.
+    /// The peer's figure in the same run, or the physical limit, or the recorded constant; empty
+    /// where there is none.
     pub peer: String,
     /// Ours over the peer's.
     pub ratio: String,
@@ -41,7 +42,13 @@ impl Row {
 }
 
 /// One scenario in a directory of its own. One that fails is a row that says why.
-pub async fn group<F: Future<Output = Result<Vec<Row>>>>(rows: &mut Vec<Row>, name: &str, target: &str, dir: &Path, work: impl FnOnce(PathBuf) -> F) {
+pub async fn group<F: Future<Output = Result<Vec<Row>>>>(
+    rows: &mut Vec<Row>,
+    name: &str,
+    target: &str,
+    dir: &Path,
+    work: impl FnOnce(PathBuf) -> F,
+) {
     eprintln!("{name}");
     let dir = dir.join(name.replace(' ', "-"));
     let done = match fs::create_dir_all(&dir) {
@@ -65,7 +72,10 @@ pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     let n = sorted.len();
-    match (sorted.get(n / 2), n.checked_sub(1).and_then(|m| sorted.get(m / 2))) {
+    match (
+        sorted.get(n / 2),
+        n.checked_sub(1).and_then(|m| sorted.get(m / 2)),
+    ) {
         (Some(a), Some(b)) => (a + b) / 2.0,
         _ => 0.0,
     }
@@ -75,7 +85,10 @@ pub fn median(values: &[f64]) -> f64 {
 pub fn spread(values: &[f64], digits: usize) -> String {
     let low = values.iter().copied().fold(f64::INFINITY, f64::min);
     let high = values.iter().copied().fold(0.0, f64::max);
-    format!("{:.digits$} ({low:.digits$}–{high:.digits$})", median(values))
+    format!(
+        "{:.digits$} ({low:.digits$}–{high:.digits$})",
+        median(values)
+    )
 }
 
 /// The rows as a table in Markdown.
@@ -85,8 +98,21 @@ fn table(rows: &[Row]) -> String {
         true => "yes",
         false => "**no**",
     };
-    let line = |r: &Row| format!("| {} | {} | {} | {} | {} | {} |\n", r.what, r.ours, r.peer, r.ratio, r.target, verdict(r));
-    format!("| what | ours | peer | ratio | target | met |\n|---|---|---|---|---|---|\n{}", rows.iter().map(line).collect::<String>())
+    let line = |r: &Row| {
+        format!(
+            "| {} | {} | {} | {} | {} | {} |\n",
+            r.what,
+            r.ours,
+            r.peer,
+            r.ratio,
+            r.target,
+            verdict(r)
+        )
+    };
+    format!(
+        "| what | ours | peer | ratio | target | met |\n|---|---|---|---|---|---|\n{}",
+        rows.iter().map(line).collect::<String>()
+    )
 }
 
 /// Prints the rows and writes them to `path`. It then fails if one could not be measured.
@@ -94,11 +120,20 @@ pub fn publish(rows: &[Row], path: &Path) -> Result<()> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
-    fs::write(path, serde_json::to_string_pretty(rows)?).with_context(|| format!("cannot write {}", path.display()))?;
+    fs::write(path, serde_json::to_string_pretty(rows)?)
+        .with_context(|| format!("cannot write {}", path.display()))?;
     println!("\n{}\nwritten to {}", table(rows), path.display());
     ensure!(!rows.is_empty(), "nothing was measured");
-    let missing: Vec<&str> = rows.iter().filter(|row| row.ours.starts_with(NOT_MEASURED)).map(|row| row.what.as_str()).collect();
-    ensure!(missing.is_empty(), "these were not measured: {}", missing.join("; "));
+    let missing: Vec<&str> = rows
+        .iter()
+        .filter(|row| row.ours.starts_with(NOT_MEASURED))
+        .map(|row| row.what.as_str())
+        .collect();
+    ensure!(
+        missing.is_empty(),
+        "these were not measured: {}",
+        missing.join("; ")
+    );
     Ok(())
 }
 
@@ -120,8 +155,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rows.json");
         let missing = Row::missing("a", "t", "the node died");
-        publish(&[Row { ours: "9 ms".into(), ..missing.clone() }], &path).unwrap();
-        assert_eq!(publish(&[missing], &path).unwrap_err().to_string(), "these were not measured: a");
+        publish(
+            &[Row {
+                ours: "9 ms".into(),
+                ..missing.clone()
+            }],
+            &path,
+        )
+        .unwrap();
+        assert_eq!(
+            publish(&[missing], &path).unwrap_err().to_string(),
+            "these were not measured: a"
+        );
         assert!(fs::read_to_string(&path).unwrap().contains("the node died"));
         assert!(publish(&[], &path).is_err());
     }

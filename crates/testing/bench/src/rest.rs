@@ -1,5 +1,5 @@
-//! The client of the REST rows: a process of its own that writes or reads MeshTimeouts of a real control plane over HTTP/1.1 with
-//! kept connections, each with one request in flight.
+//! The client of the REST rows: a process of its own that writes or reads MeshTimeouts of a real
+//! control plane over HTTP/1.1 with kept connections, each with one request in flight.
 
 use crate::client::Figures;
 use anyhow::{Result, bail};
@@ -72,7 +72,11 @@ pub async fn run(args: RestArgs) -> Result<Figures> {
         tasks.push(tokio::spawn(async move {
             barrier.wait().await;
             let begin = Instant::now();
-            let warm = if share.is_some() { Duration::ZERO } else { Duration::from_millis(500) };
+            let warm = if share.is_some() {
+                Duration::ZERO
+            } else {
+                Duration::from_millis(500)
+            };
             let until = warm + Duration::from_secs_f64(args.seconds);
             let mut times = Vec::new();
             let mut i = 0;
@@ -85,13 +89,25 @@ pub async fn run(args: RestArgs) -> Result<Figures> {
                 let (status, answer) = match args.operation {
                     // The time since the epoch: a second run changes what the first one wrote.
                     RestOperation::Put => {
-                        let change = std::time::UNIX_EPOCH.elapsed().map_or(0, |d| d.as_micros() as u64);
-                        connection.ask(Method::PUT, &path(key), &[], body(key, change, args.size)).await?
+                        let change = std::time::UNIX_EPOCH
+                            .elapsed()
+                            .map_or(0, |d| d.as_micros() as u64);
+                        connection
+                            .ask(Method::PUT, &path(key), &[], body(key, change, args.size))
+                            .await?
                     }
-                    RestOperation::Get => connection.ask(Method::GET, &path(key), &[], Bytes::new()).await?,
+                    RestOperation::Get => {
+                        connection
+                            .ask(Method::GET, &path(key), &[], Bytes::new())
+                            .await?
+                    }
                 };
                 if !(200..300).contains(&status) {
-                    bail!("{} answered {status}: {}", args.address, String::from_utf8_lossy(&answer));
+                    bail!(
+                        "{} answered {status}: {}",
+                        args.address,
+                        String::from_utf8_lossy(&answer)
+                    );
                 }
                 let end = begin.elapsed();
                 i += 1;

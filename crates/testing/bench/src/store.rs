@@ -34,13 +34,15 @@ pub struct StoreArgs {
     /// Seconds of each run.
     #[arg(long, default_value_t = 3.0)]
     pub seconds: f64,
-    /// Only the groups whose name contains this: compare, rest, memory-read, inside, rbac, history-put, history-bound, failover, large, disk.
+    /// Only the groups whose name contains this: compare, rest, memory-read, inside, rbac,
+    /// history-put, history-bound, failover, large, disk.
     #[arg(long)]
     pub only: Option<String>,
     /// Writes of the group history-bound.
     #[arg(long, default_value_t = 1_000_000)]
     pub history_writes: usize,
-    /// A directory on the disk that is to be measured. The data goes into its folder store-data, which is emptied first. Default: target/bench.
+    /// A directory on the disk that is to be measured. The data goes into its folder store-data,
+    /// which is emptied first. Default: target/bench.
     #[arg(long)]
     pub dir: Option<std::path::PathBuf>,
 }
@@ -56,7 +58,11 @@ pub(crate) fn at_most(ours: f64, limit: f64) -> bool {
 /// Median of write plus `fdatasync` of 304 bytes into a file that has its space, in milliseconds.
 fn fdatasync_p50(dir: &Path) -> Result<f64> {
     let path = dir.join("raw-sync");
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(&path)?;
     file.write_all_at(&vec![0; 1 << 20], 0)?;
     file.sync_all()?;
     let mut times = Vec::new();
@@ -72,16 +78,35 @@ fn fdatasync_p50(dir: &Path) -> Result<f64> {
 }
 
 /// One comparison: figures of ours and of etcd, in turns.
-async fn alternate(args: &StoreArgs, ours: &Ours, peer: Option<&Etcd>, what: Operation, clients: usize) -> Result<(Vec<Figures>, Vec<Figures>)> {
+async fn alternate(
+    args: &StoreArgs,
+    ours: &Ours,
+    peer: Option<&Etcd>,
+    what: Operation,
+    clients: usize,
+) -> Result<(Vec<Figures>, Vec<Figures>)> {
     let (mut a, mut b) = (Vec::new(), Vec::new());
     for run in 0..args.runs {
         a.push(processes::client(&ours.leader().await?, what, clients, args.seconds, &[]).await?);
         if let Some(etcd) = peer {
-            b.push(processes::client(&etcd.leader().await?, what, clients, args.seconds, &[]).await?);
+            b.push(
+                processes::client(&etcd.leader().await?, what, clients, args.seconds, &[]).await?,
+            );
         }
-        let show =
-            |f: &[Figures]| f.last().map_or_else(String::new, |f| format!("{:.0}/s, p50 {:.3} ms, p99 {:.2} ms", f.per_second, f.p50_ms, f.p99_ms));
-        eprintln!("  {what:?} × {clients}, run {}: ours {}; etcd {}", run + 1, show(&a), show(&b));
+        let show = |f: &[Figures]| {
+            f.last().map_or_else(String::new, |f| {
+                format!(
+                    "{:.0}/s, p50 {:.3} ms, p99 {:.2} ms",
+                    f.per_second, f.p50_ms, f.p99_ms
+                )
+            })
+        };
+        eprintln!(
+            "  {what:?} × {clients}, run {}: ours {}; etcd {}",
+            run + 1,
+            show(&a),
+            show(&b)
+        );
     }
     Ok((a, b))
 }
@@ -106,13 +131,35 @@ pub async fn compare(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     syncs.push(fdatasync_p50(dir)?);
     let (x, y, sync) = (p50(&a), p50(&b), median(&syncs));
     let what = "3 nodes, 256-byte writes, 1 client: p50";
-    let figure = format!("{} ms = {:.1} × fdatasync ({sync:.3} ms)", spread(&x, 3), median(&x) / sync);
-    rows.push(compared(what, figure, median(&x), &y, 3, "ms", "≤ 0.5 × etcd", |ratio| ratio <= 0.5));
+    let figure = format!(
+        "{} ms = {:.1} × fdatasync ({sync:.3} ms)",
+        spread(&x, 3),
+        median(&x) / sync
+    );
+    rows.push(compared(
+        what,
+        figure,
+        median(&x),
+        &y,
+        3,
+        "ms",
+        "≤ 0.5 × etcd",
+        |ratio| ratio <= 0.5,
+    ));
 
     let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Put, 64).await?;
     let (x, y) = (rate(&a), rate(&b));
     let what = "3 nodes, 256-byte writes, 64 clients: throughput";
-    rows.push(compared(what, format!("{}/s", spread(&x, 0)), median(&x), &y, 0, "/s", "≥ 2 × etcd", |ratio| ratio >= 2.0));
+    rows.push(compared(
+        what,
+        format!("{}/s", spread(&x, 0)),
+        median(&x),
+        &y,
+        0,
+        "/s",
+        "≥ 2 × etcd",
+        |ratio| ratio >= 2.0,
+    ));
 
     // Every key is read by its turn; all of them are there.
     for address in [
@@ -125,19 +172,50 @@ pub async fn compare(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     .into_iter()
     .flatten()
     {
-        processes::client(&address, Operation::Put, 64, args.seconds, &["--count", "19968"]).await?;
+        processes::client(
+            &address,
+            Operation::Put,
+            64,
+            args.seconds,
+            &["--count", "19968"],
+        )
+        .await?;
     }
     let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Get, 64).await?;
     let (x, y) = (rate(&a), rate(&b));
     let what = "3 nodes, linearizable reads, 64 clients: throughput";
-    rows.push(compared(what, format!("{}/s", spread(&x, 0)), median(&x), &y, 0, "/s", "≥ 3 × etcd", |ratio| ratio >= 3.0));
+    rows.push(compared(
+        what,
+        format!("{}/s", spread(&x, 0)),
+        median(&x),
+        &y,
+        0,
+        "/s",
+        "≥ 3 × etcd",
+        |ratio| ratio >= 3.0,
+    ));
     Ok(rows)
 }
 
 #[expect(clippy::too_many_arguments, reason = "the columns of a row")]
-fn compared(what: &str, figure: String, ours: f64, peer: &[f64], digits: usize, unit: &str, target: &str, met: fn(f64) -> bool) -> Row {
-    let mut row =
-        Row { what: what.to_owned(), ours: figure, peer: etcd::INSTALL.to_owned(), ratio: String::new(), target: target.to_owned(), met: false };
+fn compared(
+    what: &str,
+    figure: String,
+    ours: f64,
+    peer: &[f64],
+    digits: usize,
+    unit: &str,
+    target: &str,
+    met: fn(f64) -> bool,
+) -> Row {
+    let mut row = Row {
+        what: what.to_owned(),
+        ours: figure,
+        peer: etcd::INSTALL.to_owned(),
+        ratio: String::new(),
+        target: target.to_owned(),
+        met: false,
+    };
     if !peer.is_empty() {
         let ratio = ours / median(peer);
         row.peer = format!("etcd {}{unit}", spread(peer, digits));
@@ -151,26 +229,76 @@ fn compared(what: &str, figure: String, ours: f64, peer: &[f64], digits: usize, 
 pub async fn rest_rows(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let cp = ControlPlane::start(&Program::built()?, dir, "rest", None)?;
     cp.serves().await?;
-    processes::rest(&cp.api, RestOperation::Put, 8, args.seconds, &["--count", "1000"]).await?;
+    processes::rest(
+        &cp.api,
+        RestOperation::Put,
+        8,
+        args.seconds,
+        &["--count", "1000"],
+    )
+    .await?;
     let (mut one, mut many, mut reads) = (Vec::new(), Vec::new(), Vec::new());
     for run in 0..args.runs {
-        one.push(processes::rest(&cp.api, RestOperation::Put, 1, args.seconds, &[]).await?.p50_ms);
-        many.push(processes::rest(&cp.api, RestOperation::Put, 32, args.seconds, &[]).await?.per_second);
-        reads.push(processes::rest(&cp.api, RestOperation::Get, 32, args.seconds, &[]).await?.per_second);
-        eprintln!("  REST, run {}: PUT p50 {:.2} ms, {:.0}/s; GET {:.0}/s", run + 1, one[run], many[run], reads[run]);
+        one.push(
+            processes::rest(&cp.api, RestOperation::Put, 1, args.seconds, &[])
+                .await?
+                .p50_ms,
+        );
+        many.push(
+            processes::rest(&cp.api, RestOperation::Put, 32, args.seconds, &[])
+                .await?
+                .per_second,
+        );
+        reads.push(
+            processes::rest(&cp.api, RestOperation::Get, 32, args.seconds, &[])
+                .await?
+                .per_second,
+        );
+        eprintln!(
+            "  REST, run {}: PUT p50 {:.2} ms, {:.0}/s; GET {:.0}/s",
+            run + 1,
+            one[run],
+            many[run],
+            reads[run]
+        );
     }
-    let row = |what: &str, values: &[f64], digits, unit: &str, kuma: f64, target: &str, met: bool| Row {
-        what: what.to_owned(),
-        ours: format!("{}{unit}", spread(values, digits)),
-        peer: format!("stock Kuma on Postgres, recorded: {kuma}{unit}"),
-        ratio: format!("{:.2}", median(values) / kuma),
-        target: target.to_owned(),
-        met,
-    };
+    let row =
+        |what: &str, values: &[f64], digits, unit: &str, kuma: f64, target: &str, met: bool| Row {
+            what: what.to_owned(),
+            ours: format!("{}{unit}", spread(values, digits)),
+            peer: format!("stock Kuma on Postgres, recorded: {kuma}{unit}"),
+            ratio: format!("{:.2}", median(values) / kuma),
+            target: target.to_owned(),
+            met,
+        };
     Ok(vec![
-        row("policy PUT over REST, one node, 1 client: p50", &one, 2, " ms", KUMA_PUT_P50_MS, "≤ 1.5 ms", at_most(median(&one), 1.5)),
-        row("policy PUT over REST, one node, 32 clients", &many, 0, "/s", KUMA_PUT_PER_SECOND, "≥ 5000/s", median(&many) >= 5000.0),
-        row("policy GET over REST (linearizable), one node, 32 clients", &reads, 0, "/s", 2474.0, "none (Kuma's figure beside it)", true),
+        row(
+            "policy PUT over REST, one node, 1 client: p50",
+            &one,
+            2,
+            " ms",
+            KUMA_PUT_P50_MS,
+            "≤ 1.5 ms",
+            at_most(median(&one), 1.5),
+        ),
+        row(
+            "policy PUT over REST, one node, 32 clients",
+            &many,
+            0,
+            "/s",
+            KUMA_PUT_PER_SECOND,
+            "≥ 5000/s",
+            median(&many) >= 5000.0,
+        ),
+        row(
+            "policy GET over REST (linearizable), one node, 32 clients",
+            &reads,
+            0,
+            "/s",
+            2474.0,
+            "none (Kuma's figure beside it)",
+            true,
+        ),
     ])
 }
 
@@ -179,8 +307,21 @@ pub async fn memory_read(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let store = RaftStore::open(Options::new(dir.join("in-process"))).await?;
     let key = |n: u64| Key::new(Kind::MeshTimeout, "default", &format!("k-{n}"));
     for batch in 0..20 {
-        let ops = (0..500).map(|i| Op::Put(Put::new(key(batch * 500 + i), Default::default(), Default::default()))).collect();
-        store.propose(Command { id: store.new_id(), ops }).await?;
+        let ops = (0..500)
+            .map(|i| {
+                Op::Put(Put::new(
+                    key(batch * 500 + i),
+                    Default::default(),
+                    Default::default(),
+                ))
+            })
+            .collect();
+        store
+            .propose(Command {
+                id: store.new_id(),
+                ops,
+            })
+            .await?;
     }
     let keys: Vec<Key> = (0..10_000).map(key).collect();
     let mut nanos = Vec::new();
@@ -208,7 +349,8 @@ pub async fn memory_read(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     }])
 }
 
-/// The leader is killed; a client writes to another node until it is answered, and reads locally from the third all the time.
+/// The leader is killed; a client writes to another node until it is answered, and reads locally
+/// from the third all the time.
 pub async fn failover(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let mut nodes = cluster::start(&Program::built()?, dir, 0).await?;
     let (mut gaps, mut silence) = (Vec::new(), Vec::new());
@@ -222,7 +364,14 @@ pub async fn failover(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
             let mut read = Connection::open(&read_from).await?;
             let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
             while stopped.try_recv().is_err() {
-                let (status, _) = read.ask(Method::GET, "/meshes/default", &[("ikada-read", "stale")], Bytes::new()).await?;
+                let (status, _) = read
+                    .ask(
+                        Method::GET,
+                        "/meshes/default",
+                        &[("ikada-read", "stale")],
+                        Bytes::new(),
+                    )
+                    .await?;
                 if status != 200 {
                     bail!("a local read answered {status}");
                 }
@@ -236,25 +385,49 @@ pub async fn failover(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
         nodes[leader].process.kill();
         let killed = Instant::now();
         loop {
-            let (status, answer) = write.ask(Method::PUT, &rest::path(0), &[], rest::body(0, round as u64 * 7 + 1, 256)).await?;
+            let (status, answer) = write
+                .ask(
+                    Method::PUT,
+                    &rest::path(0),
+                    &[],
+                    rest::body(0, round as u64 * 7 + 1, 256),
+                )
+                .await?;
             match status {
                 200 | 201 => break,
-                503 | 504 if killed.elapsed() < Duration::from_secs(30) => tokio::time::sleep(Duration::from_millis(5)).await,
-                _ => bail!("the write after the failure of the leader answered {status}: {}", String::from_utf8_lossy(&answer)),
+                503 | 504 if killed.elapsed() < Duration::from_secs(30) => {
+                    tokio::time::sleep(Duration::from_millis(5)).await
+                }
+                _ => bail!(
+                    "the write after the failure of the leader answered {status}: {}",
+                    String::from_utf8_lossy(&answer)
+                ),
             }
         }
         gaps.push(killed.elapsed().as_secs_f64());
         stop.send(()).ok();
         silence.push(reads.await??.as_secs_f64() * 1000.0);
-        eprintln!("  failover {}: {:.2} s, longest pause of local reads {:.1} ms", round + 1, gaps[round], silence[round]);
+        eprintln!(
+            "  failover {}: {:.2} s, longest pause of local reads {:.1} ms",
+            round + 1,
+            gaps[round],
+            silence[round]
+        );
         nodes[leader].restart()?;
         nodes[leader].serves().await?;
     }
     let worst = gaps.iter().copied().fold(0.0, f64::max);
     let pause = silence.iter().copied().fold(0.0, f64::max);
     Ok(vec![Row {
-        what: format!("leader killed with -9, profile lan: a write is accepted again ({} times)", gaps.len()),
-        ours: format!("p50 {:.2} s, worst {worst:.2} s; local reads of another node never pause longer than {pause:.0} ms", median(&gaps)),
+        what: format!(
+            "leader killed with -9, profile lan: a write is accepted again ({} times)",
+            gaps.len()
+        ),
+        ours: format!(
+            "p50 {:.2} s, worst {worst:.2} s; local reads of another node never pause longer than \
+             {pause:.0} ms",
+            median(&gaps)
+        ),
         peer: String::new(),
         ratio: String::new(),
         target: "p50 ≤ 1.5 s, worst ≤ 3 s, local reads uninterrupted".to_owned(),
@@ -268,7 +441,10 @@ pub async fn large(_: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let leader = leader_of(&nodes).await?;
     let extra = ["--count", "100000", "--keys", "100000", "--size", "1024"];
     let figures = processes::rest(&nodes[leader].api, RestOperation::Put, 50, 3.0, &extra).await?;
-    eprintln!("  {} resources written, {:.0}/s", figures.requests, figures.per_second);
+    eprintln!(
+        "  {} resources written, {:.0}/s",
+        figures.requests, figures.per_second
+    );
     let mut resident = Vec::new();
     for node in &nodes {
         node.serves().await?;
@@ -286,12 +462,18 @@ pub async fn large(_: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
         resident.push(nodes[other].resident()? as f64 / 1e6);
     }
     let most = resident.iter().copied().fold(0.0, f64::max);
-    let join = Join { peer: nodes[leader].peer.clone(), token_file: dir.join("join-token"), learner: false };
+    let join = Join {
+        peer: nodes[leader].peer.clone(),
+        token_file: dir.join("join-token"),
+        learner: false,
+    };
     let start = Instant::now();
     let fresh = ControlPlane::start(&Program::built()?, dir, "c3", Some(join))?;
     fresh.serves().await?;
     let mut c = Connection::open(&fresh.api).await?;
-    let (status, _) = c.ask(Method::GET, &rest::path(99_999), &[], Bytes::new()).await?;
+    let (status, _) = c
+        .ask(Method::GET, &rest::path(99_999), &[], Bytes::new())
+        .await?;
     if status != 200 {
         bail!("the new member does not have what the others have: {status}");
     }
@@ -303,13 +485,30 @@ pub async fn large(_: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
             "≤ 500 MB",
             at_most(most, 500.0),
         ),
-        simple("… restart after kill -9 to a linearizable read", format!("{} s", spread(&restarts, 2)), "≤ 3 s", at_most(median(&restarts), 3.0)),
-        simple("… new member: start, join, snapshot, linearizable read", format!("{joined:.2} s"), "≤ 10 s", at_most(joined, 10.0)),
+        simple(
+            "… restart after kill -9 to a linearizable read",
+            format!("{} s", spread(&restarts, 2)),
+            "≤ 3 s",
+            at_most(median(&restarts), 3.0),
+        ),
+        simple(
+            "… new member: start, join, snapshot, linearizable read",
+            format!("{joined:.2} s"),
+            "≤ 10 s",
+            at_most(joined, 10.0),
+        ),
     ])
 }
 
 fn simple(what: &str, ours: String, target: &str, met: bool) -> Row {
-    Row { what: what.to_owned(), ours, peer: String::new(), ratio: String::new(), target: target.to_owned(), met }
+    Row {
+        what: what.to_owned(),
+        ours,
+        peer: String::new(),
+        ratio: String::new(),
+        target: target.to_owned(),
+        met,
+    }
 }
 
 /// Bytes that a directory takes on the disk.
@@ -319,7 +518,11 @@ fn disk_usage(dir: &Path) -> Result<u64> {
         let entry = entry?;
         // A file may be removed meanwhile.
         let Ok(meta) = entry.metadata() else { continue };
-        sum += if meta.is_dir() { disk_usage(&entry.path())? } else { meta.blocks() * 512 };
+        sum += if meta.is_dir() {
+            disk_usage(&entry.path())?
+        } else {
+            meta.blocks() * 512
+        };
     }
     Ok(sum)
 }
@@ -332,12 +535,14 @@ pub async fn disk(_: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let mut all: Vec<[f64; 3]> = Vec::new();
     for part in 1..=10 {
         let extra = ["--count", "100000", "--size", "1024"];
-        let figures = processes::client(&ours.leader().await?, Operation::Put, 100, 3.0, &extra).await?;
+        let figures =
+            processes::client(&ours.leader().await?, Operation::Put, 100, 3.0, &extra).await?;
         let size = |name: &str| anyhow::Ok(disk_usage(&data.join(name))? as f64 / 1e6);
         let (total, log) = (disk_usage(data)? as f64 / 1e6, size("log")?);
         let (snapshots, state) = (size("snapshots")?, size("state")?);
         eprintln!(
-            "  {part}00000 overwrites, {:.0}/s; on the disk of a node {total:.0} MB: log {log:.0}, snapshots {snapshots:.0}, state cache {state:.0}",
+            "  {part}00000 overwrites, {:.0}/s; on the disk of a node {total:.0} MB: log \
+             {log:.0}, snapshots {snapshots:.0}, state cache {state:.0}",
             figures.per_second
         );
         all.push([total, log, total - log]);
@@ -346,8 +551,16 @@ pub async fn disk(_: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let beyond = most(2) / live;
     Ok(vec![Row {
         what: "disk after a million overwrites of 10 000 keys of 1 KiB".to_owned(),
-        ours: format!("at most {:.0} MB, the log {:.0} MB of it; beyond the log {beyond:.1} × live data ({live:.0} MB)", most(0), most(1)),
-        peer: format!("after the first tenth {:.0} MB", all.first().map_or(0.0, |sizes| sizes[0])),
+        ours: format!(
+            "at most {:.0} MB, the log {:.0} MB of it; beyond the log {beyond:.1} × live data \
+             ({live:.0} MB)",
+            most(0),
+            most(1)
+        ),
+        peer: format!(
+            "after the first tenth {:.0} MB",
+            all.first().map_or(0.0, |sizes| sizes[0])
+        ),
         ratio: format!("{beyond:.1}"),
         target: "bounded; ≤ 6 × live data beyond the log kept by configuration".to_owned(),
         met: beyond <= 6.0,

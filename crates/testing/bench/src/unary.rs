@@ -1,7 +1,8 @@
-//! Unary gRPC calls, one at a time on a connection of their own, with the least work: the client shares its processor with what it
-//! measures, etcd and our nodes alike.
+//! Unary gRPC calls, one at a time on a connection of their own, with the least work: the client
+//! shares its processor with what it measures, etcd and our nodes alike.
 //!
-//! Requests are HTTP/2 frames written by hand. Headers of answers are not decoded: a call that failed answers without a message.
+//! Requests are HTTP/2 frames written by hand. Headers of answers are not decoded: a call that
+//! failed answers without a message.
 
 use anyhow::{Context, Result, bail};
 use prost::Message;
@@ -60,7 +61,9 @@ fn remembered(out: &mut Vec<u8>, name: u8, value: &str) {
 impl Unary {
     /// Connects to `address` for calls of `method` ("/package.Service/Method").
     pub async fn open(address: &str, method: &str) -> Result<Unary> {
-        let mut stream = TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
+        let mut stream = TcpStream::connect(address)
+            .await
+            .with_context(|| format!("cannot connect to {address}"))?;
         stream.set_nodelay(true)?;
         let mut hello = PREFACE.to_vec();
         frame(&mut hello, SETTINGS, 0, 0, &[]);
@@ -72,8 +75,20 @@ impl Unary {
         remembered(&mut first, 31, "application/grpc");
         first.extend(b"\x40\x02te\x08trailers");
         // The newest remembered header is 62.
-        let rest = post_http.into_iter().chain([65, 64, 63, 62].map(|index| 0x80 | index)).collect();
-        Ok(Unary { stream, headers: (first, rest), next: 1, out: Vec::new(), read: Vec::new(), body: Vec::new(), window: WINDOW, received: 0 })
+        let rest = post_http
+            .into_iter()
+            .chain([65, 64, 63, 62].map(|index| 0x80 | index))
+            .collect();
+        Ok(Unary {
+            stream,
+            headers: (first, rest),
+            next: 1,
+            out: Vec::new(),
+            read: Vec::new(),
+            body: Vec::new(),
+            window: WINDOW,
+            received: 0,
+        })
     }
 
     /// Makes one call.
@@ -88,12 +103,22 @@ impl Unary {
         }
         let stream = self.next;
         self.next += 2;
-        let headers = if stream == 1 { &self.headers.0 } else { &self.headers.1 };
+        let headers = if stream == 1 {
+            &self.headers.0
+        } else {
+            &self.headers.1
+        };
         frame(&mut self.out, HEADERS, END_HEADERS, stream, headers);
         frame(&mut self.out, DATA, END_STREAM, stream, &body);
         self.window -= body.len();
         if self.received > WINDOW / 2 {
-            frame(&mut self.out, WINDOW_UPDATE, 0, 0, &(self.received as u32).to_be_bytes());
+            frame(
+                &mut self.out,
+                WINDOW_UPDATE,
+                0,
+                0,
+                &(self.received as u32).to_be_bytes(),
+            );
             self.received = 0;
         }
         loop {
@@ -103,7 +128,11 @@ impl Unary {
             }
             self.fill().await?;
             if self.take(stream)? {
-                let answer = A::decode(self.body.get(5..).context("the call failed: the answer has no message")?)?;
+                let answer = A::decode(
+                    self.body
+                        .get(5..)
+                        .context("the call failed: the answer has no message")?,
+                )?;
                 self.body.clear();
                 return Ok(answer);
             }
@@ -120,9 +149,15 @@ impl Unary {
     /// Takes the frames that are there. Says whether the answer on `stream` has ended.
     fn take(&mut self, stream: u32) -> Result<bool> {
         let (mut at, mut ended) = (0, false);
-        while let Some((head, rest)) = self.read.get(at..).and_then(|r| r.split_first_chunk::<FRAME>()) {
+        while let Some((head, rest)) = self
+            .read
+            .get(at..)
+            .and_then(|r| r.split_first_chunk::<FRAME>())
+        {
             let [a, b, c, kind, flags, id @ ..] = *head;
-            let Some(payload) = rest.get(..u32::from_be_bytes([0, a, b, c]) as usize) else { break };
+            let Some(payload) = rest.get(..u32::from_be_bytes([0, a, b, c]) as usize) else {
+                break;
+            };
             at += FRAME + payload.len();
             let of_call = stream != 0 && u32::from_be_bytes(id) == stream;
             match kind {
@@ -133,7 +168,9 @@ impl Unary {
                 SETTINGS if flags & ACK == 0 => frame(&mut self.out, SETTINGS, ACK, 0, &[]),
                 PING if flags & ACK == 0 => frame(&mut self.out, PING, ACK, 0, payload),
                 WINDOW_UPDATE if id == [0; 4] => {
-                    self.window += payload.first_chunk().map_or(0, |n| u32::from_be_bytes(*n) as usize);
+                    self.window += payload
+                        .first_chunk()
+                        .map_or(0, |n| u32::from_be_bytes(*n) as usize);
                 }
                 GOAWAY => bail!("the server ends the connection"),
                 RESET if of_call => bail!("the server reset the call"),

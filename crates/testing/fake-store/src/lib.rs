@@ -1,10 +1,11 @@
-//! A [`Replicator`] for tests. It applies commands to a world in memory, and fails or stalls when a test tells it to.
+//! A [`Replicator`] for tests. It applies commands to a world in memory, and fails or stalls when a
+//! test tells it to.
 
 use async_trait::async_trait;
 use ikada_model::{Resource, now};
 use ikada_world::{
-    Applied, Author, ChangeSet, Command, Contact, EntryMeta, MemberCapabilities, Op, ProposeError, Put, Rejection, Replicator, Stamp, World,
-    versions::Retention,
+    Applied, Author, ChangeSet, Command, Contact, EntryMeta, MemberCapabilities, Op, ProposeError,
+    Put, Rejection, Replicator, Stamp, World, versions::Retention,
 };
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::{
@@ -43,7 +44,10 @@ struct Machine {
 impl Machine {
     fn apply(&self, command: &Command, stamp: Option<&Stamp>) -> (u64, Result<Applied, Rejection>) {
         let mut world = self.world.lock();
-        let entry = EntryMeta { index: world.index() + 1, time: now() };
+        let entry = EntryMeta {
+            index: world.index() + 1,
+            time: now(),
+        };
         let (changes, outcome) = Arc::make_mut(&mut world).advance_stamped(entry, command, stamp);
         if let Some(observer) = self.observer.get() {
             observer(command, &changes);
@@ -95,12 +99,19 @@ impl FakeStore {
         })
     }
 
-    /// Applies operations at once under any conditions, and returns the index of their entry. They do not enter the version history.
+    /// Applies operations at once under any conditions, and returns the index of their entry. They
+    /// do not enter the version history.
     ///
     /// # Panics
     /// A precondition fails.
     pub fn apply(&self, ops: Vec<Op>) -> u64 {
-        let (index, outcome) = self.machine.apply(&Command { id: self.new_id(), ops }, None);
+        let (index, outcome) = self.machine.apply(
+            &Command {
+                id: self.new_id(),
+                ops,
+            },
+            None,
+        );
         outcome.expect("the preconditions hold");
         index
     }
@@ -109,9 +120,18 @@ impl FakeStore {
     pub async fn preload(&self, resources: Vec<Resource>) {
         let ops = resources.into_iter().map(|r| {
             let times = Some((r.creation_time, r.modification_time));
-            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels.clone(), r.spec) })
+            Op::Put(Put {
+                status: Some(r.status),
+                times,
+                ..Put::new(r.key, r.labels.clone(), r.spec)
+            })
         });
-        self.propose(Command { id: self.new_id(), ops: ops.collect() }).await.expect("a preload has no preconditions");
+        self.propose(Command {
+            id: self.new_id(),
+            ops: ops.collect(),
+        })
+        .await
+        .expect("a preload has no preconditions");
     }
 
     /// The conditions, locked.
@@ -134,34 +154,71 @@ impl FakeStore {
         self.machine.changes.receiver_count()
     }
 
-    /// Calls `observer` for each applied command before its proposer gets the answer. It must not call the store.
+    /// Calls `observer` for each applied command before its proposer gets the answer. It must not
+    /// call the store.
     pub fn observe(&self, observer: impl Fn(&Command, &ChangeSet) + Send + Sync + 'static) {
-        assert!(self.machine.observer.set(Box::new(observer)).is_ok(), "a store has one observer");
+        assert!(
+            self.machine.observer.set(Box::new(observer)).is_ok(),
+            "a store has one observer"
+        );
     }
 
     fn accept(&self, command: &Command) -> Result<Retention, ProposeError> {
         let (world, mut conditions) = (self.world(), self.conditions());
-        conditions.members.check(&world, &command.ops).map_err(ProposeError::Unreadable)?;
-        let size: usize = command.ops.iter().map(|op| if let Op::Put(put) = op { put.spec.text().len() } else { 0 }).sum();
+        conditions
+            .members
+            .check(&world, &command.ops)
+            .map_err(ProposeError::Unreadable)?;
+        let size: usize = command
+            .ops
+            .iter()
+            .map(|op| {
+                if let Op::Put(put) = op {
+                    put.spec.text().len()
+                } else {
+                    0
+                }
+            })
+            .sum();
         match conditions.failures.pop() {
             Some(error) => Err(error),
-            None if conditions.refuses_writes => Err(ProposeError::Unavailable("the test refuses writes".into())),
-            None if command.ops.len() > conditions.max_ops => Err(ProposeError::TooLarge { size: command.ops.len(), limit: conditions.max_ops }),
-            None if size > conditions.max_bytes => Err(ProposeError::TooLarge { size, limit: conditions.max_bytes }),
+            None if conditions.refuses_writes => {
+                Err(ProposeError::Unavailable("the test refuses writes".into()))
+            }
+            None if command.ops.len() > conditions.max_ops => Err(ProposeError::TooLarge {
+                size: command.ops.len(),
+                limit: conditions.max_ops,
+            }),
+            None if size > conditions.max_bytes => Err(ProposeError::TooLarge {
+                size,
+                limit: conditions.max_bytes,
+            }),
             None => Ok(conditions.retention),
         }
     }
 
-    async fn write(&self, command: Command, author: Option<Author>) -> Result<Applied, ProposeError> {
-        let stamp = Stamp { author: author.map(Arc::new), retention: self.accept(&command)?, ..Stamp::default() };
+    async fn write(
+        &self,
+        command: Command,
+        author: Option<Author>,
+    ) -> Result<Applied, ProposeError> {
+        let stamp = Stamp {
+            author: author.map(Arc::new),
+            retention: self.accept(&command)?,
+            ..Stamp::default()
+        };
         self.proposals.fetch_add(1, Ordering::Relaxed);
-        // As with Raft, other tasks run before the command is applied, and it is applied also if its proposer has gone.
+        // As with Raft, other tasks run before the command is applied, and it is applied also if
+        // its proposer has gone.
         let (machine, stall) = (self.machine.clone(), self.stall.clone());
         let applied = tokio::spawn(async move {
             drop(stall.read().await);
             machine.apply(&command, Some(&stamp)).1
         });
-        applied.await.expect("applying a command does not panic").map_err(ProposeError::Rejected)
+        applied
+            .await
+            .expect("applying a command does not panic")
+            .map_err(ProposeError::Rejected)
     }
 }
 

@@ -1,5 +1,6 @@
-//! What a proxy asks for and has, as Envoy does it: clusters and listeners all, endpoints, routes and secrets by the names that those refer to. No
-//! socket, no clock: responses go in, requests come out.
+//! What a proxy asks for and has, as Envoy does it: clusters and listeners all, endpoints, routes
+//! and secrets by the names that those refer to. No socket, no clock: responses go in, requests
+//! come out.
 
 use crate::{
     names::{self, TYPES, Type},
@@ -18,8 +19,11 @@ pub type Name = Arc<str>;
 /// Names are few and used by many.
 fn intern(text: &str) -> Name {
     const SHARDS: usize = 64;
-    static NAMES: LazyLock<[Mutex<HashSet<Name>>; SHARDS]> = LazyLock::new(|| std::array::from_fn(|_| Mutex::default()));
-    let shard = text.bytes().fold(0_usize, |h, b| h.wrapping_mul(31).wrapping_add(usize::from(b))) % SHARDS;
+    static NAMES: LazyLock<[Mutex<HashSet<Name>>; SHARDS]> =
+        LazyLock::new(|| std::array::from_fn(|_| Mutex::default()));
+    let shard = text.bytes().fold(0_usize, |h, b| {
+        h.wrapping_mul(31).wrapping_add(usize::from(b))
+    }) % SHARDS;
     let mut names = NAMES[shard].lock();
     if let Some(known) = names.get(text) {
         return known.clone();
@@ -38,7 +42,10 @@ enum Version {
 
 impl Version {
     fn of(text: &str) -> Version {
-        let plain = text.len() == 16 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
+        let plain = text.len() == 16
+            && text
+                .bytes()
+                .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
         match u64::from_str_radix(text, 16) {
             Ok(n) if plain => Version::Number(n),
             _ => Version::Text(text.into()),
@@ -103,7 +110,8 @@ pub struct Client {
     variant: Variant,
     warming: bool,
     kinds: [Kind; TYPES.len()],
-    /// Acknowledgements of clusters that wait until these assignments have come, oldest first: nonce and version.
+    /// Acknowledgements of clusters that wait until these assignments have come, oldest first:
+    /// nonce and version.
     held: Vec<(String, String)>,
     cold: HashSet<Name>,
 }
@@ -129,11 +137,19 @@ impl<'a> Response<'a> {
             match field? {
                 (4, Value::Bytes(b)) => url = std::str::from_utf8(b).map_err(|_| Malformed)?,
                 (5, Value::Bytes(b)) => nonce = std::str::from_utf8(b).map_err(|_| Malformed)?,
-                (1, Value::Bytes(b)) => version_info = std::str::from_utf8(b).map_err(|_| Malformed)?,
+                (1, Value::Bytes(b)) => {
+                    version_info = std::str::from_utf8(b).map_err(|_| Malformed)?
+                }
                 _ => {}
             }
         }
-        Ok(Type::by_url(url).map(|kind| Response { kind, body, nonce, version_info, delta: variant == Variant::Delta }))
+        Ok(Type::by_url(url).map(|kind| Response {
+            kind,
+            body,
+            nonce,
+            version_info,
+            delta: variant == Variant::Delta,
+        }))
     }
 
     /// Name, version and bytes of each resource; the version is empty in a state of the world.
@@ -141,7 +157,9 @@ impl<'a> Response<'a> {
         let delta = self.delta;
         wire::all(self.body, 2).filter_map(move |r| {
             if delta {
-                let resource = wire::one(r, 2).and_then(|any| wire::one(any, 2)).unwrap_or_default();
+                let resource = wire::one(r, 2)
+                    .and_then(|any| wire::one(any, 2))
+                    .unwrap_or_default();
                 Some((wire::text(r, 3)?, wire::text(r, 1).unwrap_or(""), resource))
             } else {
                 let resource = wire::one(r, 2)?;
@@ -167,11 +185,18 @@ fn digest(bytes: &[u8]) -> u64 {
 impl Client {
     /// Has nothing.
     pub fn new(variant: Variant, warming: bool) -> Client {
-        Client { variant, warming, kinds: Default::default(), held: Vec::new(), cold: HashSet::new() }
+        Client {
+            variant,
+            warming,
+            kinds: Default::default(),
+            held: Vec::new(),
+            cold: HashSet::new(),
+        }
     }
 
-    /// The first requests of a new stream. With `resume` the proxy is one that lost its connection: it says what it has and asks for everything at once;
-    /// else it is a new process and asks for clusters first.
+    /// The first requests of a new stream. With `resume` the proxy is one that lost its connection:
+    /// it says what it has and asks for everything at once; else it is a new process and asks for
+    /// clusters first.
     pub fn start(&mut self, node: &[u8], resume: bool) -> Vec<Vec<u8>> {
         if !resume {
             *self = Client::new(self.variant, self.warming);
@@ -226,7 +251,10 @@ impl Client {
     /// A change of what is asked for.
     fn subscribe(&mut self, t: Type, add: &[Name], remove: &[Name]) -> Option<Vec<u8>> {
         let kind = &mut self.kinds[t as usize];
-        let add: Vec<_> = add.iter().filter(|n| kind.wanted.insert((*n).clone())).collect();
+        let add: Vec<_> = add
+            .iter()
+            .filter(|n| kind.wanted.insert((*n).clone()))
+            .collect();
         let remove: Vec<_> = remove.iter().filter(|n| kind.wanted.remove(*n)).collect();
         for name in &remove {
             kind.known.remove(*name);
@@ -287,12 +315,22 @@ impl Client {
         m.0
     }
 
-    /// Rejects the first resource of a response. As Envoy does, it applies the removals and the other resources, and names the rejected one.
+    /// Rejects the first resource of a response. As Envoy does, it applies the removals and the
+    /// other resources, and names the rejected one.
     pub fn reject(&mut self, response: &Response<'_>, reason: &str) -> Outcome {
         let invalid = response.entries().next().map_or("", |(name, ..)| name);
         let mut out = self.apply(response, Some(invalid));
-        let message = if invalid.is_empty() { reason.to_owned() } else { format!("{invalid}: {reason}") };
-        out.requests.push(self.answer(response.kind, response.nonce, response.version_info, Some(&message)));
+        let message = if invalid.is_empty() {
+            reason.to_owned()
+        } else {
+            format!("{invalid}: {reason}")
+        };
+        out.requests.push(self.answer(
+            response.kind,
+            response.nonce,
+            response.version_info,
+            Some(&message),
+        ));
         out
     }
 
@@ -300,9 +338,15 @@ impl Client {
     pub fn accept(&mut self, response: &Response<'_>) -> Outcome {
         let mut out = self.apply(response, None);
         if response.kind == Type::Cluster {
-            self.held.push((response.nonce.to_owned(), response.version_info.to_owned()));
+            self.held
+                .push((response.nonce.to_owned(), response.version_info.to_owned()));
         } else {
-            self.acknowledge(response.kind, response.nonce, response.version_info, &mut out);
+            self.acknowledge(
+                response.kind,
+                response.nonce,
+                response.version_info,
+                &mut out,
+            );
         }
         if self.cold.is_empty() {
             self.warm(&mut out);
@@ -314,7 +358,8 @@ impl Client {
     fn apply(&mut self, response: &Response<'_>, invalid: Option<&str>) -> Outcome {
         let t = response.kind;
         let mut out = Outcome::default();
-        let (mut endpoints, mut secrets, mut routes, mut dropped) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mut endpoints, mut secrets, mut routes, mut dropped) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let sotw = self.variant == Variant::Sotw;
         let mut present = HashSet::new();
         for (name, version, body) in response.entries() {
@@ -323,8 +368,16 @@ impl Client {
                 continue;
             }
             let name = intern(name);
-            let version = if sotw { Version::Number(digest(body)) } else { Version::of(version) };
-            let mut known = Known { version, endpoints: None, count: 0 };
+            let version = if sotw {
+                Version::Number(digest(body))
+            } else {
+                Version::of(version)
+            };
+            let mut known = Known {
+                version,
+                endpoints: None,
+                count: 0,
+            };
             match t {
                 Type::Cluster => {
                     known.endpoints = names::endpoints_of(body).map(intern);
@@ -334,7 +387,11 @@ impl Client {
                     known.count = u32::try_from(names::endpoint_count(body)).unwrap_or(u32::MAX);
                     self.cold.remove(&name);
                 }
-                Type::Listener => names::refs_of_listener(body, &mut |n| secrets.push(intern(n)), &mut |n| routes.push(intern(n))),
+                Type::Listener => {
+                    names::refs_of_listener(body, &mut |n| secrets.push(intern(n)), &mut |n| {
+                        routes.push(intern(n))
+                    })
+                }
                 Type::Route | Type::Secret => {}
             }
             if sotw && t.wildcard() {
@@ -355,25 +412,37 @@ impl Client {
         }
         let known = &mut self.kinds[t as usize].known;
         let gone: Vec<Known> = if sotw && t.wildcard() {
-            known.extract_if(|n, _| !present.contains(n)).map(|(_, k)| k).collect()
+            known
+                .extract_if(|n, _| !present.contains(n))
+                .map(|(_, k)| k)
+                .collect()
         } else if sotw {
             Vec::new()
         } else {
-            wire::all(response.body, 6).filter_map(|n| known.remove(std::str::from_utf8(n).ok()?)).collect()
+            wire::all(response.body, 6)
+                .filter_map(|n| known.remove(std::str::from_utf8(n).ok()?))
+                .collect()
         };
         dropped.extend(gone.into_iter().filter_map(|k| k.endpoints));
         if t == Type::Cluster {
             if !dropped.is_empty() {
-                let used: HashSet<&Name> = self.kinds[Type::Cluster as usize].known.values().filter_map(|k| k.endpoints.as_ref()).collect();
+                let used: HashSet<&Name> = self.kinds[Type::Cluster as usize]
+                    .known
+                    .values()
+                    .filter_map(|k| k.endpoints.as_ref())
+                    .collect();
                 dropped.retain(|n| !used.contains(n));
                 for name in &dropped {
                     self.cold.remove(name);
                 }
             }
-            out.requests.extend(self.subscribe(Type::Endpoints, &endpoints, &dropped));
+            out.requests
+                .extend(self.subscribe(Type::Endpoints, &endpoints, &dropped));
         }
-        out.requests.extend(self.subscribe(Type::Secret, &secrets, &[]));
-        out.requests.extend(self.subscribe(Type::Route, &routes, &[]));
+        out.requests
+            .extend(self.subscribe(Type::Secret, &secrets, &[]));
+        out.requests
+            .extend(self.subscribe(Type::Route, &routes, &[]));
         out
     }
 
@@ -406,21 +475,40 @@ impl Client {
         self.held.is_empty()
             && kind(Type::Cluster).answered
             && kind(Type::Listener).answered
-            && [Type::Endpoints, Type::Route, Type::Secret].into_iter().all(complete)
+            && [Type::Endpoints, Type::Route, Type::Secret]
+                .into_iter()
+                .all(complete)
             && (!expected.mtls || !kind(Type::Secret).wanted.is_empty())
-            && kind(Type::Endpoints).known.values().filter(|k| k.count as usize >= expected.instances).count() >= expected.reach
+            && kind(Type::Endpoints)
+                .known
+                .values()
+                .filter(|k| k.count as usize >= expected.instances)
+                .count()
+                >= expected.reach
     }
 
-    /// The request with which `ikada-dp` says that it has loaded the clusters of these services, and no others.
+    /// The request with which `ikada-dp` says that it has loaded the clusters of these services,
+    /// and no others.
     pub fn report_loaded(&self, services: &[String]) -> Vec<u8> {
         // A service's name is one part of its cluster's name, with every naming.
-        let is_loaded = |cluster: &str| cluster.split('_').any(|part| services.iter().any(|service| service == part));
+        let is_loaded = |cluster: &str| {
+            cluster
+                .split('_')
+                .any(|part| services.iter().any(|service| service == part))
+        };
         let mut m = Message::default();
         m.text(2, ikada_first_use::REPORT_TYPE);
         m.message(ikada_first_use::REPORT_FIELD, |report| {
-            for (name, known) in self.kinds[Type::Cluster as usize].known.iter().filter(|(name, _)| is_loaded(name)) {
+            for (name, known) in self.kinds[Type::Cluster as usize]
+                .known
+                .iter()
+                .filter(|(name, _)| is_loaded(name))
+            {
                 report.element(2, name);
-                known.endpoints.iter().for_each(|assignment| report.element(3, assignment));
+                known
+                    .endpoints
+                    .iter()
+                    .for_each(|assignment| report.element(3, assignment));
             }
         });
         m.0

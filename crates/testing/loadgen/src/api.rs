@@ -20,10 +20,16 @@ pub struct Api {
 /// Path of a resource in REST form.
 fn path_of(resource: &Value, mesh: &str) -> Result<String> {
     let text = |k: &str| resource.get(k).and_then(Value::as_str);
-    let kind = text("type").and_then(Kind::by_name).ok_or_else(|| anyhow!("unknown type in {resource}"))?;
+    let kind = text("type")
+        .and_then(Kind::by_name)
+        .ok_or_else(|| anyhow!("unknown type in {resource}"))?;
     let name = text("name").context("a resource has no name")?;
     let path = kind.descriptor().path;
-    Ok(if kind.is_mesh_scoped() { format!("/meshes/{}/{path}/{name}", text("mesh").unwrap_or(mesh)) } else { format!("/{path}/{name}") })
+    Ok(if kind.is_mesh_scoped() {
+        format!("/meshes/{}/{path}/{name}", text("mesh").unwrap_or(mesh))
+    } else {
+        format!("/{path}/{name}")
+    })
 }
 
 impl Api {
@@ -33,18 +39,32 @@ impl Api {
     /// The URL is none, the CA cannot be used.
     pub fn new(url: &str, token: Option<String>, trust: &ServerTrust) -> Result<Api> {
         let http = http_client(url, trust, TIMEOUT)?;
-        Ok(Api { base: url.trim_end_matches('/').to_owned(), token, http })
+        Ok(Api {
+            base: url.trim_end_matches('/').to_owned(),
+            token,
+            http,
+        })
     }
 
-    async fn ask(&self, method: reqwest::Method, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
-        let mut request = self.http.request(method.clone(), format!("{}{path}", self.base));
+    async fn ask(
+        &self,
+        method: reqwest::Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(u16, String)> {
+        let mut request = self
+            .http
+            .request(method.clone(), format!("{}{path}", self.base));
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }
         if let Some(body) = body {
             request = request.json(body);
         }
-        let response = request.send().await.with_context(|| format!("{method} {path}"))?;
+        let response = request
+            .send()
+            .await
+            .with_context(|| format!("{method} {path}"))?;
         Ok((response.status().as_u16(), response.text().await?))
     }
 
@@ -54,7 +74,10 @@ impl Api {
     /// It is not accepted.
     pub async fn put(&self, resource: &Value, mesh: &str) -> Result<()> {
         let path = path_of(resource, mesh)?;
-        match self.ask(reqwest::Method::PUT, &path, Some(resource)).await? {
+        match self
+            .ask(reqwest::Method::PUT, &path, Some(resource))
+            .await?
+        {
             (200 | 201, _) => Ok(()),
             (status, text) => bail!("PUT {path}: {status} {text}"),
         }
@@ -79,7 +102,9 @@ impl Api {
     pub async fn get(&self, kind: &str, mesh: &str, name: &str) -> Result<Option<Value>> {
         let path = path_of(&json!({"type": kind, "name": name}), mesh)?;
         match self.ask(reqwest::Method::GET, &path, None).await? {
-            (200, text) => Ok(Some(serde_json::from_str(&text).with_context(|| format!("GET {path}"))?)),
+            (200, text) => Ok(Some(
+                serde_json::from_str(&text).with_context(|| format!("GET {path}"))?,
+            )),
             (404, _) => Ok(None),
             (status, text) => bail!("GET {path}: {status} {text}"),
         }
@@ -94,7 +119,10 @@ impl Api {
         if let Some(service) = service {
             body["tags"] = json!({"kuma.io/service": [service]});
         }
-        match self.ask(reqwest::Method::POST, "/tokens/dataplane", Some(&body)).await? {
+        match self
+            .ask(reqwest::Method::POST, "/tokens/dataplane", Some(&body))
+            .await?
+        {
             (200, text) => Ok(text.trim().to_owned()),
             (status, text) => bail!("POST /tokens/dataplane: {status} {text}"),
         }

@@ -1,4 +1,5 @@
-//! A change that was made, by what it can be recognised, and when each proxy that it concerns acknowledged it.
+//! A change that was made, by what it can be recognised, and when each proxy that it concerns
+//! acknowledged it.
 
 use crate::{names::Type, wire::Message};
 use memchr::memmem::Finder;
@@ -37,7 +38,8 @@ pub struct Change {
     done: Notify,
 }
 
-/// Bytes of an endpoint's address in an assignment: field 2 of a SocketAddress, with its length, so that no other address has them.
+/// Bytes of an endpoint's address in an assignment: field 2 of a SocketAddress, with its length, so
+/// that no other address has them.
 fn address(text: &str) -> Vec<u8> {
     let mut m = Message::default();
     m.text(2, text);
@@ -72,19 +74,32 @@ impl Change {
 
     /// An endpoint with this address is added.
     pub fn endpoint_added(text: &str, concerned: Vec<usize>) -> Arc<Change> {
-        Self::new(Type::Endpoints, Sign::Appears(Finder::new(&address(text)).into_owned()), 1, concerned)
+        Self::new(
+            Type::Endpoints,
+            Sign::Appears(Finder::new(&address(text)).into_owned()),
+            1,
+            concerned,
+        )
     }
 
     /// An endpoint is removed from an assignment that keeps another one.
     pub fn endpoint_removed(text: &str, other: &str, concerned: Vec<usize>) -> Arc<Change> {
-        let sign = Sign::Gone(Finder::new(&address(text)).into_owned(), Box::new(Finder::new(&address(other)).into_owned()));
+        let sign = Sign::Gone(
+            Finder::new(&address(text)).into_owned(),
+            Box::new(Finder::new(&address(other)).into_owned()),
+        );
         Self::new(Type::Endpoints, sign, 1, concerned)
     }
 
     /// The connection timeout of this many clusters of each proxy changes.
     pub fn timeout(time: Duration, clusters: usize, concerned: Vec<usize>) -> Arc<Change> {
         let needed = u32::try_from(clusters).unwrap_or(u32::MAX);
-        Self::new(Type::Cluster, Sign::Appears(Finder::new(&connect_timeout(time)).into_owned()), needed, concerned)
+        Self::new(
+            Type::Cluster,
+            Sign::Appears(Finder::new(&connect_timeout(time)).into_owned()),
+            needed,
+            concerned,
+        )
     }
 
     /// Whom it concerns.
@@ -110,7 +125,9 @@ impl Change {
     fn shown_by(&self, resource: &[u8]) -> bool {
         match &self.sign {
             Sign::Appears(bytes) => bytes.find(resource).is_some(),
-            Sign::Gone(bytes, other) => other.find(resource).is_some() && bytes.find(resource).is_none(),
+            Sign::Gone(bytes, other) => {
+                other.find(resource).is_some() && bytes.find(resource).is_none()
+            }
         }
     }
 
@@ -131,15 +148,24 @@ impl Change {
         }
         let mut acks: Vec<usize> = self.acks.lock().iter().map(|(p, _)| *p).collect();
         acks.sort_unstable();
-        self.concerned.iter().copied().filter(|p| acks.binary_search(p).is_err()).collect()
+        self.concerned
+            .iter()
+            .copied()
+            .filter(|p| acks.binary_search(p).is_err())
+            .collect()
     }
 
-    /// Milliseconds until each acknowledgement so far: from the answer to the write, and from before its request.
+    /// Milliseconds until each acknowledgement so far: from the answer to the write, and from
+    /// before its request.
     pub fn times(&self) -> (Vec<f64>, Vec<f64>) {
         let acks = self.acks.lock();
         let since = |from: &OnceLock<Instant>| {
             let from = from.get();
-            acks.iter().filter_map(|(_, at)| Some(at.saturating_duration_since(*from?).as_secs_f64() * 1000.0)).collect()
+            acks.iter()
+                .filter_map(|(_, at)| {
+                    Some(at.saturating_duration_since(*from?).as_secs_f64() * 1000.0)
+                })
+                .collect()
         };
         (since(&self.answered), since(&self.started))
     }
@@ -153,14 +179,18 @@ pub struct Pending {
     left: u32,
 }
 
-/// What a proxy has to see and to acknowledge. It outlives a stream, as the proxy's configuration does.
+/// What a proxy has to see and to acknowledge. It outlives a stream, as the proxy's configuration
+/// does.
 #[derive(Debug, Default)]
 pub struct Pendings(Mutex<Vec<Pending>>);
 
 impl Pendings {
     /// Expects a change from now on.
     pub fn expect(&self, change: &Arc<Change>) {
-        self.0.lock().push(Pending { change: change.clone(), left: change.needed });
+        self.0.lock().push(Pending {
+            change: change.clone(),
+            left: change.needed,
+        });
     }
 
     /// Forgets a change.
@@ -175,7 +205,10 @@ impl Pendings {
             return;
         }
         for resource in resources {
-            for p in pendings.iter_mut().filter(|p| p.change.kind == kind && p.left > 0) {
+            for p in pendings
+                .iter_mut()
+                .filter(|p| p.change.kind == kind && p.left > 0)
+            {
                 p.left -= u32::from(p.change.shown_by(resource));
             }
         }
@@ -183,7 +216,11 @@ impl Pendings {
 
     /// Completes the changes of these types that the proxy has seen.
     pub fn acknowledge(&self, kinds: &[Type], proxy: usize) {
-        for seen in self.0.lock().extract_if(.., |p| p.left == 0 && kinds.contains(&p.change.kind)) {
+        for seen in self
+            .0
+            .lock()
+            .extract_if(.., |p| p.left == 0 && kinds.contains(&p.change.kind))
+        {
             seen.change.acknowledged(proxy, Instant::now());
         }
     }
@@ -198,7 +235,12 @@ mod tests {
     }
 
     /// Whether a change is complete after one more response and its acknowledgement.
-    async fn completes(pendings: &Pendings, change: &Change, kind: Type, resources: &[&[u8]]) -> bool {
+    async fn completes(
+        pendings: &Pendings,
+        change: &Change,
+        kind: Type,
+        resources: &[&[u8]],
+    ) -> bool {
         pendings.look(kind, resources.iter().copied());
         pendings.acknowledge(&[kind], 7);
         change.wait(Duration::ZERO).await.is_empty()
@@ -211,12 +253,32 @@ mod tests {
         let removed = Change::endpoint_removed("10.128.0.1", "10.0.0.1", vec![7]);
         pendings.expect(&added);
         pendings.expect(&removed);
-        assert!(!completes(&pendings, &added, Type::Endpoints, &[&assignment(&["10.128.0.10"])]).await, "another address, and another service");
+        assert!(
+            !completes(
+                &pendings,
+                &added,
+                Type::Endpoints,
+                &[&assignment(&["10.128.0.10"])]
+            )
+            .await,
+            "another address, and another service"
+        );
         let with = assignment(&["10.0.0.1", "10.128.0.1"]);
-        assert!(!completes(&pendings, &added, Type::Cluster, &[&with]).await, "another type");
+        assert!(
+            !completes(&pendings, &added, Type::Cluster, &[&with]).await,
+            "another type"
+        );
         assert!(completes(&pendings, &added, Type::Endpoints, &[&with]).await);
         assert_eq!(removed.wait(Duration::ZERO).await, [7]);
-        assert!(completes(&pendings, &removed, Type::Endpoints, &[&assignment(&["10.0.0.1"])]).await);
+        assert!(
+            completes(
+                &pendings,
+                &removed,
+                Type::Endpoints,
+                &[&assignment(&["10.0.0.1"])]
+            )
+            .await
+        );
     }
 
     #[tokio::test]
@@ -228,7 +290,10 @@ mod tests {
         let old = connect_timeout(Duration::from_millis(5006));
         assert!(!completes(&pendings, &change, Type::Cluster, &[&old, &new]).await);
         pendings.look(Type::Cluster, [&*new].into_iter());
-        assert!(!completes(&pendings, &change, Type::Endpoints, &[]).await, "seen is not acknowledged");
+        assert!(
+            !completes(&pendings, &change, Type::Endpoints, &[]).await,
+            "seen is not acknowledged"
+        );
         assert!(completes(&pendings, &change, Type::Cluster, &[]).await);
     }
 }

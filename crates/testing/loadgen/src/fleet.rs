@@ -30,7 +30,8 @@ const STARTING: usize = 1000;
 
 /// Where the control plane is.
 pub struct Target {
-    /// DP server of each zone, `host:port`. The instances of every service are dealt out among them.
+    /// DP server of each zone, `host:port`. The instances of every service are dealt out among
+    /// them.
     pub dp_addresses: Vec<String>,
     /// PEM bundle for its certificate; without, it is not checked.
     pub ca: Option<String>,
@@ -71,14 +72,20 @@ impl Fleet {
     pub async fn new(scenario: &Scenario, target: Target) -> Result<Fleet> {
         scenario.check()?;
         let topology = Topology::new(scenario);
-        let (n, per_connection) = (topology.sidecars() + scenario.first_use, scenario.proxies_per_connection);
+        let (n, per_connection) = (
+            topology.sidecars() + scenario.first_use,
+            scenario.proxies_per_connection,
+        );
         let connections = topology.sidecars().div_ceil(per_connection);
         descriptors(connections + scenario.first_use)?;
         set_up(scenario, &target.api).await?;
         let tokens = tokens(scenario, &target.api).await?;
         let zones = target.dp_addresses.len();
         if !topology.instances().is_multiple_of(zones) {
-            bail!("{} instances of a service cannot be dealt out evenly among {zones} zones", topology.instances());
+            bail!(
+                "{} instances of a service cannot be dealt out evenly among {zones} zones",
+                topology.instances()
+            );
         }
         if zones > 1 && per_connection > 1 {
             bail!("proxies of several zones cannot share connections");
@@ -95,14 +102,29 @@ impl Fleet {
             instances: topology.instances().into(),
             mtls: scenario.mesh.mtls,
             per_connection,
-            groups: (0..if per_connection > 1 { connections } else { 0 }).map(|_| Default::default()).collect(),
+            groups: (0..if per_connection > 1 { connections } else { 0 })
+                .map(|_| Default::default())
+                .collect(),
             tokens,
             counters: Counters::default(),
             configured: tokio::sync::Notify::new(),
         });
         let proxies: Vec<Arc<Proxy>> = (0..n).map(|_| Arc::default()).collect();
-        let tasks = proxies.iter().enumerate().map(|(i, p)| tokio::spawn(proxy::run(shared.clone(), p.clone(), i))).collect();
-        Ok(Fleet { api: target.api, topology, shared, proxies, tasks, pid: target.pid, extras: AtomicUsize::new(0), values: AtomicUsize::new(0) })
+        let tasks = proxies
+            .iter()
+            .enumerate()
+            .map(|(i, p)| tokio::spawn(proxy::run(shared.clone(), p.clone(), i)))
+            .collect();
+        Ok(Fleet {
+            api: target.api,
+            topology,
+            shared,
+            proxies,
+            tasks,
+            pid: target.pid,
+            extras: AtomicUsize::new(0),
+            values: AtomicUsize::new(0),
+        })
     }
 
     /// The control plane was started again as another process.
@@ -153,7 +175,11 @@ impl Fleet {
     /// Those of the sidecars that take part which reach a service.
     pub(crate) fn reaching(&self, service: usize) -> Vec<usize> {
         let sidecars = self.sidecars();
-        self.topology.reaching(service).into_iter().filter(|n| sidecars.contains(n)).collect()
+        self.topology
+            .reaching(service)
+            .into_iter()
+            .filter(|n| sidecars.contains(n))
+            .collect()
     }
 
     /// Tells a proxy to connect or to leave.
@@ -169,23 +195,33 @@ impl Fleet {
         self.sidecars().for_each(|n| self.want(n, true, resume));
     }
 
-    /// Starts more instances of each service, waits until all proxies have their endpoints, and returns the numbers of the new ones.
+    /// Starts more instances of each service, waits until all proxies have their endpoints, and
+    /// returns the numbers of the new ones.
     pub(crate) async fn grow(&self, instances: usize, limit: Duration) -> Result<Range<usize>> {
         let (end, services) = (Instant::now() + limit, self.topology.services());
-        let running = self.proxies[self.sidecars()].iter().filter(|p| p.wanted.load(Ordering::Acquire)).count() / services;
+        let running = self.proxies[self.sidecars()]
+            .iter()
+            .filter(|p| p.wanted.load(Ordering::Acquire))
+            .count()
+            / services;
         if instances <= running {
             bail!("each service has {running} instances already");
         }
         self.shared.instances.store(instances, Ordering::Release);
         self.proxies.iter().for_each(|p| p.set(&self.shared, false));
-        let unanswered = |started: usize| started.saturating_sub(self.counters().answered.load(Ordering::Relaxed));
-        for (started, n) in (running * services..).zip(self.topology.start_order(running..instances)) {
+        let unanswered = |started: usize| {
+            started.saturating_sub(self.counters().answered.load(Ordering::Relaxed))
+        };
+        for (started, n) in
+            (running * services..).zip(self.topology.start_order(running..instances))
+        {
             while unanswered(started) >= STARTING && Instant::now() < end {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             self.want(n, true, false);
         }
-        self.configured(end.saturating_duration_since(Instant::now())).await?;
+        self.configured(end.saturating_duration_since(Instant::now()))
+            .await?;
         Ok(running * services..instances * services)
     }
 
@@ -195,7 +231,9 @@ impl Fleet {
             p.wanted.store(false, Ordering::Release);
             p.wake.notify_one();
         }
-        while self.counters().streams.load(Ordering::Acquire) > 0 || self.counters().configured.load(Ordering::Acquire) > 0 {
+        while self.counters().streams.load(Ordering::Acquire) > 0
+            || self.counters().configured.load(Ordering::Acquire) > 0
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -206,23 +244,55 @@ impl Fleet {
     /// They are not within `limit`.
     pub async fn configured(&self, limit: Duration) -> Result<()> {
         let end = tokio::time::Instant::now() + limit;
-        let wanted = || self.proxies.iter().enumerate().filter(|(_, p)| p.wanted.load(Ordering::Acquire));
+        let wanted = || {
+            self.proxies
+                .iter()
+                .enumerate()
+                .filter(|(_, p)| p.wanted.load(Ordering::Acquire))
+        };
         let all = wanted().count();
         while self.counters().configured.load(Ordering::Acquire) < all {
-            if tokio::time::timeout_at(end, self.shared.configured.notified()).await.is_err() {
-                let missing: Vec<_> = wanted().filter(|(_, p)| !p.configured.load(Ordering::Acquire)).collect();
-                let names: Vec<_> = missing.iter().take(5).map(|(i, _)| self.topology.name(*i)).collect();
+            if tokio::time::timeout_at(end, self.shared.configured.notified())
+                .await
+                .is_err()
+            {
+                let missing: Vec<_> = wanted()
+                    .filter(|(_, p)| !p.configured.load(Ordering::Acquire))
+                    .collect();
+                let names: Vec<_> = missing
+                    .iter()
+                    .take(5)
+                    .map(|(i, _)| self.topology.name(*i))
+                    .collect();
                 let lost = proxy::lost(self.counters()).unwrap_or_default();
-                bail!("{} proxies are not configured within {limit:.0?}, {} among them. {lost}", missing.len(), names.join(", "));
+                bail!(
+                    "{} proxies are not configured within {limit:.0?}, {} among them. {lost}",
+                    missing.len(),
+                    names.join(", ")
+                );
             }
         }
         Ok(())
     }
 
     /// Times until each proxy was configured; `resume`: until its last acknowledgement.
-    pub(crate) fn configured_after(&self, proxies: Range<usize>, start: Instant, resume: bool) -> Spread {
-        let at = |p: &Arc<Proxy>| if resume { *p.acknowledged_at.lock() } else { *p.configured_at.lock() };
-        let times = self.proxies[proxies].iter().filter_map(at).map(|at| at.saturating_duration_since(start).as_secs_f64() * 1000.0);
+    pub(crate) fn configured_after(
+        &self,
+        proxies: Range<usize>,
+        start: Instant,
+        resume: bool,
+    ) -> Spread {
+        let at = |p: &Arc<Proxy>| {
+            if resume {
+                *p.acknowledged_at.lock()
+            } else {
+                *p.configured_at.lock()
+            }
+        };
+        let times = self.proxies[proxies]
+            .iter()
+            .filter_map(at)
+            .map(|at| at.saturating_duration_since(start).as_secs_f64() * 1000.0);
         Spread::of(times.collect())
     }
 
@@ -243,7 +313,11 @@ impl Fleet {
     fn sent(&self) -> (u64, u64, u64) {
         let c = self.counters();
         let responses = c.responses.iter().map(|r| r.load(Ordering::Relaxed)).sum();
-        (c.bytes.load(Ordering::Relaxed), responses, c.resources.load(Ordering::Relaxed))
+        (
+            c.bytes.load(Ordering::Relaxed),
+            responses,
+            c.resources.load(Ordering::Relaxed),
+        )
     }
 
     /// Starts to measure a step.
@@ -252,7 +326,12 @@ impl Fleet {
             usage::reset_peak(pid).ok();
             usage::of(pid).ok()
         });
-        Measure { start: Instant::now(), sent: self.sent(), usage, own: usage::of(std::process::id()).unwrap_or_default() }
+        Measure {
+            start: Instant::now(),
+            sent: self.sent(),
+            usage,
+            own: usage::of(std::process::id()).unwrap_or_default(),
+        }
     }
 
     /// The figures of a step that ends now.
@@ -291,27 +370,59 @@ fn descriptors(connections: usize) -> Result<()> {
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("limit of open files")?;
     let needed = connections as u64 + SPARE_DESCRIPTORS;
     if needed > hard {
-        bail!("{connections} connections need {needed} open files, the limit is {hard} (ulimit -Hn): raise it, or set proxiesPerConnection");
+        bail!(
+            "{connections} connections need {needed} open files, the limit is {hard} (ulimit \
+             -Hn): raise it, or set proxiesPerConnection"
+        );
     }
     Ok(())
 }
 
 async fn set_up(s: &Scenario, api: &Api) -> Result<()> {
     let name = &s.mesh.name;
-    let mut mesh = api.get("Mesh", "", name).await?.unwrap_or_else(|| json!({"type": "Mesh", "name": name}));
+    let mut mesh = api
+        .get("Mesh", "", name)
+        .await?
+        .unwrap_or_else(|| json!({"type": "Mesh", "name": name}));
     if let Some(fields) = mesh.as_object_mut() {
-        fields.retain(|k, _| !matches!(k.as_str(), "creationTime" | "modificationTime" | "kri" | "status"));
-        fields.insert("meshServices".into(), json!({"mode": s.mesh.mesh_services.name()}));
+        fields.retain(|k, _| {
+            !matches!(
+                k.as_str(),
+                "creationTime" | "modificationTime" | "kri" | "status"
+            )
+        });
+        fields.insert(
+            "meshServices".into(),
+            json!({"mode": s.mesh.mesh_services.name()}),
+        );
         if s.mesh.mtls {
-            fields.insert("mtls".into(), json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}));
+            fields.insert(
+                "mtls".into(),
+                json!({
+                    "enabledBackend": "ca-1",
+                    "backends": [{"name": "ca-1", "type": "builtin"}],
+                }),
+            );
         } else {
             fields.remove("mtls");
         }
     }
     api.put(&mesh, name).await?;
     if s.mesh.mtls {
-        let allow = json!({"targetRef": {"kind": "Mesh"}, "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]});
-        api.put(&json!({"type": "MeshTrafficPermission", "mesh": name, "name": "loadgen-allow-all", "spec": allow}), name).await?;
+        let allow = json!({
+            "targetRef": {"kind": "Mesh"},
+            "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}],
+        });
+        api.put(
+            &json!({
+                "type": "MeshTrafficPermission",
+                "mesh": name,
+                "name": "loadgen-allow-all",
+                "spec": allow,
+            }),
+            name,
+        )
+        .await?;
     }
     for resource in &s.mesh.resources {
         api.put(resource, name).await?;
@@ -326,7 +437,10 @@ async fn tokens(s: &Scenario, api: &Api) -> Result<Vec<String>> {
         Tokens::Service => {
             let mut all = Vec::with_capacity(s.services);
             for service in 0..s.services {
-                all.push(api.dataplane_token(&s.mesh.name, Some(&Topology::service_name(service))).await?);
+                all.push(
+                    api.dataplane_token(&s.mesh.name, Some(&Topology::service_name(service)))
+                        .await?,
+                );
             }
             all
         }

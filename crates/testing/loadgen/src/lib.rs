@@ -1,8 +1,10 @@
-//! A load generator for Kuma-compatible control planes. It simulates thousands of proxies in one process, each with its own TLS connection
-//! and ADS stream.
+//! A load generator for Kuma-compatible control planes. It simulates thousands of proxies in one
+//! process, each with its own TLS connection and ADS stream.
 //!
-//! - [`scenario`] reads the scenario file. [`topology`] says which proxy reaches which service, and so which proxies a change affects.
-//! - [`proxy`] is the task of one proxy, and [`ads`] its xDS state. [`names`] and [`wire`] read fields without decoding whole resources.
+//! - [`scenario`] reads the scenario file. [`topology`] says which proxy reaches which service, and
+//!   so which proxies a change affects.
+//! - [`proxy`] is the task of one proxy, and [`ads`] its xDS state. [`names`] and [`wire`] read
+//!   fields without decoding whole resources.
 //! - [`changes`] tracks when each proxy acknowledged a change.
 //! - [`fleet`] holds all proxies, `steps` runs the scenario, and [`report`] prints the results.
 

@@ -18,9 +18,12 @@ use std::{
 };
 
 const EXAMPLES: &str = "Examples:
-  ikada-loadgen run crates/testing/loadgen/scenarios/peer-300.yaml --skip-verify
-  ikada-loadgen run my.yaml --proxies 3000 --variant sotw --cp-address cp.example:5678 --ca-cert-file ca.pem \\
-      --api https://cp.example:5682 --token-file admin.token --json report.json
+  ikada-loadgen run crates/testing/loadgen/scenarios/peer-300.yaml \
+                        --skip-verify
+  ikada-loadgen run my.yaml --proxies 3000 --variant sotw --cp-address \
+                        cp.example:5678 --ca-cert-file ca.pem \\
+      --api https://cp.example:5682 \
+                        --token-file admin.token --json report.json
   ikada-loadgen run my.yaml --skip-verify --pid $(pidof ikada-cp)
   ikada-loadgen check my.yaml
 
@@ -52,7 +55,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Run the steps of a scenario; the exit code is 1 when one of them failed or a proxy missed a change.
+    /// Run the steps of a scenario; the exit code is 1 when one of them failed or a proxy missed a
+    /// change.
     #[command(after_help = EXAMPLES)]
     Run(RunArgs),
     /// Say what is wrong with a scenario, and how many proxies it has.
@@ -72,7 +76,8 @@ struct RunArgs {
     /// REST API of the control plane.
     #[arg(long, default_value = "http://127.0.0.1:5681")]
     api: String,
-    /// File with a user token of an admin; a control plane on this machine takes requests of its own machine without.
+    /// File with a user token of an admin; a control plane on this machine takes requests of its
+    /// own machine without.
     #[arg(long)]
     token_file: Option<PathBuf>,
     /// CA certificates (PEM) of DP server and API.
@@ -93,7 +98,8 @@ struct RunArgs {
     /// Write the figures of all steps to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// After the scenario's steps, run one step for each line of standard input. Every report is printed as one line of JSON.
+    /// After the scenario's steps, run one step for each line of standard input. Every report is
+    /// printed as one line of JSON.
     #[arg(long)]
     stdin: bool,
 }
@@ -115,22 +121,63 @@ async fn run(args: RunArgs) -> Result<bool> {
         bail!("{} has no steps", args.scenario.display());
     }
     let ca = args.ca_cert_file.as_deref().map(read).transpose()?;
-    let trust = ServerTrust { ca_pem: ca, skip_verify: args.skip_verify };
+    let trust = ServerTrust {
+        ca_pem: ca,
+        skip_verify: args.skip_verify,
+    };
     let ca = ikada_cli::trust_pem(&trust)?;
-    let token = args.token_file.as_deref().map(read).transpose()?.map(|t| t.trim().to_owned());
+    let token = args
+        .token_file
+        .as_deref()
+        .map(read)
+        .transpose()?
+        .map(|t| t.trim().to_owned());
     let api = Api::new(&args.api, token, &trust)?;
     if !args.stdin {
-        println!("{}: {} services, {} proxies, {:?}", scenario.name, scenario.services, scenario.sidecars(), scenario.variant);
+        println!(
+            "{}: {} services, {} proxies, {:?}",
+            scenario.name,
+            scenario.services,
+            scenario.sidecars(),
+            scenario.variant
+        );
     }
-    let fleet = Fleet::new(&scenario, Target { dp_addresses: vec![args.cp_address], ca, api, pid: args.pid }).await?;
+    let fleet = Fleet::new(
+        &scenario,
+        Target {
+            dp_addresses: vec![args.cp_address],
+            ca,
+            api,
+            pid: args.pid,
+        },
+    )
+    .await?;
     let mut reports = Vec::new();
     let mut good = true;
     // Reading blocks only this thread. The proxies run on the others.
-    let lines = args.stdin.then(|| std::io::stdin().lines()).into_iter().flatten();
-    for step in scenario.steps.iter().cloned().map(Ok).chain(lines.map(|line| scenario.parse_step(&line?))) {
+    let lines = args
+        .stdin
+        .then(|| std::io::stdin().lines())
+        .into_iter()
+        .flatten();
+    for step in scenario
+        .steps
+        .iter()
+        .cloned()
+        .map(Ok)
+        .chain(lines.map(|line| scenario.parse_step(&line?)))
+    {
         let report = fleet.run(&step?).await;
-        println!("{}", if args.stdin { serde_json::to_string(&report)? } else { report.text() });
-        good &= report.failed.is_none() && report.propagation.as_ref().is_none_or(|p| p.missed == 0);
+        println!(
+            "{}",
+            if args.stdin {
+                serde_json::to_string(&report)?
+            } else {
+                report.text()
+            }
+        );
+        good &=
+            report.failed.is_none() && report.propagation.as_ref().is_none_or(|p| p.missed == 0);
         let stop = report.failed.is_some() && !args.stdin;
         reports.push(report);
         if stop {
@@ -138,19 +185,32 @@ async fn run(args: RunArgs) -> Result<bool> {
         }
     }
     if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_string_pretty(&reports)?).with_context(|| format!("cannot write {}", path.display()))?;
+        std::fs::write(path, serde_json::to_string_pretty(&reports)?)
+            .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(good)
 }
 
 #[tokio::main]
 async fn main() -> Result<ExitCode> {
-    rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+    rustls::crypto::aws_lc_rs::default_provider()
+        .install_default()
+        .ok();
     match Cli::parse().command {
-        Action::Run(args) => Ok(if run(args).await? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
+        Action::Run(args) => Ok(if run(args).await? {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        }),
         Action::Check { scenario } => {
             let s = Scenario::load(&scenario)?;
-            println!("{}: {} services, {} proxies, {} steps", s.name, s.services, s.sidecars(), s.steps.len());
+            println!(
+                "{}: {} services, {} proxies, {} steps",
+                s.name,
+                s.services,
+                s.sidecars(),
+                s.steps.len()
+            );
             Ok(ExitCode::SUCCESS)
         }
     }

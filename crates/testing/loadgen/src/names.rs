@@ -19,7 +19,13 @@ pub enum Type {
 }
 
 /// All of them.
-pub const TYPES: [Type; 5] = [Type::Cluster, Type::Endpoints, Type::Listener, Type::Route, Type::Secret];
+pub const TYPES: [Type; 5] = [
+    Type::Cluster,
+    Type::Endpoints,
+    Type::Listener,
+    Type::Route,
+    Type::Secret,
+];
 
 impl Type {
     /// Type URL.
@@ -53,12 +59,17 @@ pub fn endpoints_of(cluster: &[u8]) -> Option<&str> {
     if number(cluster, 2) != EDS {
         return None;
     }
-    one(cluster, 3).and_then(|eds| text(eds, 2)).filter(|n| !n.is_empty()).or_else(|| name_of(cluster))
+    one(cluster, 3)
+        .and_then(|eds| text(eds, 2))
+        .filter(|n| !n.is_empty())
+        .or_else(|| name_of(cluster))
 }
 
 /// Number of endpoints in an assignment.
 pub fn endpoint_count(assignment: &[u8]) -> usize {
-    all(assignment, 2).map(|locality| all(locality, 2).count()).sum()
+    all(assignment, 2)
+        .map(|locality| all(locality, 2).count())
+        .sum()
 }
 
 /// Secrets that a cluster refers to.
@@ -72,14 +83,20 @@ pub fn secrets_of_cluster(cluster: &[u8], found: &mut impl FnMut(&str)) {
 }
 
 /// Secrets and route configurations that a listener refers to.
-pub fn refs_of_listener(listener: &[u8], secret: &mut impl FnMut(&str), route: &mut impl FnMut(&str)) {
+pub fn refs_of_listener(
+    listener: &[u8],
+    secret: &mut impl FnMut(&str),
+    route: &mut impl FnMut(&str),
+) {
     for chain in all(listener, 3).chain(all(listener, 25)) {
         for socket in all(chain, 6) {
             secrets_of_socket(socket, secret);
         }
         for config in all(chain, 3).filter_map(|filter| one(filter, 4)) {
             if text(config, 1).is_some_and(|t| t.ends_with(".HttpConnectionManager"))
-                && let Some(name) = one(config, 2).and_then(|m| one(m, 3)).and_then(|rds| text(rds, 2))
+                && let Some(name) = one(config, 2)
+                    .and_then(|m| one(m, 3))
+                    .and_then(|rds| text(rds, 2))
             {
                 route(name);
             }
@@ -90,11 +107,18 @@ pub fn refs_of_listener(listener: &[u8], secret: &mut impl FnMut(&str), route: &
 /// The TLS contexts of both directions have their common part in field 1.
 fn secrets_of_socket(socket: &[u8], found: &mut impl FnMut(&str)) {
     let Some(config) = one(socket, 3) else { return };
-    if !text(config, 1).is_some_and(|t| t.ends_with(".UpstreamTlsContext") || t.ends_with(".DownstreamTlsContext")) {
+    if !text(config, 1)
+        .is_some_and(|t| t.ends_with(".UpstreamTlsContext") || t.ends_with(".DownstreamTlsContext"))
+    {
         return;
     }
-    let Some(common) = one(config, 2).and_then(|context| one(context, 1)) else { return };
-    for sds in all(common, 6).chain(all(common, 7)).chain(all(common, 8).filter_map(|combined| one(combined, 2))) {
+    let Some(common) = one(config, 2).and_then(|context| one(context, 1)) else {
+        return;
+    };
+    for sds in all(common, 6)
+        .chain(all(common, 7))
+        .chain(all(common, 8).filter_map(|combined| one(combined, 2)))
+    {
         if one(sds, 2).is_some()
             && let Some(name) = text(sds, 1)
         {

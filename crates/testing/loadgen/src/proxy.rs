@@ -1,4 +1,5 @@
-//! One simulated proxy: a task with a connection and an ADS stream on it, which comes back as Envoy does.
+//! One simulated proxy: a task with a connection and an ADS stream on it, which comes back as Envoy
+//! does.
 
 use crate::{
     ads::{Client, Expected, Outcome, Response},
@@ -67,13 +68,23 @@ impl FleetState {
 
     /// What a proxy must have.
     fn expected(&self, proxy: usize) -> Expected {
-        let reach = if self.topology.is_on_first_use(proxy) { self.topology.services() } else { self.topology.reach() };
-        Expected { reach, instances: self.instances.load(Ordering::Acquire) / self.transports.len(), mtls: self.mtls }
+        let reach = if self.topology.is_on_first_use(proxy) {
+            self.topology.services()
+        } else {
+            self.topology.reach()
+        };
+        Expected {
+            reach,
+            instances: self.instances.load(Ordering::Acquire) / self.transports.len(),
+            mtls: self.mtls,
+        }
     }
 
     fn token(&self, proxy: usize) -> Option<&str> {
         let n = self.tokens.len();
-        self.tokens.get(self.topology.service_of(proxy) % n.max(1)).map(String::as_str)
+        self.tokens
+            .get(self.topology.service_of(proxy) % n.max(1))
+            .map(String::as_str)
     }
 }
 
@@ -164,8 +175,15 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
             *shared.counters.reason.lock() = format!("{e:#}");
         }
         // Envoy keeps what it has when it loses its connection.
-        proxy.resume.store(shared.variant == Variant::Delta && was_configured, Ordering::Release);
-        backoff = if was_configured { BASE_BACKOFF } else { backoff };
+        proxy.resume.store(
+            shared.variant == Variant::Delta && was_configured,
+            Ordering::Release,
+        );
+        backoff = if was_configured {
+            BASE_BACKOFF
+        } else {
+            backoff
+        };
         let pause = backoff.mul_f64(rand::rng().random_range(0.0..1.0));
         backoff = (backoff * 2).min(MAX_BACKOFF);
         tokio::select! {
@@ -191,9 +209,19 @@ impl Drop for Open<'_> {
 }
 
 /// One stream. Ends without an error only when the proxy is not wanted any more.
-async fn session(shared: &FleetState, proxy: &Proxy, n: usize, attempt: usize, client: &mut Client) -> Result<()> {
+async fn session(
+    shared: &FleetState,
+    proxy: &Proxy,
+    n: usize,
+    attempt: usize,
+    client: &mut Client,
+) -> Result<()> {
     let number = n / shared.per_connection;
-    if let Some(group) = shared.groups.get(number).filter(|_| !shared.topology.is_on_first_use(n)) {
+    if let Some(group) = shared
+        .groups
+        .get(number)
+        .filter(|_| !shared.topology.is_on_first_use(n))
+    {
         let connection = tokio::select! {
             opened = Box::pin(shared.transport(n).share(number, group)) => opened?,
             () = unwanted(proxy) => return Ok(()),
@@ -203,13 +231,26 @@ async fn session(shared: &FleetState, proxy: &Proxy, n: usize, attempt: usize, c
     Box::pin(own_connection(shared, proxy, n, attempt, client)).await
 }
 
-async fn own_connection(shared: &FleetState, proxy: &Proxy, n: usize, attempt: usize, client: &mut Client) -> Result<()> {
+async fn own_connection(
+    shared: &FleetState,
+    proxy: &Proxy,
+    n: usize,
+    attempt: usize,
+    client: &mut Client,
+) -> Result<()> {
     let (send, mut connection) = tokio::select! {
         opened = shared.transport(n).connect(n, attempt) => opened?,
         () = unwanted(proxy) => return Ok(()),
     };
-    // Connection and stream are driven by one task; a paused proxy does not even read from its socket.
-    let driven = poll_fn(|cx| if proxy.paused.load(Ordering::Acquire) { Poll::Pending } else { Pin::new(&mut connection).poll(cx) });
+    // Connection and stream are driven by one task; a paused proxy does not even read from its
+    // socket.
+    let driven = poll_fn(|cx| {
+        if proxy.paused.load(Ordering::Acquire) {
+            Poll::Pending
+        } else {
+            Pin::new(&mut connection).poll(cx)
+        }
+    });
     tokio::select! {
         ended = driven => Err(ended.err().map_or_else(|| anyhow!("the connection was closed"), Into::into)),
         ended = stream(shared, proxy, n, client, send) => ended,
@@ -231,14 +272,25 @@ fn framed(message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Client, send: h2::client::SendRequest<Bytes>) -> Result<()> {
+async fn stream(
+    shared: &FleetState,
+    proxy: &Proxy,
+    n: usize,
+    client: &mut Client,
+    send: h2::client::SendRequest<Bytes>,
+) -> Result<()> {
     let method = match shared.variant {
         Variant::Delta => "DeltaAggregatedResources",
         Variant::Sotw => "StreamAggregatedResources",
     };
-    let uri = format!("https://{}/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}", shared.transport(n).authority());
-    let mut request =
-        http::Request::post(uri).header("content-type", "application/grpc").header("te", "trailers").header("user-agent", "ikada-loadgen");
+    let uri = format!(
+        "https://{}/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}",
+        shared.transport(n).authority()
+    );
+    let mut request = http::Request::post(uri)
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        .header("user-agent", "ikada-loadgen");
     if let Some(token) = shared.token(n) {
         request = request.header("authorization", token);
     }
@@ -247,7 +299,13 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
     {
         let t = &shared.topology;
         let service = Topology::service_name(t.service_of(n));
-        let node = node(t.mesh(), &t.name(n), &service, &t.dataplane(n).to_string(), t.is_on_first_use(n));
+        let node = node(
+            t.mesh(),
+            &t.name(n),
+            &service,
+            &t.dataplane(n).to_string(),
+            t.is_on_first_use(n),
+        );
         for message in client.start(&node, proxy.resume.load(Ordering::Acquire)) {
             requests.send_data(framed(&message), false)?;
         }
@@ -264,7 +322,8 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
     let _open = Open::new(&shared.counters);
     *proxy.acknowledged_at.lock() = Some(Instant::now());
     if proxy.resume.load(Ordering::Acquire) {
-        // The versions in its first requests acknowledge what it had received when it lost its stream. That is not sent again.
+        // The versions in its first requests acknowledge what it had received when it lost its
+        // stream. That is not sent again.
         proxy.pendings.acknowledge(&TYPES, n);
     }
     note_configured(shared, proxy, n, client, &mut requests)?;
@@ -301,18 +360,31 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
             let outcome = take(shared, proxy, client, &message)?;
             finish(shared, proxy, n, client, &mut requests, outcome)?;
         }
-        cold_at = client.is_warming().then(|| cold_at.unwrap_or_else(|| tokio::time::Instant::now() + WARMING));
+        cold_at = client
+            .is_warming()
+            .then(|| cold_at.unwrap_or_else(|| tokio::time::Instant::now() + WARMING));
     }
 }
 
 /// Notes the changes that a response shows, and returns what is to be sent for it.
-fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8]) -> Result<Outcome> {
+fn take(
+    shared: &FleetState,
+    proxy: &Proxy,
+    client: &mut Client,
+    message: &[u8],
+) -> Result<Outcome> {
     let c = &shared.counters;
-    c.answered.fetch_add(usize::from(!proxy.answered.swap(true, Ordering::Relaxed)), Ordering::Relaxed);
+    c.answered.fetch_add(
+        usize::from(!proxy.answered.swap(true, Ordering::Relaxed)),
+        Ordering::Relaxed,
+    );
     c.bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
-    let Some(response) = Response::read(shared.variant, message)? else { return Ok(Outcome::default()) };
+    let Some(response) = Response::read(shared.variant, message)? else {
+        return Ok(Outcome::default());
+    };
     c.responses[response.kind as usize].fetch_add(1, Ordering::Relaxed);
-    c.resources.fetch_add(response.resources().count() as u64, Ordering::Relaxed);
+    c.resources
+        .fetch_add(response.resources().count() as u64, Ordering::Relaxed);
     if response.kind == Type::Cluster && proxy.rejects.load(Ordering::Acquire) {
         proxy.rejected.fetch_add(1, Ordering::AcqRel);
         c.nacks.fetch_add(1, Ordering::Relaxed);
@@ -322,7 +394,14 @@ fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8])
     Ok(client.accept(&response))
 }
 
-fn finish(shared: &FleetState, proxy: &Proxy, n: usize, client: &Client, requests: &mut h2::SendStream<Bytes>, outcome: Outcome) -> Result<()> {
+fn finish(
+    shared: &FleetState,
+    proxy: &Proxy,
+    n: usize,
+    client: &Client,
+    requests: &mut h2::SendStream<Bytes>,
+    outcome: Outcome,
+) -> Result<()> {
     for message in &outcome.requests {
         requests.send_data(framed(message), false)?;
     }
@@ -335,12 +414,24 @@ fn finish(shared: &FleetState, proxy: &Proxy, n: usize, client: &Client, request
 }
 
 /// Counts a proxy that has got all that it needs. One on first use then loads its services.
-fn note_configured(shared: &FleetState, proxy: &Proxy, n: usize, client: &Client, requests: &mut h2::SendStream<Bytes>) -> Result<()> {
+fn note_configured(
+    shared: &FleetState,
+    proxy: &Proxy,
+    n: usize,
+    client: &Client,
+    requests: &mut h2::SendStream<Bytes>,
+) -> Result<()> {
     if proxy.configured.load(Ordering::Relaxed) || !client.is_configured(&shared.expected(n)) {
         return Ok(());
     }
     if shared.topology.is_on_first_use(n) {
-        let services = Vec::from_iter(shared.topology.in_use().into_iter().map(Topology::service_name));
+        let services = Vec::from_iter(
+            shared
+                .topology
+                .in_use()
+                .into_iter()
+                .map(Topology::service_name),
+        );
         requests.send_data(framed(&client.report_loaded(&services)), false)?;
     }
     proxy.set(shared, true);
@@ -367,7 +458,8 @@ impl Messages {
         if self.begun.is_empty() && self.piece.is_empty() {
             self.piece = piece;
         } else {
-            self.begun.extend_from_slice(&std::mem::take(&mut self.piece));
+            self.begun
+                .extend_from_slice(&std::mem::take(&mut self.piece));
             self.begun.extend_from_slice(&piece);
         }
         if self.begun.len() > MAX_MESSAGE {
@@ -377,8 +469,14 @@ impl Messages {
     }
 
     fn next(&mut self) -> Result<Option<Bytes>> {
-        let from: &[u8] = if self.begun.is_empty() { &self.piece } else { &self.begun };
-        let Some((head, rest)) = from.split_first_chunk::<5>() else { return Ok(None) };
+        let from: &[u8] = if self.begun.is_empty() {
+            &self.piece
+        } else {
+            &self.begun
+        };
+        let Some((head, rest)) = from.split_first_chunk::<5>() else {
+            return Ok(None);
+        };
         let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
         if head[0] != 0 {
             bail!("a compressed response was not asked for");
@@ -405,7 +503,12 @@ impl Messages {
 /// Reads the reason why streams were lost.
 pub fn lost(counters: &Counters) -> Option<String> {
     let n = counters.lost.load(Ordering::Relaxed);
-    (n > 0).then(|| format!("{n} streams were lost, the last one: {}", counters.reason.lock()))
+    (n > 0).then(|| {
+        format!(
+            "{n} streams were lost, the last one: {}",
+            counters.reason.lock()
+        )
+    })
 }
 
 #[cfg(test)]
@@ -414,7 +517,10 @@ mod tests {
 
     #[test]
     fn messages_come_out_whole_however_they_come_in() {
-        let all: Vec<u8> = [b"one".as_slice(), b"", &[7; 40_000], b"last"].iter().flat_map(|m| framed(m).to_vec()).collect();
+        let all: Vec<u8> = [b"one".as_slice(), b"", &[7; 40_000], b"last"]
+            .iter()
+            .flat_map(|m| framed(m).to_vec())
+            .collect();
         for size in [1, 2, 7, 4096, 1 << 20] {
             let mut m = Messages::default();
             let mut out = Vec::new();

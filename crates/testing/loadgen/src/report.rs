@@ -24,7 +24,12 @@ impl Spread {
             let n = (times.len() as f64 * p).ceil() as usize;
             times.get(n.saturating_sub(1)).copied().unwrap_or(0.0)
         };
-        Spread { count: times.len(), p50: at(0.5), p99: at(0.99), max: times.last().copied().unwrap_or(0.0) }
+        Spread {
+            count: times.len(),
+            p50: at(0.5),
+            p99: at(0.99),
+            max: times.last().copied().unwrap_or(0.0),
+        }
     }
 }
 
@@ -89,17 +94,33 @@ const MIB: f64 = 1_048_576.0;
 impl Report {
     /// One line or a few, for people.
     pub fn text(&self) -> String {
-        let mut line = format!("{}: {:.2} s, {} streams, {} configured", self.step, self.seconds, self.streams, self.configured);
-        line += &format!("; {} responses, {} resources, {:.2} MiB", self.responses, self.resources, self.bytes as f64 / MIB);
+        let mut line = format!(
+            "{}: {:.2} s, {} streams, {} configured",
+            self.step, self.seconds, self.streams, self.configured
+        );
+        line += &format!(
+            "; {} responses, {} resources, {:.2} MiB",
+            self.responses,
+            self.resources,
+            self.bytes as f64 / MIB
+        );
         if let (Some(cpu), Some(u)) = (self.cpu, self.usage) {
-            line += &format!("; control plane: {cpu:.2} s CPU, {:.1} MiB, peak {:.1} MiB", u.resident as f64 / MIB, u.peak as f64 / MIB);
+            line += &format!(
+                "; control plane: {cpu:.2} s CPU, {:.1} MiB, peak {:.1} MiB",
+                u.resident as f64 / MIB,
+                u.peak as f64 / MIB
+            );
         }
         line += &format!("; own CPU {:.2} s", self.own_cpu);
         if let Some(c) = &self.connect {
-            line += &format!("\n  configured after p50 {:.0} ms, p99 {:.0} ms, all {:.0} ms", c.p50, c.p99, c.max);
+            line += &format!(
+                "\n  configured after p50 {:.0} ms, p99 {:.0} ms, all {:.0} ms",
+                c.p50, c.p99, c.max
+            );
         }
         if let Some(p) = &self.propagation {
-            let spread = |s: &Spread| format!("p50 {:.1} p99 {:.1} max {:.1} ms", s.p50, s.p99, s.max);
+            let spread =
+                |s: &Spread| format!("p50 {:.1} p99 {:.1} max {:.1} ms", s.p50, s.p99, s.max);
             line += &format!(
                 "\n  {} changes, {} acknowledgements: {} since the answer, {} since the request",
                 p.changes,
@@ -109,7 +130,11 @@ impl Report {
             );
             line += &format!("; all: {}", spread(&p.all));
             if p.missed > 0 {
-                line += &format!("\n  {} acknowledgements are missing, of {}", p.missed, p.missing.join(", "));
+                line += &format!(
+                    "\n  {} acknowledgements are missing, of {}",
+                    p.missed,
+                    p.missing.join(", ")
+                );
             }
         }
         for note in &self.notes {

@@ -1,4 +1,5 @@
-//! What is simulated, as a file: services, sidecars, who reaches whom, the mesh, and the steps (docs/reference/loadgen.md).
+//! What is simulated, as a file: services, sidecars, who reaches whom, the mesh, and the steps
+//! (docs/reference/loadgen.md).
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Deserializer};
@@ -36,10 +37,12 @@ pub struct Scenario {
     /// Who has a token of its own.
     #[serde(default)]
     pub tokens: Tokens,
-    /// How many proxies have their streams on one connection. A real proxy has its own, but the open-file limit may not allow that.
+    /// How many proxies have their streams on one connection. A real proxy has its own, but the
+    /// open-file limit may not allow that.
     #[serde(default = "one")]
     pub proxies_per_connection: usize,
-    /// The number of further proxies that follow the whole mesh and load services on first use. [`Step::FirstUse`] connects them.
+    /// The number of further proxies that follow the whole mesh and load services on first use.
+    /// [`Step::FirstUse`] connects them.
     #[serde(default)]
     pub first_use: usize,
     /// What is done, in this order.
@@ -65,14 +68,18 @@ fn yes() -> bool {
 pub struct Reach {
     /// This many other services; all services when it is not set, which takes `transparent`.
     pub services: Option<usize>,
-    /// By transparent proxying, with `reachableServices` (`reachableBackends` for MeshServices) when `services` is set; else by explicit outbounds.
+    /// By transparent proxying, with `reachableServices` (`reachableBackends` for MeshServices)
+    /// when `services` is set; else by explicit outbounds.
     #[serde(default)]
     pub transparent: bool,
 }
 
 impl Default for Reach {
     fn default() -> Self {
-        Reach { services: Some(20), transparent: false }
+        Reach {
+            services: Some(20),
+            transparent: false,
+        }
     }
 }
 
@@ -100,7 +107,12 @@ fn default_mesh() -> String {
 
 impl Default for Mesh {
     fn default() -> Self {
-        Mesh { name: default_mesh(), mtls: true, mesh_services: MeshServices::Disabled, resources: Vec::new() }
+        Mesh {
+            name: default_mesh(),
+            mtls: true,
+            mesh_services: MeshServices::Disabled,
+            resources: Vec::new(),
+        }
     }
 }
 
@@ -161,7 +173,9 @@ pub struct Span(pub Duration);
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
         let text = String::deserialize(d)?;
-        ikada_cli::duration(&text).map(Span).map_err(serde::de::Error::custom)
+        ikada_cli::duration(&text)
+            .map(Span)
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -171,7 +185,8 @@ impl<'de> Deserialize<'de> for Span {
 pub enum Step {
     /// All proxies that are not connected connect at once; it ends when all are configured.
     Connect(Connect),
-    /// Each service grows to a number of instances, and later steps use only those. It ends when all proxies have the new endpoints.
+    /// Each service grows to a number of instances, and later steps use only those. It ends when
+    /// all proxies have the new endpoints.
     Grow(Grow),
     /// The proxies on first use connect or leave.
     FirstUse(FirstUse),
@@ -183,9 +198,11 @@ pub enum Step {
     Settle(Span),
     /// Nothing is done; CPU and messages are measured.
     Idle(Span),
-    /// An instance of a service is added, then removed again; each time until all proxies that reach it have acknowledged it.
+    /// An instance of a service is added, then removed again; each time until all proxies that
+    /// reach it have acknowledged it.
     Endpoints(Times),
-    /// A MeshTimeout for one service changes, until all proxies that reach the service have acknowledged it.
+    /// A MeshTimeout for one service changes, until all proxies that reach the service have
+    /// acknowledged it.
     ServicePolicy(Times),
     /// A MeshTimeout for the whole mesh changes, until all proxies have acknowledged it.
     MeshPolicy(Times),
@@ -193,9 +210,11 @@ pub enum Step {
     Churn(Churn),
     /// All streams are cut, and all proxies connect again at once.
     Reconnect(Reconnect),
-    /// Some proxies reject a change of a policy for the mesh; then another change comes, which they take.
+    /// Some proxies reject a change of a policy for the mesh; then another change comes, which they
+    /// take.
     Nack(Nack),
-    /// Some proxies stop reading from their connections while policies and endpoints change for the others.
+    /// Some proxies stop reading from their connections while policies and endpoints change for the
+    /// others.
     SlowReaders(Slow),
 }
 
@@ -277,7 +296,8 @@ pub struct Churn {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reconnect {
-    /// With what the proxies have (`initial_resource_versions`), as Envoy does; else as new processes.
+    /// With what the proxies have (`initial_resource_versions`), as Envoy does; else as new
+    /// processes.
     #[serde(default)]
     pub resume: bool,
     /// How long they stay away.
@@ -319,7 +339,8 @@ impl Scenario {
     /// # Errors
     /// It cannot be read, or something in it makes no sense.
     pub fn load(path: &Path) -> Result<Scenario> {
-        let text = ikada_model::text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = ikada_model::text::read(path)
+            .with_context(|| format!("cannot read {}", path.display()))?;
         Self::parse(&text).with_context(|| path.display().to_string())
     }
 
@@ -328,7 +349,8 @@ impl Scenario {
     /// # Errors
     /// Something in it makes no sense.
     pub fn parse(text: &str) -> Result<Scenario> {
-        let scenario: Scenario = serde_saphyr::from_str(text).map_err(|e| anyhow::anyhow!("{e}"))?;
+        let scenario: Scenario =
+            serde_saphyr::from_str(text).map_err(|e| anyhow::anyhow!("{e}"))?;
         scenario.check()?;
         Ok(scenario)
     }
@@ -341,19 +363,34 @@ impl Scenario {
         if self.services == 0 || self.instances == 0 {
             bail!("services and instances must be at least 1");
         }
-        if self.services.saturating_mul(self.instances).saturating_add(self.first_use) > 4_000_000 {
-            bail!("more than 4 000 000 sidecars do not fit into the addresses that are given to them");
+        if self
+            .services
+            .saturating_mul(self.instances)
+            .saturating_add(self.first_use)
+            > 4_000_000
+        {
+            bail!(
+                "more than 4 000 000 sidecars do not fit into the addresses that are given to them"
+            );
         }
         match self.reach.services {
-            None if !self.reach.transparent => bail!("reach.services is needed unless reach.transparent is set"),
-            Some(n) if n == 0 || n >= self.services => bail!("reach.services must be from 1 to services - 1 ({})", self.services - 1),
+            None if !self.reach.transparent => {
+                bail!("reach.services is needed unless reach.transparent is set")
+            }
+            Some(n) if n == 0 || n >= self.services => bail!(
+                "reach.services must be from 1 to services - 1 ({})",
+                self.services - 1
+            ),
             _ => {}
         }
         if !(1..=MAX_PER_CONNECTION).contains(&self.proxies_per_connection) {
             bail!("proxiesPerConnection must be from 1 to {MAX_PER_CONNECTION}");
         }
         if self.first_use > 0 && (self.variant != Variant::Delta || self.reach.services.is_none()) {
-            bail!("firstUse needs the variant delta, and reach.services as the number of services in use");
+            bail!(
+                "firstUse needs the variant delta, and reach.services as the number of services \
+                 in use"
+            );
         }
         self.steps.iter().try_for_each(|step| self.check_step(step))
     }
@@ -370,14 +407,30 @@ impl Scenario {
 
     fn check_step(&self, step: &Step) -> Result<()> {
         match step {
-            Step::Churn(c) if !(c.rate > 0.0 && c.rate <= 10_000.0) => bail!("churn.rate must be from more than 0 to 10000"),
-            Step::Nack(Nack { proxies, .. }) | Step::SlowReaders(Slow { proxies, .. }) if *proxies >= self.sidecars() => {
-                bail!("{proxies} proxies are not fewer than all {}", self.sidecars())
+            Step::Churn(c) if !(c.rate > 0.0 && c.rate <= 10_000.0) => {
+                bail!("churn.rate must be from more than 0 to 10000")
             }
-            Step::SlowReaders(_) if self.proxies_per_connection > 1 => bail!("slowReaders needs a connection for each proxy"),
-            Step::Grow(g) if !(1..=self.instances).contains(&g.instances) => bail!("grow.instances must be from 1 to {}", self.instances),
-            Step::FirstUse(_) | Step::UsedEndpoints(_) | Step::UnusedEndpoints(_) if self.first_use == 0 => {
-                bail!("the step {} needs proxies on first use: set firstUse", step.name())
+            Step::Nack(Nack { proxies, .. }) | Step::SlowReaders(Slow { proxies, .. })
+                if *proxies >= self.sidecars() =>
+            {
+                bail!(
+                    "{proxies} proxies are not fewer than all {}",
+                    self.sidecars()
+                )
+            }
+            Step::SlowReaders(_) if self.proxies_per_connection > 1 => {
+                bail!("slowReaders needs a connection for each proxy")
+            }
+            Step::Grow(g) if !(1..=self.instances).contains(&g.instances) => {
+                bail!("grow.instances must be from 1 to {}", self.instances)
+            }
+            Step::FirstUse(_) | Step::UsedEndpoints(_) | Step::UnusedEndpoints(_)
+                if self.first_use == 0 =>
+            {
+                bail!(
+                    "the step {} needs proxies on first use: set firstUse",
+                    step.name()
+                )
             }
             _ => Ok(()),
         }

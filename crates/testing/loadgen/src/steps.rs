@@ -72,7 +72,8 @@ impl Collected {
         self.request.extend(request);
         self.missed += missing.len();
         let room = NAMED.saturating_sub(self.missing.len());
-        self.missing.extend(missing.iter().take(room).map(|i| topology.name(*i)));
+        self.missing
+            .extend(missing.iter().take(room).map(|i| topology.name(*i)));
     }
     fn propagation(self) -> Propagation {
         Propagation {
@@ -102,12 +103,27 @@ impl Fleet {
             }
             Step::Grow(g) => self.grow_to(g).await,
             Step::FirstUse(f) => self.first_use(f).await,
-            Step::Endpoints(t) => self.endpoints(t, |i| i * NEXT_SERVICE % self.topology.services(), |service| self.reaching(service)).await,
+            Step::Endpoints(t) => {
+                self.endpoints(
+                    t,
+                    |i| i * NEXT_SERVICE % self.topology.services(),
+                    |service| self.reaching(service),
+                )
+                .await
+            }
             Step::UsedEndpoints(t) => {
                 let used = self.topology.in_use();
-                self.endpoints(t, |i| used[i % used.len()], |_| self.on_first_use().collect()).await
+                self.endpoints(
+                    t,
+                    |i| used[i % used.len()],
+                    |_| self.on_first_use().collect(),
+                )
+                .await
             }
-            Step::UnusedEndpoints(t) => self.endpoints(t, |_| 0, |_| self.on_first_use().collect()).await,
+            Step::UnusedEndpoints(t) => {
+                self.endpoints(t, |_| 0, |_| self.on_first_use().collect())
+                    .await
+            }
             Step::ServicePolicy(t) => self.service_policy(t).await,
             Step::MeshPolicy(t) => self.mesh_policy(t).await,
             Step::Churn(c) => self.churn(c).await,
@@ -115,12 +131,17 @@ impl Fleet {
             Step::Nack(n) => self.nack(n).await,
             Step::SlowReaders(s) => self.slow_readers(s).await,
         };
-        let mut report = done.unwrap_or_else(|e| Report { failed: Some(format!("{e:#}")), ..self.measured(step.name(), &measure) });
+        let mut report = done.unwrap_or_else(|e| Report {
+            failed: Some(format!("{e:#}")),
+            ..self.measured(step.name(), &measure)
+        });
         step.name().clone_into(&mut report.step);
         report.notes.extend(proxy::lost(self.counters()));
         let cold = self.counters().cold.load(Ordering::Relaxed);
         if cold > 0 {
-            report.notes.push(format!("clusters got no endpoints within 15 s, {cold} times so far"));
+            report.notes.push(format!(
+                "clusters got no endpoints within 15 s, {cold} times so far"
+            ));
         }
         report
     }
@@ -146,15 +167,24 @@ impl Fleet {
     async fn grow_to(&self, g: &Grow) -> Result<Report> {
         let measure = self.measure();
         let new = self.grow(g.instances, g.timeout.0).await?;
-        Ok(Report { connect: Some(self.configured_after(new, measure.start, false)), ..self.measured("grow", &measure) })
+        Ok(Report {
+            connect: Some(self.configured_after(new, measure.start, false)),
+            ..self.measured("grow", &measure)
+        })
     }
 
     async fn first_use(&self, f: &FirstUse) -> Result<Report> {
         let measure = self.measure();
-        self.on_first_use().for_each(|n| self.want(n, f.connected, false));
+        self.on_first_use()
+            .for_each(|n| self.want(n, f.connected, false));
         self.configured(f.timeout.0).await?;
-        let connect = f.connected.then(|| self.configured_after(self.on_first_use(), measure.start, false));
-        Ok(Report { connect, ..self.measured("firstUse", &measure) })
+        let connect = f
+            .connected
+            .then(|| self.configured_after(self.on_first_use(), measure.start, false));
+        Ok(Report {
+            connect,
+            ..self.measured("firstUse", &measure)
+        })
     }
 
     async fn reconnect(&self, r: &Reconnect) -> Result<Report> {
@@ -164,7 +194,13 @@ impl Fleet {
     }
 
     /// Makes a change and waits for it.
-    async fn change<F: Future<Output = Result<()>>>(&self, change: &Arc<Change>, write: F, limit: Duration, into: &mut Collected) -> Result<()> {
+    async fn change<F: Future<Output = Result<()>>>(
+        &self,
+        change: &Arc<Change>,
+        write: F,
+        limit: Duration,
+        into: &mut Collected,
+    ) -> Result<()> {
         self.expect(change);
         change.start();
         let written = write.await;
@@ -177,8 +213,14 @@ impl Fleet {
         written
     }
 
-    /// `service_of` gives the service of each repetition, and `clients` the proxies that must get its change.
-    async fn endpoints(&self, t: &Times, service_of: impl Fn(usize) -> usize, clients: impl Fn(usize) -> Vec<usize>) -> Result<Report> {
+    /// `service_of` gives the service of each repetition, and `clients` the proxies that must get
+    /// its change.
+    async fn endpoints(
+        &self,
+        t: &Times,
+        service_of: impl Fn(usize) -> usize,
+        clients: impl Fn(usize) -> Vec<usize>,
+    ) -> Result<Report> {
         let mut collected = Collected::default();
         let measure = self.measure();
         for i in 0..t.times {
@@ -188,19 +230,43 @@ impl Fleet {
             let address = Topology::extra_address(n);
             let added = Change::endpoint_added(&address, concerned.clone());
             let extra = self.topology.extra(n, service);
-            self.change(&added, self.api.put(&extra, self.topology.mesh()), t.timeout.0, &mut collected).await?;
+            self.change(
+                &added,
+                self.api.put(&extra, self.topology.mesh()),
+                t.timeout.0,
+                &mut collected,
+            )
+            .await?;
             sleep(t.pause.0).await;
-            let removed = Change::endpoint_removed(&address, &Topology::address(service), concerned);
+            let removed =
+                Change::endpoint_removed(&address, &Topology::address(service), concerned);
             let name = Topology::extra_name(n);
-            self.change(&removed, self.api.delete("Dataplane", self.topology.mesh(), &name), t.timeout.0, &mut collected).await?;
+            self.change(
+                &removed,
+                self.api.delete("Dataplane", self.topology.mesh(), &name),
+                t.timeout.0,
+                &mut collected,
+            )
+            .await?;
             sleep(t.pause.0).await;
         }
-        Ok(Report { propagation: Some(collected.propagation()), ..self.measured("endpoints", &measure) })
+        Ok(Report {
+            propagation: Some(collected.propagation()),
+            ..self.measured("endpoints", &measure)
+        })
     }
 
     fn policy(&self, name: &str, target: &Value, time: Duration) -> Value {
-        let to = json!([{"targetRef": target, "default": {"connectionTimeout": format!("{}ms", time.as_millis())}}]);
-        json!({"type": "MeshTimeout", "mesh": self.topology.mesh(), "name": name, "spec": {"targetRef": {"kind": "Mesh"}, "to": to}})
+        let to = json!([{
+            "targetRef": target,
+            "default": {"connectionTimeout": format!("{}ms", time.as_millis())},
+        }]);
+        json!({
+            "type": "MeshTimeout",
+            "mesh": self.topology.mesh(),
+            "name": name,
+            "spec": {"targetRef": {"kind": "Mesh"}, "to": to},
+        })
     }
 
     async fn service_policy(&self, t: &Times) -> Result<Report> {
@@ -213,10 +279,19 @@ impl Fleet {
             let time = self.next_timeout();
             let change = Change::timeout(time, 1, self.reaching(service));
             let policy = self.policy(&name, &target, time);
-            self.change(&change, self.api.put(&policy, self.topology.mesh()), t.timeout.0, &mut collected).await?;
+            self.change(
+                &change,
+                self.api.put(&policy, self.topology.mesh()),
+                t.timeout.0,
+                &mut collected,
+            )
+            .await?;
             sleep(t.pause.0).await;
         }
-        let report = Report { propagation: Some(collected.propagation()), ..self.measured("servicePolicy", &measure) };
+        let report = Report {
+            propagation: Some(collected.propagation()),
+            ..self.measured("servicePolicy", &measure)
+        };
         if !t.keep {
             self.remove_policy(&name).await?;
         }
@@ -225,7 +300,9 @@ impl Fleet {
 
     /// Other policies win over one that stays.
     async fn remove_policy(&self, name: &str) -> Result<()> {
-        self.api.delete("MeshTimeout", self.topology.mesh(), name).await?;
+        self.api
+            .delete("MeshTimeout", self.topology.mesh(), name)
+            .await?;
         sleep(Duration::from_secs(1)).await;
         self.quiet(SILENCE, QUIET).await;
         Ok(())
@@ -242,12 +319,21 @@ impl Fleet {
             let time = self.next_timeout();
             let change = Change::timeout(time, self.topology.reach(), self.everybody());
             let policy = self.policy(MESH_POLICY, &json!({"kind": "Mesh"}), time);
-            self.change(&change, self.api.put(&policy, self.topology.mesh()), t.timeout.0, &mut collected).await?;
+            self.change(
+                &change,
+                self.api.put(&policy, self.topology.mesh()),
+                t.timeout.0,
+                &mut collected,
+            )
+            .await?;
             if i + 1 < t.times {
                 sleep(t.pause.0).await;
             }
         }
-        let report = Report { propagation: Some(collected.propagation()), ..self.measured("meshPolicy", &measure) };
+        let report = Report {
+            propagation: Some(collected.propagation()),
+            ..self.measured("meshPolicy", &measure)
+        };
         if !t.keep {
             self.remove_policy(MESH_POLICY).await?;
         }
@@ -265,29 +351,45 @@ impl Fleet {
         while Instant::now() < end {
             ticks.tick().await;
             turn += 1;
-            let due = alive.front().is_some_and(|(_, _, since)| since.elapsed() >= INSTANCE_LIFE);
+            let due = alive
+                .front()
+                .is_some_and(|(_, _, since)| since.elapsed() >= INSTANCE_LIFE);
             let mesh = self.topology.mesh().to_owned();
             let api = self.api.clone();
             let (change, written) = match alive.front().copied() {
                 Some((n, service, _)) if due && turn % 2 == 0 => {
                     alive.pop_front();
-                    let change = Change::endpoint_removed(&Topology::extra_address(n), &Topology::address(service), self.reaching(service));
+                    let change = Change::endpoint_removed(
+                        &Topology::extra_address(n),
+                        &Topology::address(service),
+                        self.reaching(service),
+                    );
                     self.begin(&change);
                     (
                         change,
-                        tokio::spawn(
-                            async move { api.delete("Dataplane", &mesh, &Topology::extra_name(n)).await.map(|()| std::time::Instant::now()) },
-                        ),
+                        tokio::spawn(async move {
+                            api.delete("Dataplane", &mesh, &Topology::extra_name(n))
+                                .await
+                                .map(|()| std::time::Instant::now())
+                        }),
                     )
                 }
                 _ => {
                     let n = self.next_extra();
                     let service = turn * NEXT_SERVICE % self.topology.services();
                     alive.push_back((n, service, Instant::now()));
-                    let change = Change::endpoint_added(&Topology::extra_address(n), self.reaching(service));
+                    let change =
+                        Change::endpoint_added(&Topology::extra_address(n), self.reaching(service));
                     let extra = self.topology.extra(n, service);
                     self.begin(&change);
-                    (change, tokio::spawn(async move { api.put(&extra, &mesh).await.map(|()| std::time::Instant::now()) }))
+                    (
+                        change,
+                        tokio::spawn(async move {
+                            api.put(&extra, &mesh)
+                                .await
+                                .map(|()| std::time::Instant::now())
+                        }),
+                    )
                 }
             };
             waiting.push((change, written));
@@ -302,7 +404,9 @@ impl Fleet {
         }
         report.propagation = Some(collected.propagation());
         for (n, ..) in alive {
-            self.api.delete("Dataplane", self.topology.mesh(), &Topology::extra_name(n)).await?;
+            self.api
+                .delete("Dataplane", self.topology.mesh(), &Topology::extra_name(n))
+                .await?;
         }
         self.quiet(SILENCE, QUIET).await;
         Ok(report)
@@ -316,7 +420,12 @@ impl Fleet {
     async fn nack(&self, n: &Nack) -> Result<Report> {
         let measure = self.measure();
         let rejecting = &self.proxies[..n.proxies];
-        let count = || rejecting.iter().map(|p| p.rejected.load(Ordering::Acquire) as usize).sum::<usize>();
+        let count = || {
+            rejecting
+                .iter()
+                .map(|p| p.rejected.load(Ordering::Acquire) as usize)
+                .sum::<usize>()
+        };
         for p in rejecting {
             p.rejects.store(true, Ordering::Release);
             p.rejected.store(0, Ordering::Release);
@@ -327,14 +436,24 @@ impl Fleet {
         let others = (n.proxies..self.sidecars().end).collect();
         let change = Change::timeout(time, self.topology.reach(), others);
         let policy = self.policy(MESH_POLICY, &target, time);
-        let done = self.change(&change, self.api.put(&policy, self.topology.mesh()), n.time.0, &mut collected).await;
+        let done = self
+            .change(
+                &change,
+                self.api.put(&policy, self.topology.mesh()),
+                n.time.0,
+                &mut collected,
+            )
+            .await;
         sleep(n.time.0).await;
         let rejected = count();
         for p in rejecting {
             p.rejects.store(false, Ordering::Release);
         }
         done?;
-        let mut notes = vec![format!("{} proxies rejected {rejected} responses in {:?}", n.proxies, n.time.0)];
+        let mut notes = vec![format!(
+            "{} proxies rejected {rejected} responses in {:?}",
+            n.proxies, n.time.0
+        )];
         if rejected < n.proxies {
             notes.push("not all of them were sent the change".to_owned());
         }
@@ -342,8 +461,18 @@ impl Fleet {
         let time = self.next_timeout();
         let change = Change::timeout(time, self.topology.reach(), self.everybody());
         let policy = self.policy(MESH_POLICY, &target, time);
-        self.change(&change, self.api.put(&policy, self.topology.mesh()), n.time.0, &mut collected).await?;
-        let report = Report { propagation: Some(collected.propagation()), notes, ..self.measured("nack", &measure) };
+        self.change(
+            &change,
+            self.api.put(&policy, self.topology.mesh()),
+            n.time.0,
+            &mut collected,
+        )
+        .await?;
+        let report = Report {
+            propagation: Some(collected.propagation()),
+            notes,
+            ..self.measured("nack", &measure)
+        };
         self.remove_policy(MESH_POLICY).await?;
         Ok(report)
     }
@@ -361,9 +490,20 @@ impl Fleet {
         while Instant::now() < end && failed.is_none() {
             i += 1;
             let time = self.next_timeout();
-            let change = Change::timeout(time, self.topology.reach(), (s.proxies..self.sidecars().end).collect());
+            let change = Change::timeout(
+                time,
+                self.topology.reach(),
+                (s.proxies..self.sidecars().end).collect(),
+            );
             let policy = self.policy(MESH_POLICY, &json!({"kind": "Mesh"}), time);
-            let done = self.change(&change, self.api.put(&policy, self.topology.mesh()), s.timeout.0, &mut collected).await;
+            let done = self
+                .change(
+                    &change,
+                    self.api.put(&policy, self.topology.mesh()),
+                    s.timeout.0,
+                    &mut collected,
+                )
+                .await;
             failed = done.err();
             sleep(Duration::from_millis(500)).await;
         }
@@ -375,13 +515,22 @@ impl Fleet {
         if let Some(e) = failed {
             bail!(e);
         }
-        report.notes.push(format!("{} proxies did not read while {i} policies changed", s.proxies));
+        report.notes.push(format!(
+            "{} proxies did not read while {i} policies changed",
+            s.proxies
+        ));
         // In step again, on their old connections or new ones.
         let time = self.next_timeout();
         let change = Change::timeout(time, self.topology.reach(), self.everybody());
         let policy = self.policy(MESH_POLICY, &json!({"kind": "Mesh"}), time);
         let mut after = Collected::default();
-        self.change(&change, self.api.put(&policy, self.topology.mesh()), s.timeout.0, &mut after).await?;
+        self.change(
+            &change,
+            self.api.put(&policy, self.topology.mesh()),
+            s.timeout.0,
+            &mut after,
+        )
+        .await?;
         report.notes.push(format!(
             "when they read again, all had the next change after {:.0} ms; missing: {}",
             after.all.iter().copied().fold(0.0, f64::max),

@@ -1,4 +1,5 @@
-//! The model of who is there and who reaches whom, from which the generator knows whom a change concerns.
+//! The model of who is there and who reaches whom, from which the generator knows whom a change
+//! concerns.
 
 use crate::scenario::{MeshServices, Scenario};
 use serde_json::{Value, json};
@@ -8,8 +9,8 @@ const INBOUND_PORT: u16 = 8080;
 /// Port of the first explicit outbound.
 const FIRST_OUTBOUND: usize = 20_000;
 
-/// The services and sidecars of a scenario. Sidecar `i` is instance `i / services` of service `i % services`. The proxies on first use
-/// have the numbers after those of the sidecars.
+/// The services and sidecars of a scenario. Sidecar `i` is instance `i / services` of service
+/// `i % services`. The proxies on first use have the numbers after those of the sidecars.
 #[derive(Clone, Debug)]
 pub struct Topology {
     services: usize,
@@ -69,7 +70,11 @@ impl Topology {
     pub fn name(&self, sidecar: usize) -> String {
         match sidecar.checked_sub(self.sidecars()) {
             Some(n) => format!("first-use-{n}"),
-            None => format!("svc-{}-{}", self.service_of(sidecar), sidecar / self.services),
+            None => format!(
+                "svc-{}-{}",
+                self.service_of(sidecar),
+                sidecar / self.services
+            ),
         }
     }
 
@@ -83,10 +88,17 @@ impl Topology {
         self.reached(0)
     }
 
-    /// These instances of all services. Services that have the same clients are together, so a client gets their endpoints in few responses.
+    /// These instances of all services. Services that have the same clients are together, so a
+    /// client gets their endpoints in few responses.
     pub fn start_order(&self, instances: std::ops::Range<usize>) -> Vec<usize> {
-        let mut all = Vec::from_iter(instances.start * self.services..instances.end * self.services);
-        all.sort_by_key(|sidecar| (self.service_of(*sidecar) % self.stride(), self.service_of(*sidecar)));
+        let mut all =
+            Vec::from_iter(instances.start * self.services..instances.end * self.services);
+        all.sort_by_key(|sidecar| {
+            (
+                self.service_of(*sidecar) % self.stride(),
+                self.service_of(*sidecar),
+            )
+        });
         all
     }
 
@@ -104,7 +116,9 @@ impl Topology {
     pub fn reached(&self, service: usize) -> Vec<usize> {
         match self.reach {
             None => (0..self.services).collect(),
-            Some(n) => (0..n).map(|j| (service + 1 + j * self.stride()) % self.services).collect(),
+            Some(n) => (0..n)
+                .map(|j| (service + 1 + j * self.stride()) % self.services)
+                .collect(),
         }
     }
 
@@ -112,9 +126,15 @@ impl Topology {
     pub fn reaching(&self, service: usize) -> Vec<usize> {
         let from: Vec<usize> = match self.reach {
             None => (0..self.services).collect(),
-            Some(n) => (0..n).map(|j| (service + self.services * (n + 2) - 1 - j * self.stride()) % self.services).collect(),
+            Some(n) => (0..n)
+                .map(|j| {
+                    (service + self.services * (n + 2) - 1 - j * self.stride()) % self.services
+                })
+                .collect(),
         };
-        from.iter().flat_map(|s| (0..self.instances).map(move |i| i * self.services + s)).collect()
+        from.iter()
+            .flat_map(|s| (0..self.instances).map(move |i| i * self.services + s))
+            .collect()
     }
 
     /// Address of a sidecar's application, 10.0.0.0/9.
@@ -126,7 +146,12 @@ impl Topology {
     /// Address of an instance that has no sidecar here, 10.128.0.0/9.
     pub fn extra_address(n: usize) -> String {
         let n = n + 1;
-        format!("10.{}.{}.{}", 128 | (n >> 16) & 0x7f, (n >> 8) & 0xff, n & 0xff)
+        format!(
+            "10.{}.{}.{}",
+            128 | (n >> 16) & 0x7f,
+            (n >> 8) & 0xff,
+            n & 0xff
+        )
     }
 
     /// The Dataplane of a sidecar, in REST form.
@@ -138,9 +163,15 @@ impl Topology {
             if self.reach.is_some() && !self.is_on_first_use(sidecar) {
                 let reached = self.reached(service);
                 if self.mesh_services == MeshServices::Disabled {
-                    tp["reachableServices"] = reached.iter().map(|s| Value::from(Self::service_name(*s))).collect();
+                    tp["reachableServices"] = reached
+                        .iter()
+                        .map(|s| Value::from(Self::service_name(*s)))
+                        .collect();
                 } else {
-                    let refs: Vec<Value> = reached.iter().map(|s| json!({"kind": "MeshService", "name": Self::service_name(*s)})).collect();
+                    let refs: Vec<Value> = reached
+                        .iter()
+                        .map(|s| json!({"kind": "MeshService", "name": Self::service_name(*s)}))
+                        .collect();
                     tp["reachableBackends"] = json!({"refs": refs});
                 }
             }
@@ -151,7 +182,11 @@ impl Topology {
                 if self.mesh_services == MeshServices::Disabled {
                     outbound["tags"] = json!({"kuma.io/service": Self::service_name(s)});
                 } else {
-                    outbound["backendRef"] = json!({"kind": "MeshService", "name": Self::service_name(s), "port": INBOUND_PORT});
+                    outbound["backendRef"] = json!({
+                        "kind": "MeshService",
+                        "name": Self::service_name(s),
+                        "port": INBOUND_PORT,
+                    });
                 }
                 outbound
             });
@@ -162,7 +197,10 @@ impl Topology {
 
     /// The Dataplane of an instance that has no sidecar here.
     pub fn extra(&self, n: usize, service: usize) -> Value {
-        self.resource(&Self::extra_name(n), self.networking(service, &Self::extra_address(n)))
+        self.resource(
+            &Self::extra_name(n),
+            self.networking(service, &Self::extra_address(n)),
+        )
     }
 
     /// Its name.
@@ -171,8 +209,14 @@ impl Topology {
     }
 
     fn networking(&self, service: usize, address: &str) -> Value {
-        let tags = json!({"kuma.io/service": Self::service_name(service), "kuma.io/protocol": self.protocol});
-        json!({"address": address, "inbound": [{"port": INBOUND_PORT, "servicePort": INBOUND_PORT, "tags": tags}]})
+        let tags = json!({
+            "kuma.io/service": Self::service_name(service),
+            "kuma.io/protocol": self.protocol,
+        });
+        json!({
+            "address": address,
+            "inbound": [{"port": INBOUND_PORT, "servicePort": INBOUND_PORT, "tags": tags}],
+        })
     }
 
     fn resource(&self, name: &str, networking: Value) -> Value {
@@ -185,14 +229,23 @@ mod tests {
     use super::*;
 
     fn topology(services: usize, instances: usize, reach: &str) -> Topology {
-        Topology::new(&Scenario::parse(&format!("{{name: t, services: {services}, instances: {instances}, reach: {reach}}}")).unwrap())
+        Topology::new(
+            &Scenario::parse(&format!(
+                "{{name: t, services: {services}, instances: {instances}, reach: {reach}}}"
+            ))
+            .unwrap(),
+        )
     }
 
     #[test]
     fn reaching_is_the_inverse_of_reached() {
-        for (services, reach) in
-            [(1000, "{services: 20}"), (60, "{services: 20}"), (5, "{services: 4}"), (7, "{services: 3}"), (6, "{transparent: true}")]
-        {
+        for (services, reach) in [
+            (1000, "{services: 20}"),
+            (60, "{services: 20}"),
+            (5, "{services: 4}"),
+            (7, "{services: 3}"),
+            (6, "{transparent: true}"),
+        ] {
             let t = topology(services, 3, reach);
             for service in 0..services {
                 let mut reached = t.reached(service);
@@ -200,7 +253,9 @@ mod tests {
                 reached.sort_unstable();
                 reached.dedup();
                 assert_eq!(reached.len(), t.reach(), "{services} {reach}: each once");
-                let expected: Vec<usize> = (0..t.sidecars()).filter(|i| t.reached(t.service_of(*i)).contains(&service)).collect();
+                let expected: Vec<usize> = (0..t.sidecars())
+                    .filter(|i| t.reached(t.service_of(*i)).contains(&service))
+                    .collect();
                 let mut reaching = t.reaching(service);
                 reaching.sort_unstable();
                 assert_eq!(reaching, expected, "{services} {reach} {service}");
@@ -215,8 +270,13 @@ mod tests {
         assert_eq!(started[..4], [7, 14, 9, 16]);
         started.sort_unstable();
         assert_eq!(started, Vec::from_iter(7..21));
-        let lists = |proxy| t.dataplane(proxy)["networking"]["transparentProxying"]["reachableServices"].is_array();
-        assert_eq!((t.name(21).as_str(), lists(20), lists(21), t.in_use()), ("first-use-0", true, false, vec![1, 3, 5]));
+        let lists = |proxy| {
+            t.dataplane(proxy)["networking"]["transparentProxying"]["reachableServices"].is_array()
+        };
+        assert_eq!(
+            (t.name(21).as_str(), lists(20), lists(21), t.in_use()),
+            ("first-use-0", true, false, vec![1, 3, 5])
+        );
     }
 
     #[test]

@@ -25,7 +25,10 @@ const STREAM_WINDOW: u32 = 16 << 20;
 const CONNECTION_WINDOW: u32 = 24 << 20;
 
 /// An open connection: the way to make requests, and what drives it.
-pub type Http2 = (h2::client::SendRequest<Bytes>, h2::client::Connection<TlsStream<TcpStream>, Bytes>);
+pub type Http2 = (
+    h2::client::SendRequest<Bytes>,
+    h2::client::Connection<TlsStream<TcpStream>, Bytes>,
+);
 
 /// A connection that several proxies use. It closes when the last of them drops it.
 pub struct Shared {
@@ -56,27 +59,41 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// To `host:port`, or to several nodes that are separated by commas. Their certificates are checked for the first host with a PEM bundle, or
-    /// not at all.
+    /// To `host:port`, or to several nodes that are separated by commas. Their certificates are
+    /// checked for the first host with a PEM bundle, or not at all.
     ///
     /// # Errors
     /// The address cannot be resolved, the bundle cannot be used.
     pub async fn new(nodes: &str, ca: Option<&str>) -> Result<Transport> {
         let mut addresses: Vec<SocketAddr> = Vec::new();
         for node in nodes.split(',').map(str::trim) {
-            addresses.extend(tokio::net::lookup_host(node).await.with_context(|| format!("cannot resolve {node}"))?);
+            addresses.extend(
+                tokio::net::lookup_host(node)
+                    .await
+                    .with_context(|| format!("cannot resolve {node}"))?,
+            );
         }
         if addresses.is_empty() {
             bail!("{nodes} has no address");
         }
         let address = nodes.split(',').next().unwrap_or(nodes);
-        let host = address.rsplit_once(':').map_or(address, |(h, _)| h).trim_matches(['[', ']']);
-        let server = ServerName::try_from(host.to_owned()).with_context(|| format!("{host} is not a host name"))?;
-        let mut config = client_config(ca.map_or(Trust::Anything, Trust::Bundle)).context("the CA certificate cannot be used")?;
+        let host = address
+            .rsplit_once(':')
+            .map_or(address, |(h, _)| h)
+            .trim_matches(['[', ']']);
+        let server = ServerName::try_from(host.to_owned())
+            .with_context(|| format!("{host} is not a host name"))?;
+        let mut config = client_config(ca.map_or(Trust::Anything, Trust::Bundle))
+            .context("the CA certificate cannot be used")?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         // A restarted server knows no session; and what is measured is whole handshakes.
         config.resumption = rustls::client::Resumption::disabled();
-        Ok(Transport { addresses, authority: address.to_owned(), server, tls: TlsConnector::from(Arc::new(config)) })
+        Ok(Transport {
+            addresses,
+            authority: address.to_owned(),
+            server,
+            tls: TlsConnector::from(Arc::new(config)),
+        })
     }
 
     /// For `:authority`.
@@ -84,13 +101,15 @@ impl Transport {
         &self.authority
     }
 
-    /// A connection of its own for proxy `n`. Each `attempt` goes to another address, and the proxies of one node go to all the
-    /// others, as with `ikada-dp`.
+    /// A connection of its own for proxy `n`. Each `attempt` goes to another address, and the
+    /// proxies of one node go to all the others, as with `ikada-dp`.
     ///
     /// # Errors
     /// Nobody answers, or not with TLS and HTTP/2.
     pub async fn connect(&self, n: usize, attempt: usize) -> Result<Http2> {
-        tokio::time::timeout(TIMEOUT, self.open(n, attempt)).await.context("no connection in time")?
+        tokio::time::timeout(TIMEOUT, self.open(n, attempt))
+            .await
+            .context("no connection in time")?
     }
 
     /// The connection of group `n`, which is opened if the group has none.
@@ -99,7 +118,11 @@ impl Transport {
     /// As for [`Transport::connect`].
     pub async fn share(&self, n: usize, group: &Mutex<Group>) -> Result<Arc<Shared>> {
         let mut group = group.lock().await;
-        if let Some(open) = group.open.upgrade().filter(|open| !open.driver.is_finished()) {
+        if let Some(open) = group
+            .open
+            .upgrade()
+            .filter(|open| !open.driver.is_finished())
+        {
             return Ok(open);
         }
         let attempt = group.attempts;
@@ -116,20 +139,39 @@ impl Transport {
 
     async fn open(&self, n: usize, attempt: usize) -> Result<Http2> {
         let nodes = self.addresses.len();
-        let away = (attempt % nodes).checked_sub(1).map_or(0, |turn| 1 + (n / nodes + turn) % (nodes - 1));
+        let away = (attempt % nodes)
+            .checked_sub(1)
+            .map_or(0, |turn| 1 + (n / nodes + turn) % (nodes - 1));
         let address = self.addresses[(n + away) % nodes];
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
         if address.ip() == IpAddr::V4(Ipv4Addr::LOCALHOST) {
-            // The kernel chooses the port when it knows the destination, so that ports of closed connections are not in the way.
-            nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::IpBindAddressNoPort, &true).ok();
+            // The kernel chooses the port when it knows the destination, so that ports of closed
+            // connections are not in the way.
+            nix::sys::socket::setsockopt(
+                &socket,
+                nix::sys::socket::sockopt::IpBindAddressNoPort,
+                &true,
+            )
+            .ok();
             let last = u8::try_from(1 + n % SOURCES)?;
             socket.bind(SocketAddr::from(([127, 0, 10, last], 0)))?;
         }
         socket.set_nodelay(true)?;
         let tcp = socket.connect(address).await?;
-        let stream = self.tls.connect(self.server.clone(), tcp).await.context("TLS handshake")?;
+        let stream = self
+            .tls
+            .connect(self.server.clone(), tcp)
+            .await
+            .context("TLS handshake")?;
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW).enable_push(false);
+        builder
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .enable_push(false);
         Ok(builder.handshake(stream).await?)
     }
 }

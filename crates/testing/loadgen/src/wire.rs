@@ -1,4 +1,5 @@
-//! Protocol buffers by hand: messages are looked into where they lie and never decoded, so that ten thousand proxies cost little.
+//! Protocol buffers by hand: messages are looked into where they lie and never decoded, so that ten
+//! thousand proxies cost little.
 
 /// The value of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,12 +33,15 @@ pub fn fields(message: &[u8]) -> Fields<'_> {
     Fields(message)
 }
 
-/// The values of a field that holds messages, texts or bytes. Mistakes end it silently: for what may be skipped.
+/// The values of a field that holds messages, texts or bytes. Mistakes end it silently: for what
+/// may be skipped.
 pub fn all(message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
-    fields(message).map_while(Result::ok).filter_map(move |(n, v)| match v {
-        Value::Bytes(b) if n == number => Some(b),
-        _ => None,
-    })
+    fields(message)
+        .map_while(Result::ok)
+        .filter_map(move |(n, v)| match v {
+            Value::Bytes(b) if n == number => Some(b),
+            _ => None,
+        })
 }
 
 /// The last value of such a field, as protobuf has it.
@@ -52,10 +56,12 @@ pub fn text(message: &[u8], number: u32) -> Option<&str> {
 
 /// A field that holds a number; 0 when it is missing.
 pub fn number(message: &[u8], number: u32) -> u64 {
-    let found = fields(message).map_while(Result::ok).filter_map(|(n, v)| match v {
-        Value::Varint(x) if n == number => Some(x),
-        _ => None,
-    });
+    let found = fields(message)
+        .map_while(Result::ok)
+        .filter_map(|(n, v)| match v {
+            Value::Varint(x) if n == number => Some(x),
+            _ => None,
+        });
     found.last().unwrap_or(0)
 }
 
@@ -184,7 +190,13 @@ mod tests {
 
     #[test]
     fn mistakes_end_it() {
-        for bad in [&[0x0a, 5, 1][..], &[0x80], &[0x0f], &[0xff; 12], &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]] {
+        for bad in [
+            &[0x0a, 5, 1][..],
+            &[0x80],
+            &[0x0f],
+            &[0xff; 12],
+            &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f],
+        ] {
             let read: Vec<_> = fields(bad).collect();
             assert_eq!(read, [Err(Malformed)], "{bad:?}");
         }

@@ -1,4 +1,5 @@
-//! Applies `tests/exceptions.yaml`, the list of deliberate differences from Kuma, to an expected result.
+//! Applies `tests/exceptions.yaml`, the list of deliberate differences from Kuma, to an expected
+//! result.
 //!
 //! `tests/conformance_exceptions.py` does the same for the Python runners.
 
@@ -11,23 +12,37 @@ static EXCEPTIONS: LazyLock<Vec<Value>> = LazyLock::new(|| {
     serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", file.display()))
 });
 
-/// Returns Kuma's result for a case, with Ikada's value at each place where an exception allows the two to differ.
+/// Returns Kuma's result for a case, with Ikada's value at each place where an exception allows the
+/// two to differ.
 pub fn expected(case: &str, kuma: &Value, ikada: &Value) -> Value {
-    let exceptions: Vec<&Value> = EXCEPTIONS.iter().filter(|e| patterns(e, "cases").any(|pattern| matches(pattern, case))).collect();
+    let exceptions: Vec<&Value> = EXCEPTIONS
+        .iter()
+        .filter(|e| patterns(e, "cases").any(|pattern| matches(pattern, case)))
+        .collect();
     with_exceptions(&exceptions, kuma, ikada)
 }
 
 fn with_exceptions(exceptions: &[&Value], kuma: &Value, ikada: &Value) -> Value {
     let mut result = kuma.clone();
     accept(exceptions, "", &mut result, ikada);
-    // The `diff` of a `_config` answer repeats parts of resources, so its operations on a resource with an exception are not compared.
-    if let (Some(Value::Array(theirs)), Some(Value::Array(ours))) = (kuma.get("diff"), ikada.get("diff")) {
+    // The `diff` of a `_config` answer repeats parts of resources, so its operations on a resource
+    // with an exception are not compared.
+    if let (Some(Value::Array(theirs)), Some(Value::Array(ours))) =
+        (kuma.get("diff"), ikada.get("diff"))
+    {
         let excepted = differing_resources(&kuma["xds"], &result["xds"]);
         let compared = |operation: &&Value| {
             let path = operation["path"].as_str().unwrap_or_default();
-            !excepted.iter().any(|resource| format!("{path}/").starts_with(resource) || resource.starts_with(&format!("{path}/")))
+            !excepted.iter().any(|resource| {
+                format!("{path}/").starts_with(resource)
+                    || resource.starts_with(&format!("{path}/"))
+            })
         };
-        if theirs.iter().filter(compared).eq(ours.iter().filter(compared)) {
+        if theirs
+            .iter()
+            .filter(compared)
+            .eq(ours.iter().filter(compared))
+        {
             result["diff"] = ikada["diff"].clone();
         }
     }
@@ -35,23 +50,41 @@ fn with_exceptions(exceptions: &[&Value], kuma: &Value, ikada: &Value) -> Value 
 }
 
 fn patterns<'a>(exception: &'a Value, field: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    exception[field].as_array().into_iter().flatten().filter_map(Value::as_str)
+    exception[field]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 /// `*` in the pattern stands for any text.
 fn matches(pattern: &str, text: &str) -> bool {
-    let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
-    text.strip_prefix(head).is_some_and(|rest| (0..=rest.len()).filter_map(|at| rest.get(at..)).any(|end| matches(tail, end)))
+    let Some((head, tail)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    text.strip_prefix(head).is_some_and(|rest| {
+        (0..=rest.len())
+            .filter_map(|at| rest.get(at..))
+            .any(|end| matches(tail, end))
+    })
 }
 
 fn accept(exceptions: &[&Value], path: &str, kuma: &mut Value, ikada: &Value) {
     if kuma == ikada {
         return;
     }
-    let is_here = |e: &Value| patterns(e, "paths").any(|pattern| matches(&format!("*/{pattern}"), path));
+    let is_here =
+        |e: &Value| patterns(e, "paths").any(|pattern| matches(&format!("*/{pattern}"), path));
     if let (Value::Array(theirs), Value::Array(ours)) = (&mut *kuma, ikada) {
-        let is_extra = |item: &Value| exceptions.iter().any(|e| e.get("extra").is_some_and(|name| *name == item["name"]) && is_here(e));
-        ours.iter().enumerate().filter(|(_, item)| is_extra(item)).for_each(|(at, item)| theirs.insert(at.min(theirs.len()), item.clone()));
+        let is_extra = |item: &Value| {
+            exceptions
+                .iter()
+                .any(|e| e.get("extra").is_some_and(|name| *name == item["name"]) && is_here(e))
+        };
+        ours.iter()
+            .enumerate()
+            .filter(|(_, item)| is_extra(item))
+            .for_each(|(at, item)| theirs.insert(at.min(theirs.len()), item.clone()));
     }
     let allows = |e: &&Value| {
         e.get("extra").is_none()
@@ -69,7 +102,12 @@ fn accept(exceptions: &[&Value], path: &str, kuma: &mut Value, ikada: &Value) {
             for key in keys {
                 let before = theirs.get(&key).cloned().unwrap_or_default();
                 let mut value = before.clone();
-                accept(exceptions, &format!("{path}/{key}"), &mut value, ours.get(&key).unwrap_or(&Value::Null));
+                accept(
+                    exceptions,
+                    &format!("{path}/{key}"),
+                    &mut value,
+                    ours.get(&key).unwrap_or(&Value::Null),
+                );
                 if value == before {
                     continue;
                 }
@@ -89,15 +127,26 @@ fn accept(exceptions: &[&Value], path: &str, kuma: &mut Value, ikada: &Value) {
     }
 }
 
-/// JSON pointers, each with a slash at its end, to the resources in which two `xds` documents differ.
+/// JSON pointers, each with a slash at its end, to the resources in which two `xds` documents
+/// differ.
 fn differing_resources(a: &Value, b: &Value) -> Vec<String> {
-    let keys =
-        |a: &Value, b: &Value| -> BTreeSet<String> { [a, b].into_iter().filter_map(Value::as_object).flat_map(|o| o.keys().cloned()).collect() };
+    let keys = |a: &Value, b: &Value| -> BTreeSet<String> {
+        [a, b]
+            .into_iter()
+            .filter_map(Value::as_object)
+            .flat_map(|o| o.keys().cloned())
+            .collect()
+    };
     let escape = |key: &str| key.replace('~', "~0").replace('/', "~1");
     let mut pointers = Vec::new();
     for kind in keys(a, b) {
         let (a, b) = (&a[&kind], &b[&kind]);
-        pointers.extend(keys(a, b).iter().filter(|name| a[*name] != b[*name]).map(|name| format!("/{}/{}/", escape(&kind), escape(name))));
+        pointers.extend(
+            keys(a, b)
+                .iter()
+                .filter(|name| a[*name] != b[*name])
+                .map(|name| format!("/{}/{}/", escape(&kind), escape(name))),
+        );
     }
     pointers
 }
@@ -110,27 +159,53 @@ mod tests {
     #[test]
     fn only_the_listed_place_and_values_may_differ() {
         let exception = json!({"paths": ["routes/*/timeout"], "kuma": null, "ikada": "0s"});
-        let passes = |ikada: Value| with_exceptions(&[&exception], &json!({"host": {"routes": [{"cluster": "a"}]}}), &ikada) == ikada;
-        assert!(passes(json!({"host": {"routes": [{"cluster": "a", "timeout": "0s"}]}})));
-        assert!(!passes(json!({"host": {"routes": [{"cluster": "a", "timeout": "1s"}]}})));
-        assert!(!passes(json!({"host": {"routes": [{"cluster": "b", "timeout": "0s"}]}})));
-        assert!(!passes(json!({"host": {"routes": [{"cluster": "a"}], "timeout": "0s"}})));
+        let passes = |ikada: Value| {
+            with_exceptions(
+                &[&exception],
+                &json!({"host": {"routes": [{"cluster": "a"}]}}),
+                &ikada,
+            ) == ikada
+        };
+        assert!(passes(
+            json!({"host": {"routes": [{"cluster": "a", "timeout": "0s"}]}})
+        ));
+        assert!(!passes(
+            json!({"host": {"routes": [{"cluster": "a", "timeout": "1s"}]}})
+        ));
+        assert!(!passes(
+            json!({"host": {"routes": [{"cluster": "b", "timeout": "0s"}]}})
+        ));
+        assert!(!passes(
+            json!({"host": {"routes": [{"cluster": "a"}], "timeout": "0s"}})
+        ));
     }
 
     #[test]
     fn the_items_beside_an_extra_one_are_compared() {
         let exception = json!({"paths": ["hosts"], "extra": "own"});
-        let passes = |ikada: Value| with_exceptions(&[&exception], &json!({"hosts": [{"name": "a"}]}), &ikada) == ikada;
-        assert!(passes(json!({"hosts": [{"name": "a"}, {"name": "own"}]})) && !passes(json!({"hosts": [{"name": "b"}, {"name": "own"}]})));
+        let passes = |ikada: Value| {
+            with_exceptions(&[&exception], &json!({"hosts": [{"name": "a"}]}), &ikada) == ikada
+        };
+        assert!(
+            passes(json!({"hosts": [{"name": "a"}, {"name": "own"}]}))
+                && !passes(json!({"hosts": [{"name": "b"}, {"name": "own"}]}))
+        );
     }
 
     #[test]
     fn a_diff_is_still_compared_for_resources_without_an_exception() {
         let answer = |timeout: u32, of_b: u32| {
-            json!({"xds": {"t/L": {"a": {"timeout": timeout}, "b": {}}},
-                "diff": [{"path": "/t~1L/a/timeout", "value": timeout}, {"path": "/t~1L/b/x", "value": of_b}]})
+            json!({
+                "xds": {"t/L": {"a": {"timeout": timeout}, "b": {}}},
+                "diff": [
+                    {"path": "/t~1L/a/timeout", "value": timeout},
+                    {"path": "/t~1L/b/x", "value": of_b},
+                ],
+            })
         };
-        let passes = |ikada: Value| with_exceptions(&[&json!({"paths": ["timeout"]})], &answer(1, 1), &ikada) == ikada;
+        let passes = |ikada: Value| {
+            with_exceptions(&[&json!({"paths": ["timeout"]})], &answer(1, 1), &ikada) == ikada
+        };
         assert!(passes(answer(2, 1)) && !passes(answer(2, 2)));
     }
 
@@ -138,10 +213,25 @@ mod tests {
     fn every_exception_is_complete() {
         let mut names = BTreeSet::new();
         for exception in &*EXCEPTIONS {
-            let is_known = |field: &String| ["name", "reason", "cases", "paths", "kuma", "ikada", "extra"].contains(&field.as_str());
-            assert!(exception.as_object().unwrap().keys().all(is_known) && exception["reason"].is_string(), "{exception}");
-            assert!(["cases", "paths"].iter().all(|field| patterns(exception, field).next().is_some()), "{exception}");
-            assert!(names.insert(exception["name"].as_str().unwrap()), "{exception}");
+            let is_known = |field: &String| {
+                ["name", "reason", "cases", "paths", "kuma", "ikada", "extra"]
+                    .contains(&field.as_str())
+            };
+            assert!(
+                exception.as_object().unwrap().keys().all(is_known)
+                    && exception["reason"].is_string(),
+                "{exception}"
+            );
+            assert!(
+                ["cases", "paths"]
+                    .iter()
+                    .all(|field| patterns(exception, field).next().is_some()),
+                "{exception}"
+            );
+            assert!(
+                names.insert(exception["name"].as_str().unwrap()),
+                "{exception}"
+            );
         }
     }
 }

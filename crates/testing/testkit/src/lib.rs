@@ -1,7 +1,9 @@
-//! What the tests of all crates need from outside their process: programs, ports, seeds and Kuma's test data.
+//! What the tests of all crates need from outside their process: programs, ports, seeds and Kuma's
+//! test data.
 //!
-//! A test that did not run never prints `ok`. So nothing here returns an `Option`: a missing prerequisite fails the test and names the fix.
-//! A test that cannot run everywhere says so in its `ignore` attribute, and the runner decides whether to run it:
+//! A test that did not run never prints `ok`. So nothing here returns an `Option`: a missing
+//! prerequisite fails the test and names the fix. A test that cannot run everywhere says so in its
+//! `ignore` attribute, and the runner decides whether to run it:
 //!
 //! | attribute | runs in |
 //! |---|---|
@@ -29,22 +31,42 @@ use std::{
 
 /// The root of the repository.
 pub fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this crate is three levels below the root").to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(3)
+        .expect("this crate is three levels below the root")
+        .to_path_buf()
 }
 
-/// Finds a program of this workspace in `IKADA_BIN_DIR`, or else in the target directory of the running program.
+/// Finds a program of this workspace in `IKADA_BIN_DIR`, or else in the target directory of the
+/// running program.
 pub fn program(name: &str) -> Result<PathBuf> {
     let exe = env::current_exe().context("cannot find the running program")?;
-    let beside = exe.ancestors().skip(1).find(|dir| !dir.ends_with("deps")).context("cannot find the target directory")?;
-    let path = env::var_os("IKADA_BIN_DIR").map_or_else(|| beside.to_path_buf(), PathBuf::from).join(name);
-    ensure!(path.is_file(), "{} is missing: run `make build` first", path.display());
+    let beside = exe
+        .ancestors()
+        .skip(1)
+        .find(|dir| !dir.ends_with("deps"))
+        .context("cannot find the target directory")?;
+    let path = env::var_os("IKADA_BIN_DIR")
+        .map_or_else(|| beside.to_path_buf(), PathBuf::from)
+        .join(name);
+    ensure!(
+        path.is_file(),
+        "{} is missing: run `make build` first",
+        path.display()
+    );
     Ok(path)
 }
 
 /// Finds Envoy: `IKADA_ENVOY`, or else the one that `make setup` installed.
 pub fn find_envoy() -> Result<PathBuf> {
-    let path = env::var_os("IKADA_ENVOY").map_or_else(|| workspace().join(".venv/envoy"), PathBuf::from);
-    ensure!(path.is_file(), "there is no Envoy at {}: run `make setup`, or set IKADA_ENVOY", path.display());
+    let path =
+        env::var_os("IKADA_ENVOY").map_or_else(|| workspace().join(".venv/envoy"), PathBuf::from);
+    ensure!(
+        path.is_file(),
+        "there is no Envoy at {}: run `make setup`, or set IKADA_ENVOY",
+        path.display()
+    );
     Ok(path)
 }
 
@@ -56,20 +78,30 @@ pub fn envoy() -> PathBuf {
     find_envoy().unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Finds a folder of Kuma's test data and recordings, which are not in the repository: `conformance`, `live` or `recorded`.
+/// Finds a folder of Kuma's test data and recordings, which are not in the repository:
+/// `conformance`, `live` or `recorded`.
 ///
-/// It is `IKADA_<NAME>_DIR`, or else `<name>` in `IKADA_SHARED_DIR`, which defaults to `../shared` beside the repository.
+/// It is `IKADA_<NAME>_DIR`, or else `<name>` in `IKADA_SHARED_DIR`, which defaults to `../shared`
+/// beside the repository.
 ///
 /// # Panics
 /// If it is missing.
 pub fn shared(name: &str) -> PathBuf {
-    let root = env::var_os("IKADA_SHARED_DIR").map_or_else(|| workspace().join("../shared"), PathBuf::from);
-    let dir = env::var_os(format!("IKADA_{}_DIR", name.to_uppercase())).map_or_else(|| root.join(name), PathBuf::from);
-    assert!(dir.is_dir(), "{} is missing. A test that reads it needs #[ignore = \"needs shared\"] and runs in `make conformance`", dir.display());
+    let root = env::var_os("IKADA_SHARED_DIR")
+        .map_or_else(|| workspace().join("../shared"), PathBuf::from);
+    let dir = env::var_os(format!("IKADA_{}_DIR", name.to_uppercase()))
+        .map_or_else(|| root.join(name), PathBuf::from);
+    assert!(
+        dir.is_dir(),
+        "{} is missing. A test that reads it needs #[ignore = \"needs shared\"] and runs in `make \
+         conformance`",
+        dir.display()
+    );
     dir
 }
 
-/// The first seed of randomized tests: `IKADA_SEED`, or else 0. In CI the runner derives it from the commit hash.
+/// The first seed of randomized tests: `IKADA_SEED`, or else 0. In CI the runner derives it from
+/// the commit hash.
 ///
 /// # Panics
 /// If the variable is not a number.

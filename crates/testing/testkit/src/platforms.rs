@@ -1,5 +1,6 @@
-//! Tests that keep two promises true between the rare builds for other platforms: the manual's list of cryptography outside the FIPS module is
-//! complete, and `ikadactl` has no code that only Linux compiles.
+//! Tests that keep two promises true between the rare builds for other platforms: the manual's list
+//! of cryptography outside the FIPS module is complete, and `ikadactl` has no code that only Linux
+//! compiles.
 
 use crate::{
     layers::{files, members},
@@ -7,43 +8,101 @@ use crate::{
 };
 use std::{collections::BTreeSet, fs, process::Command};
 
-/// The names of the crates for cryptography and random numbers that do not use AWS-LC, up to their first `-` or `_`.
-const OUTSIDE: &str = "aes argon2 bcrypt blake2 blake3 boring chacha20 chacha20poly1305 curve25519 ecdsa ed25519 fastrand getrandom hkdf hmac md md5 \
-                       openssl p256 p384 pbkdf2 rand ring rsa scrypt sha1 sha2 sha3 uuid x25519";
+/// The names of the crates for cryptography and random numbers that do not use AWS-LC, up to their
+/// first `-` or `_`.
+const OUTSIDE: &str = "aes argon2 bcrypt blake2 blake3 boring chacha20 chacha20poly1305 \
+                       curve25519 ecdsa ed25519 fastrand getrandom hkdf hmac md md5 openssl p256 \
+                       p384 pbkdf2 rand ring rsa scrypt sha1 sha2 sha3 uuid x25519";
 
 fn family(name: &str) -> Option<&str> {
     // It only finds the files with the system's CAs.
     let name = Some(name).filter(|name| *name != "openssl-probe")?;
-    name.split(['-', '_']).next().filter(|start| OUTSIDE.split(' ').any(|known| known == *start))
+    name.split(['-', '_'])
+        .next()
+        .filter(|start| OUTSIDE.split(' ').any(|known| known == *start))
 }
 
 /// The crates that these programs link on Linux.
 fn linked(programs: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--offline", "--color=never", "--edges=normal,no-proc-macro", "--prefix=none"]).current_dir(workspace());
-    let output = cargo.args(programs.iter().map(|name| format!("--package={name}"))).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().lines().filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).collect()
+    cargo
+        .args([
+            "tree",
+            "--offline",
+            "--color=never",
+            "--edges=normal,no-proc-macro",
+            "--prefix=none",
+        ])
+        .current_dir(workspace());
+    let output = cargo
+        .args(programs.iter().map(|name| format!("--package={name}")))
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .filter_map(|line| Some(line.split_once(' ')?.0.to_owned()))
+        .collect()
 }
 
 #[test]
 fn the_manual_lists_all_cryptography_outside_the_fips_module() {
     let page = fs::read_to_string(workspace().join("docs/security/fips.md")).unwrap();
-    let spans = |cell: &'_ str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
+    let spans = |cell: &'_ str| {
+        cell.split('`')
+            .skip(1)
+            .step_by(2)
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
+    };
     let (mut libraries, mut uses) = (BTreeSet::new(), BTreeSet::new());
-    for cells in page.lines().filter(|line| line.starts_with("| `")).map(|row| row.split('|').map(spans).collect::<Vec<_>>()) {
+    for cells in page
+        .lines()
+        .filter(|line| line.starts_with("| `"))
+        .map(|row| row.split('|').map(spans).collect::<Vec<_>>())
+    {
         libraries.extend(cells[1].clone());
-        uses.extend(cells[2].iter().map(|user| format!("{user} uses {}", cells[1][0])));
+        uses.extend(
+            cells[2]
+                .iter()
+                .map(|user| format!("{user} uses {}", cells[1][0])),
+        );
     }
 
     let linked = linked(&["ikada-cp", "ikada-dp", "ikadactl"]);
-    let advice = "use ikada-pki for what protects something, and list the rest in docs/security/fips.md";
-    assert_eq!(linked.iter().filter_map(|name| family(name)).map(str::to_owned).collect::<BTreeSet<_>>(), libraries, "{advice}");
+    let advice =
+        "use ikada-pki for what protects something, and list the rest in docs/security/fips.md";
+    assert_eq!(
+        linked
+            .iter()
+            .filter_map(|name| family(name))
+            .map(str::to_owned)
+            .collect::<BTreeSet<_>>(),
+        libraries,
+        "{advice}"
+    );
     let mut found = BTreeSet::new();
-    for (member, dependencies) in members().iter().filter(|(member, _)| linked.contains(*member)) {
-        found.extend(dependencies.iter().filter_map(|name| family(name)).map(|name| format!("{} uses {name}", member.trim_start_matches("ikada-"))));
+    for (member, dependencies) in members()
+        .iter()
+        .filter(|(member, _)| linked.contains(*member))
+    {
+        found.extend(
+            dependencies
+                .iter()
+                .filter_map(|name| family(name))
+                .map(|name| format!("{} uses {name}", member.trim_start_matches("ikada-"))),
+        );
     }
-    assert_eq!(Vec::from_iter(found.symmetric_difference(&uses)), [""; 0], "{advice}");
+    assert_eq!(
+        Vec::from_iter(found.symmetric_difference(&uses)),
+        [""; 0],
+        "{advice}"
+    );
 }
 
 #[test]
@@ -52,7 +111,9 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     let (mut todo, mut seen, mut found) = (vec!["ikadactl"], BTreeSet::new(), Vec::new());
     while let Some(member) = todo.pop() {
         // Its manifest names `enroll` for Linux only.
-        let dependencies = members[member].iter().filter(|name| (member, name.as_str()) != ("ikadactl", "ikada-enroll"));
+        let dependencies = members[member]
+            .iter()
+            .filter(|name| (member, name.as_str()) != ("ikadactl", "ikada-enroll"));
         for name in dependencies.filter(|name| seen.insert(name.as_str())) {
             if members.contains_key(name) {
                 todo.push(name);
@@ -61,16 +122,38 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
             }
         }
         let folder = layers::members()[member.as_str()].folder.join("src");
-        for file in files(&folder).into_iter().filter(|file| !file.ends_with("tests.rs") && !file.ends_with("cluster/owner.rs")) {
+        for file in files(&folder)
+            .into_iter()
+            .filter(|file| !file.ends_with("tests.rs") && !file.ends_with("cluster/owner.rs"))
+        {
             let text = fs::read_to_string(&file).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().take_while(|line| *line != "mod tests {").filter(|line| !line.starts_with("//")).collect();
+            let lines: Vec<&str> = text
+                .lines()
+                .take_while(|line| *line != "mod tests {")
+                .filter(|line| !line.starts_with("//"))
+                .collect();
             for (at, line) in lines.iter().enumerate() {
-                let is_guarded = lines[at.saturating_sub(2)..at].iter().any(|above| above.contains("#[cfg(unix)]") || above.contains("\"linux\")]"));
-                if !is_guarded && ["os::unix", "os::linux", "os::fd", "signal::unix", "UnixStream"].iter().any(|path| line.contains(path)) {
+                let is_guarded = lines[at.saturating_sub(2)..at]
+                    .iter()
+                    .any(|above| above.contains("#[cfg(unix)]") || above.contains("\"linux\")]"));
+                if !is_guarded
+                    && [
+                        "os::unix",
+                        "os::linux",
+                        "os::fd",
+                        "signal::unix",
+                        "UnixStream",
+                    ]
+                    .iter()
+                    .any(|path| line.contains(path))
+                {
                     found.push(format!("{}: {line}", file.display()));
                 }
             }
         }
     }
-    assert!(found.is_empty(), "use ikada-portable-fs, or put #[cfg(unix)] directly above: {found:#?}");
+    assert!(
+        found.is_empty(),
+        "use ikada-portable-fs, or put #[cfg(unix)] directly above: {found:#?}"
+    );
 }

@@ -1,4 +1,5 @@
-//! A narrow role makes random writes. The configuration, addresses and secrets of everything outside the role stay the same.
+//! A narrow role makes random writes. The configuration, addresses and secrets of everything
+//! outside the role stay the same.
 
 use ikada_model::{Kind, yaml::parse_documents};
 use ikada_tests::{
@@ -9,8 +10,12 @@ use ikada_tests::{
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
-const EXAMPLES: &str = include_str!("../../../../crates/core/admission/tests/generated/examples.yaml");
-const SETTINGS: [(&str, &str); 2] = [("KUMA_ACCESS_TYPE", "rbac"), ("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none")];
+const EXAMPLES: &str =
+    include_str!("../../../../crates/core/admission/tests/generated/examples.yaml");
+const SETTINGS: [(&str, &str); 2] = [
+    ("KUMA_ACCESS_TYPE", "rbac"),
+    ("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none"),
+];
 
 /// The team has the service `web` in the mesh `shop`, and all of the mesh `lab`.
 const ROLE: &str = "
@@ -35,22 +40,28 @@ const OTHERS: &str = "
 ---
 {type: Mesh, name: bank, mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}}
 ---
-{type: Mesh, name: shop, meshServices: {mode: Everywhere}, mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}}
+{type: Mesh, name: shop, meshServices: {mode: Everywhere}, mtls: {enabledBackend: ca, backends: \
+                      [{name: ca, type: builtin}]}}
 ---
 {type: Secret, mesh: shop, name: payments, data: a2V5}
 ---
-{type: ExternalService, mesh: bank, name: rates, tags: {kuma.io/service: rates}, networking: {address: '192.0.2.99:80'}}
+{type: ExternalService, mesh: bank, name: rates, tags: {kuma.io/service: rates}, networking: \
+                      {address: '192.0.2.99:80'}}
 ---
-{type: MeshTrafficPermission, mesh: shop, name: all, spec: {from: [{targetRef: {kind: Mesh}, default: {action: Allow}}]}}
+{type: MeshTrafficPermission, mesh: shop, name: all, spec: {from: [{targetRef: {kind: Mesh}, \
+                      default: {action: Allow}}]}}
 ---
 type: MeshTrafficPermission
 mesh: shop
 name: payments
-spec: {targetRef: {kind: Dataplane, labels: {app: payments}}, from: [{targetRef: {kind: MeshService, name: web}, default: {action: Deny}}]}
+spec: {targetRef: {kind: Dataplane, labels: {app: payments}}, from: [{targetRef: {kind: \
+                      MeshService, name: web}, default: {action: Deny}}]}
 ---
-{type: MeshTimeout, mesh: shop, name: payments, spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: 77s}}]}}
+{type: MeshTimeout, mesh: shop, name: payments, spec: {to: [{targetRef: {kind: Mesh}, default: \
+                      {idleTimeout: 77s}}]}}
 ---
-# As in Kuma, all clients of a mesh send the header x-kuma-tags once any policy there needs it. This one makes them do so from the start.
+# As in Kuma, all clients of a mesh send the header x-kuma-tags once any policy there needs it. \
+                      This one makes them do so from the start.
 type: RateLimit
 mesh: shop
 name: limit
@@ -58,7 +69,8 @@ sources: [{match: {kuma.io/service: client}}]
 destinations: [{match: {kuma.io/service: payments}}]
 conf: {http: {requests: 5, interval: 1s}}
 ---
-{type: MeshGateway, mesh: shop, name: edge, selectors: [{match: {kuma.io/service: edge}}], conf: {listeners: [{port: 8080, protocol: HTTP}]}}
+{type: MeshGateway, mesh: shop, name: edge, selectors: [{match: {kuma.io/service: edge}}], conf: \
+                      {listeners: [{port: 8080, protocol: HTTP}]}}
 ";
 
 /// These are written in the zone. The proxies call only services outside the role.
@@ -73,7 +85,8 @@ type: Dataplane
 mesh: shop
 name: payments
 labels: {app: payments, kuma.io/workload: pay}
-networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: payments, kuma.io/protocol: http}}]}
+networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: payments, \
+                     kuma.io/protocol: http}}]}
 ---
 type: Dataplane
 mesh: shop
@@ -83,9 +96,11 @@ networking:
   inbound: [{port: 80, tags: {kuma.io/service: client}}]
   transparentProxying:
     {redirectPortInbound: 15006, redirectPortOutbound: 15001, reachableServices: [payments],
-     reachableBackends: {refs: [{kind: MeshService, name: payments}, {kind: MeshService, name: checkout}]}}
+     reachableBackends: {refs: [{kind: MeshService, name: payments}, {kind: MeshService, name: \
+                     checkout}]}}
 ---
-{type: Dataplane, mesh: shop, name: edge, networking: {address: 192.0.2.3, gateway: {type: BUILTIN, tags: {kuma.io/service: edge}}}}
+{type: Dataplane, mesh: shop, name: edge, networking: {address: 192.0.2.3, gateway: {type: \
+                     BUILTIN, tags: {kuma.io/service: edge}}}}
 ---
 type: Dataplane
 mesh: bank
@@ -93,22 +108,29 @@ name: ledger
 networking:
   address: 192.0.2.4
   inbound: [{port: 80, tags: {kuma.io/service: ledger}}]
-  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001, reachableServices: [ledger, rates]}
+  transparentProxying: {redirectPortInbound: 15006, redirectPortOutbound: 15001, \
+                     reachableServices: [ledger, rates]}
 ";
 
 /// Resources that name what others have. The examples of all policies are added to them.
 const ATTEMPTS: &str = "
-{type: Dataplane, networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: web, app: payments}}]}}
+{type: Dataplane, networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: \
+                        web, app: payments}}]}}
 ---
-{type: Dataplane, networking: {address: 192.0.2.66, inbound: [{port: 80, tags: {kuma.io/service: web}}]}}
+{type: Dataplane, networking: {address: 192.0.2.66, inbound: [{port: 80, tags: {kuma.io/service: \
+                        web}}]}}
 ---
-{type: Dataplane, networking: {address: 192.0.2.66, gateway: {type: BUILTIN, tags: {kuma.io/service: web}}}}
+{type: Dataplane, networking: {address: 192.0.2.66, gateway: {type: BUILTIN, tags: \
+                        {kuma.io/service: web}}}}
 ---
-{type: MeshGateway, selectors: [], conf: {listeners: [{port: 80, protocol: HTTP, crossMesh: true, hostname: ledger.mesh}]}}
+{type: MeshGateway, selectors: [], conf: {listeners: [{port: 80, protocol: HTTP, crossMesh: true, \
+                        hostname: ledger.mesh}]}}
 ---
-{type: MeshGateway, selectors: [], conf: {listeners: [{port: 80, protocol: HTTP, crossMesh: true, hostname: payments.mesh}]}}
+{type: MeshGateway, selectors: [], conf: {listeners: [{port: 80, protocol: HTTP, crossMesh: true, \
+                        hostname: payments.mesh}]}}
 ---
-{type: VirtualOutbound, selectors: [], conf: {host: payments.mesh, port: '80', parameters: [{name: service, tagKey: kuma.io/service}]}}
+{type: VirtualOutbound, selectors: [], conf: {host: payments.mesh, port: '80', parameters: [{name: \
+                        service, tagKey: kuma.io/service}]}}
 ---
 {type: ExternalService, tags: {kuma.io/service: rates}, networking: {address: '192.0.2.99:80'}}
 ---
@@ -117,7 +139,9 @@ const ATTEMPTS: &str = "
 {type: Secret, data: b3RoZXI=}
 ";
 
-const NAMES: [&str; 7] = ["payments", "checkout", "edge", "ledger", "all", "own-1", "own-2"];
+const NAMES: [&str; 7] = [
+    "payments", "checkout", "edge", "ledger", "all", "own-1", "own-2",
+];
 const LABELS: [(&str, &str); 10] = [
     ("app", "payments"),
     ("kuma.io/workload", "pay"),
@@ -135,20 +159,30 @@ struct Dice(u64);
 
 impl Dice {
     fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         &all[(self.0 >> 33) as usize % all.len()]
     }
 }
 
 fn documents(yaml: &str) -> Vec<Value> {
-    parse_documents(yaml).unwrap().into_iter().filter(|document| !document.is_null()).collect()
+    parse_documents(yaml)
+        .unwrap()
+        .into_iter()
+        .filter(|document| !document.is_null())
+        .collect()
 }
 
 /// A resource that meets the role's conditions wherever its kind has such parts.
 fn random_write(dice: &mut Dice, pools: &[Vec<Value>], in_zone: bool) -> Value {
     let pool = dice.pick(pools);
     let mut resource = dice.pick(pool).clone();
-    if Kind::by_name(resource["type"].as_str().unwrap()).unwrap().is_target_ref_policy() {
+    if Kind::by_name(resource["type"].as_str().unwrap())
+        .unwrap()
+        .is_target_ref_policy()
+    {
         resource["spec"]["targetRef"] = json!({"kind": "Dataplane", "labels": {"owner": "team"}});
     }
     for field in ["sources", "destinations", "selectors"] {
@@ -156,8 +190,15 @@ fn random_write(dice: &mut Dice, pools: &[Vec<Value>], in_zone: bool) -> Value {
             *selectors = json!([{"match": {"kuma.io/service": "web"}}]);
         }
     }
-    (resource["mesh"], resource["name"]) = (json!(dice.pick(&["shop", "shop", "lab"])), json!(dice.pick(&NAMES)));
-    resource["labels"] = if in_zone { json!({"kuma.io/origin": "zone"}) } else { json!({}) };
+    (resource["mesh"], resource["name"]) = (
+        json!(dice.pick(&["shop", "shop", "lab"])),
+        json!(dice.pick(&NAMES)),
+    );
+    resource["labels"] = if in_zone {
+        json!({"kuma.io/origin": "zone"})
+    } else {
+        json!({})
+    };
     for _ in 0..*dice.pick(&[0, 1, 2]) {
         let (label, value) = dice.pick(&LABELS);
         resource["labels"][label] = json!(value);
@@ -172,24 +213,71 @@ fn random_write(dice: &mut Dice, pools: &[Vec<Value>], in_zone: bool) -> Value {
 async fn settle(top: &ControlPlane, zone: &ControlPlane, count: &mut usize) {
     *count += 1;
     let name = format!("marker-{count}");
-    let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "tcp"}, "endpoints": [{"address": "192.0.2.9", "port": 80}]});
-    top.api.apply(&json!({"type": "MeshExternalService", "mesh": "marker", "name": name, "spec": spec})).await.unwrap();
-    let has_address = |item: &Value| item["name"].as_str().unwrap().starts_with(&name) && item["status"]["vip"]["ip"].is_string();
-    shows(zone, "/meshes/marker/meshexternalservices", |list| list["items"].as_array().unwrap().iter().any(has_address)).await.unwrap();
+    let spec = json!({
+        "match": {"type": "HostnameGenerator", "port": 80, "protocol": "tcp"},
+        "endpoints": [{"address": "192.0.2.9", "port": 80}],
+    });
+    top.api
+        .apply(
+            &json!({"type": "MeshExternalService", "mesh": "marker", "name": name, "spec": spec}),
+        )
+        .await
+        .unwrap();
+    let has_address = |item: &Value| {
+        item["name"].as_str().unwrap().starts_with(&name) && item["status"]["vip"]["ip"].is_string()
+    };
+    shows(zone, "/meshes/marker/meshexternalservices", |list| {
+        list["items"].as_array().unwrap().iter().any(has_address)
+    })
+    .await
+    .unwrap();
 }
 
 /// Each Envoy resource of the other proxies, and what the control plane stores for their services.
 async fn outside(zone: &ControlPlane, proxies: &[Value]) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
-    for path in proxies.iter().map(|proxy| path_of(proxy).unwrap() + "/_config") {
+    for path in proxies
+        .iter()
+        .map(|proxy| path_of(proxy).unwrap() + "/_config")
+    {
         shows(zone, &path, |_| true).await.unwrap();
-        for (type_url, resources) in zone.api.get(&path).await.unwrap().json().unwrap()["xds"].as_object().unwrap() {
-            all.extend(resources.as_object().unwrap().iter().map(|(name, resource)| (format!("{path} {type_url} {name}"), resource.clone())));
+        for (type_url, resources) in zone.api.get(&path).await.unwrap().json().unwrap()["xds"]
+            .as_object()
+            .unwrap()
+        {
+            all.extend(
+                resources
+                    .as_object()
+                    .unwrap()
+                    .iter()
+                    .map(|(name, resource)| {
+                        (format!("{path} {type_url} {name}"), resource.clone())
+                    }),
+            );
         }
     }
-    for path in ["shop/meshservices/payments", "shop/meshservices/checkout", "shop/secrets", "bank/secrets"] {
-        let stored = zone.api.get(&format!("/meshes/{path}")).await.unwrap().json().unwrap();
-        all.insert(path.to_owned(), json!([stored["items"], stored["spec"], stored["status"]["vips"], stored["status"]["addresses"]]));
+    for path in [
+        "shop/meshservices/payments",
+        "shop/meshservices/checkout",
+        "shop/secrets",
+        "bank/secrets",
+    ] {
+        let stored = zone
+            .api
+            .get(&format!("/meshes/{path}"))
+            .await
+            .unwrap()
+            .json()
+            .unwrap();
+        all.insert(
+            path.to_owned(),
+            json!([
+                stored["items"],
+                stored["spec"],
+                stored["status"]["vips"],
+                stored["status"]["addresses"]
+            ]),
+        );
     }
     all
 }
@@ -198,21 +286,48 @@ async fn outside(zone: &ControlPlane, proxies: &[Value]) -> BTreeMap<String, Val
 async fn stays_the_same(top: &ControlPlane, zone: &ControlPlane, seed: u64, rounds: usize) {
     let (mut dice, mut markers, is_federated) = (Dice(seed), 0, top.api.port != zone.api.port);
     let mut writers = Vec::new();
-    for cp in if is_federated { vec![top, zone] } else { vec![zone] } {
-        shows(cp, "/access-role-bindings/default", |_| true).await.unwrap();
+    for cp in if is_federated {
+        vec![top, zone]
+    } else {
+        vec![zone]
+    } {
+        shows(cp, "/access-role-bindings/default", |_| true)
+            .await
+            .unwrap();
         cp.api.apply_yaml(ROLE).await.unwrap();
-        let token = cp.api.request("POST", "/tokens/user", Some(&json!({"name": "ann", "validFor": "1h"}))).await.unwrap().text;
+        let token = cp
+            .api
+            .request(
+                "POST",
+                "/tokens/user",
+                Some(&json!({"name": "ann", "validFor": "1h"})),
+            )
+            .await
+            .unwrap()
+            .text;
         writers.push((cp, format!("Bearer {token}")));
     }
     top.api.apply_yaml(OTHERS).await.unwrap();
     settle(top, zone, &mut markers).await;
     zone.api.apply_yaml(LOCAL).await.unwrap();
-    let proxies: Vec<Value> = documents(LOCAL).into_iter().filter(|resource| resource["type"] == "Dataplane").collect();
+    let proxies: Vec<Value> = documents(LOCAL)
+        .into_iter()
+        .filter(|resource| resource["type"] == "Dataplane")
+        .collect();
     let (channel, mut open) = (streams::connect(zone.dp_port).await.unwrap(), Vec::new());
     for proxy in &proxies {
-        open.push(Proxy::new(proxy, &[("dataplane.dns.port", "15053")], &[]).connect(&channel, Duration::ZERO).await.unwrap());
+        open.push(
+            Proxy::new(proxy, &[("dataplane.dns.port", "15053")], &[])
+                .connect(&channel, Duration::ZERO)
+                .await
+                .unwrap(),
+        );
     }
-    shows(zone, "/meshes/shop/meshservices/payments", |service| service["status"]["tls"]["status"] == "Ready").await.unwrap();
+    shows(zone, "/meshes/shop/meshservices/payments", |service| {
+        service["status"]["tls"]["status"] == "Ready"
+    })
+    .await
+    .unwrap();
     let mut before = BTreeMap::new();
     loop {
         settle(top, zone, &mut markers).await;
@@ -221,23 +336,62 @@ async fn stays_the_same(top: &ControlPlane, zone: &ControlPlane, seed: u64, roun
             break;
         }
     }
-    assert!(before.keys().any(|name| name.contains("client/_config") && name.contains("checkout")), "{:#?}", before.keys());
+    assert!(
+        before
+            .keys()
+            .any(|name| name.contains("client/_config") && name.contains("checkout")),
+        "{:#?}",
+        before.keys()
+    );
 
-    let pools = [documents(&EXAMPLES.replace("{n}", "1").replace("\"#n\"", "81")), documents(ATTEMPTS)];
+    let pools = [
+        documents(&EXAMPLES.replace("{n}", "1").replace("\"#n\"", "81")),
+        documents(ATTEMPTS),
+    ];
     for _ in 0..rounds {
         let mut allowed = Vec::new();
         while allowed.len() < 20 {
             let (cp, bearer) = dice.pick(&writers);
-            let resource = random_write(&mut dice, &pools, is_federated && cp.api.port == zone.api.port);
-            let (method, body) = *dice.pick(&[("PUT", Some(&resource)), ("PUT", Some(&resource)), ("DELETE", None)]);
-            let answer = cp.api.request_with(method, &path_of(&resource).unwrap(), body, &[("authorization", bearer)]).await.unwrap();
-            assert!(answer.status < 500 && answer.status != 401, "seed {seed}: {method} {resource}: {}", answer.text);
+            let resource = random_write(
+                &mut dice,
+                &pools,
+                is_federated && cp.api.port == zone.api.port,
+            );
+            let (method, body) = *dice.pick(&[
+                ("PUT", Some(&resource)),
+                ("PUT", Some(&resource)),
+                ("DELETE", None),
+            ]);
+            let answer = cp
+                .api
+                .request_with(
+                    method,
+                    &path_of(&resource).unwrap(),
+                    body,
+                    &[("authorization", bearer)],
+                )
+                .await
+                .unwrap();
+            assert!(
+                answer.status < 500 && answer.status != 401,
+                "seed {seed}: {method} {resource}: {}",
+                answer.text
+            );
             allowed.extend((answer.status < 300).then(|| format!("{method} {resource}")));
         }
         settle(top, zone, &mut markers).await;
         let after = outside(zone, &proxies).await;
-        if let Some(name) = before.keys().chain(after.keys()).find(|name| before.get(*name) != after.get(*name)) {
-            panic!("seed {seed}: {name} was\n{}\nand is\n{}\nafter\n{}", json!(before.get(name)), json!(after.get(name)), allowed.join("\n"));
+        if let Some(name) = before
+            .keys()
+            .chain(after.keys())
+            .find(|name| before.get(*name) != after.get(*name))
+        {
+            panic!(
+                "seed {seed}: {name} was\n{}\nand is\n{}\nafter\n{}",
+                json!(before.get(name)),
+                json!(after.get(name)),
+                allowed.join("\n")
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Runs the `sh` blocks of the manual, as a reader would paste them into one shell.
 //!
-//! Pages that build on each other form a scenario. Machines become folders, and every number of four or five digits is taken for a port and
-//! replaced by a free one, so that scenarios can run beside other tests.
+//! Pages that build on each other form a scenario. Machines become folders, and every number of
+//! four or five digits is taken for a port and replaced by a free one, so that scenarios can run
+//! beside other tests.
 //!
 //! An `output` block shows lines that the `sh` block before it prints.
 
@@ -38,7 +39,13 @@ const MESH: &[&str] = &[
     // This page ends by disconnecting all sidecars.
     "security/tokens",
 ];
-const CLUSTER: &[&str] = &["operate/cluster", "operate/upgrade", "operate/tuning", "security/encryption", "operate/backup"];
+const CLUSTER: &[&str] = &[
+    "operate/cluster",
+    "operate/upgrade",
+    "operate/tuning",
+    "security/encryption",
+    "operate/backup",
+];
 const ACCESS: &[&str] = &["security/rbac", "security/audit", "security/login"];
 const ZONES: &[&str] = &["multizone/setup", "multizone/traffic", "multizone/recovery"];
 
@@ -65,13 +72,18 @@ fn runs(block: &Block) -> bool {
     block.language == "sh" && !block.is_exempt
 }
 
-/// Splits a block at its `# on HOST…` lines, and returns each machine with the commands that it runs, in order.
+/// Splits a block at its `# on HOST…` lines, and returns each machine with the commands that it
+/// runs, in order.
 fn by_machine(block: &str) -> Vec<(&str, &str)> {
     if !block.starts_with("# on ") {
         return vec![(LOCAL, block)];
     }
-    let parts = block.split("# on ").filter_map(|part| part.split_once('\n'));
-    parts.flat_map(|(hosts, commands)| hosts.split(' ').map(move |host| (host, commands))).collect()
+    let parts = block
+        .split("# on ")
+        .filter_map(|part| part.split_once('\n'));
+    parts
+        .flat_map(|(hosts, commands)| hosts.split(' ').map(move |host| (host, commands)))
+        .collect()
 }
 
 /// Translates commands for real machines into commands for folders below `root`.
@@ -83,7 +95,10 @@ struct Machines<'a> {
 
 impl Machines<'_> {
     fn port(&mut self, machine: &str, port: &str) -> u16 {
-        *self.ports.entry((machine.to_owned(), port.to_owned())).or_insert_with(|| free_port().unwrap())
+        *self
+            .ports
+            .entry((machine.to_owned(), port.to_owned()))
+            .or_insert_with(|| free_port().unwrap())
     }
 
     fn translate(&mut self, machine: &str, commands: &str) -> String {
@@ -92,24 +107,46 @@ impl Machines<'_> {
             fs::create_dir_all(home.join(folder)).unwrap();
         }
         self.names.insert(machine.to_owned());
-        let mut script = format!("cd '{}'\nexport HOME=$PWD IKADA_ROOT=$PWD IKADA_RAFT_NAME={machine}", home.display());
+        let mut script = format!(
+            "cd '{}'\nexport HOME=$PWD IKADA_ROOT=$PWD IKADA_RAFT_NAME={machine}",
+            home.display()
+        );
         for (variable, prefix, port) in DEFAULT_PORTS {
             script += &format!(" {variable}={prefix}{}", self.port(machine, port));
         }
         if machine != LOCAL {
-            // Without a socket, ikadactl would fall back to the default port, where another test may listen.
+            // Without a socket, ikadactl would fall back to the default port, where another test
+            // may listen.
             script += " IKADA_API_URL=unix:$PWD/run/ikada-cp/api.sock";
         }
 
         // A reader pastes the last token that was printed in place of TOKEN.
-        let commands = Regex::new(r"(?m)^(ikada-cp init|ikadactl enroll).*$").unwrap().replace_all(commands, "$0 | copy_token");
-        let commands = Regex::new(r"(?m)^(ikada-[cd]p (?:init|join)) TOKEN").unwrap().replace_all(&commands, r#"$1 "$$(paste_token)""#);
-        let commands = commands.replace("$(hostname -s)", machine).replace("/etc/ikada", "etc/ikada").replace("/var/lib/", "var/lib/");
-        let address = Regex::new(r"([a-z]+-[0-9]\.example\.org|192\.0\.2\.[0-9]+)(?::([0-9]+))?|\b[0-9]{4,5}\b").unwrap();
-        let commands = address.replace_all(&commands, |found: &Captures<'_>| match (found.get(1), found.get(2)) {
-            (Some(host), Some(port)) => format!("127.0.0.1:{}", self.port(host.as_str().trim_end_matches(".example.org"), port.as_str())),
-            (Some(_), None) => "127.0.0.1".to_owned(),
-            (None, _) => self.port(machine, &found[0]).to_string(),
+        let commands = Regex::new(r"(?m)^(ikada-cp init|ikadactl enroll).*$")
+            .unwrap()
+            .replace_all(commands, "$0 | copy_token");
+        let commands = Regex::new(r"(?m)^(ikada-[cd]p (?:init|join)) TOKEN")
+            .unwrap()
+            .replace_all(&commands, r#"$1 "$$(paste_token)""#);
+        let commands = commands
+            .replace("$(hostname -s)", machine)
+            .replace("/etc/ikada", "etc/ikada")
+            .replace("/var/lib/", "var/lib/");
+        let address = Regex::new(
+            r"([a-z]+-[0-9]\.example\.org|192\.0\.2\.[0-9]+)(?::([0-9]+))?|\b[0-9]{4,5}\b",
+        )
+        .unwrap();
+        let commands = address.replace_all(&commands, |found: &Captures<'_>| {
+            match (found.get(1), found.get(2)) {
+                (Some(host), Some(port)) => format!(
+                    "127.0.0.1:{}",
+                    self.port(
+                        host.as_str().trim_end_matches(".example.org"),
+                        port.as_str()
+                    )
+                ),
+                (Some(_), None) => "127.0.0.1".to_owned(),
+                (None, _) => self.port(machine, &found[0]).to_string(),
+            }
         });
         format!("{script}\n{commands}")
     }
@@ -125,52 +162,112 @@ impl Machines<'_> {
         let tail = |path: &Path| {
             let text = fs::read_to_string(path).unwrap_or_default();
             let lines: Vec<&str> = text.lines().collect();
-            format!("--- {} ---\n{}\n", path.display(), lines[lines.len().saturating_sub(20)..].join("\n"))
+            format!(
+                "--- {} ---\n{}\n",
+                path.display(),
+                lines[lines.len().saturating_sub(20)..].join("\n")
+            )
         };
-        files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).map(|path| tail(&path)).collect()
+        files
+            .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
+            .map(|path| tail(&path))
+            .collect()
     }
 }
 
-/// Returns the lines of a sample that are not in the output. Runs of spaces may differ, and so may numbers that are no part of a name or
-/// a version. `…` stands for any text.
+/// Returns the lines of a sample that are not in the output. Runs of spaces may differ, and so may
+/// numbers that are no part of a name or a version. `…` stands for any text.
 fn not_printed<'a>(sample: &'a str, output: &str) -> Vec<&'a str> {
-    let (address, version, number) = (r"[0-9]+(?:\\\.[0-9]+){3}", r"[0-9]+(?:\\\.[0-9]+){2}", r"[0-9]+(?:\\\.[0-9]+)?");
+    let (address, version, number) = (
+        r"[0-9]+(?:\\\.[0-9]+){3}",
+        r"[0-9]+(?:\\\.[0-9]+){2}",
+        r"[0-9]+(?:\\\.[0-9]+)?",
+    );
     let variable = Regex::new(&format!(r"[a-z](?:\\-)?[0-9]+|(?<address>{address})|{version}|(?<number>{number})|(?<spaces> +)|(?<any>…)")).unwrap();
     let is_printed = |line: &str| {
         let literal = regex::escape(line.trim());
         let pattern = variable.replace_all(&literal, |found: &Captures<'_>| {
-            let patterns = [("address", "[0-9.]+"), ("number", r"[0-9]+(?:\.[0-9]+)?"), ("spaces", " +"), ("any", ".*")];
-            patterns.iter().find(|(name, _)| found.name(name).is_some()).map_or(&found[0], |(_, pattern)| pattern).to_owned()
+            let patterns = [
+                ("address", "[0-9.]+"),
+                ("number", r"[0-9]+(?:\.[0-9]+)?"),
+                ("spaces", " +"),
+                ("any", ".*"),
+            ];
+            patterns
+                .iter()
+                .find(|(name, _)| found.name(name).is_some())
+                .map_or(&found[0], |(_, pattern)| pattern)
+                .to_owned()
         });
-        Regex::new(&format!("(?m)^ *{pattern} *$")).unwrap().is_match(output)
+        Regex::new(&format!("(?m)^ *{pattern} *$"))
+            .unwrap()
+            .is_match(output)
     };
-    sample.lines().filter(|line| !line.trim().is_empty() && !is_printed(line)).collect()
+    sample
+        .lines()
+        .filter(|line| !line.trim().is_empty() && !is_printed(line))
+        .collect()
 }
 
 /// Returns the lines of the page's samples that their commands did not print.
 fn wrong_samples(page: &Page, output: &str) -> Vec<String> {
     let mut wrong = Vec::new();
-    for (at, sample) in page.blocks.iter().enumerate().filter(|(_, block)| block.language == "output") {
-        let commands = page.blocks[..at].iter().rfind(|block| block.language == "sh").map_or(0, |block| block.line);
+    for (at, sample) in page
+        .blocks
+        .iter()
+        .enumerate()
+        .filter(|(_, block)| block.language == "output")
+    {
+        let commands = page.blocks[..at]
+            .iter()
+            .rfind(|block| block.language == "sh")
+            .map_or(0, |block| block.line);
         let heading = format!("{}:{commands} on ", page.path);
-        let printed: String = output.split("=== ").filter(|part| part.starts_with(&heading)).collect();
-        wrong.extend(not_printed(&sample.text, &printed).iter().map(|line| format!("{}:{}: {line}", page.path, sample.line)));
+        let printed: String = output
+            .split("=== ")
+            .filter(|part| part.starts_with(&heading))
+            .collect();
+        wrong.extend(
+            not_printed(&sample.text, &printed)
+                .iter()
+                .map(|line| format!("{}:{}: {line}", page.path, sample.line)),
+        );
     }
     wrong
 }
 
-/// Runs the pages in order. The first page sets up what the others use, so its "Undo" section runs last.
+/// Runs the pages in order. The first page sets up what the others use, so its "Undo" section runs
+/// last.
 async fn run(scenario: &[&str]) {
     let root = tempfile::tempdir().unwrap();
-    let pages: Vec<Page> = scenario.iter().map(|name| Page::read(&format!("docs/{name}.md"))).collect();
-    let mut blocks: Vec<(&Page, &Block)> = pages.iter().flat_map(|page| page.blocks.iter().filter(|b| runs(b)).map(move |b| (page, b))).collect();
+    let pages: Vec<Page> = scenario
+        .iter()
+        .map(|name| Page::read(&format!("docs/{name}.md")))
+        .collect();
+    let mut blocks: Vec<(&Page, &Block)> = pages
+        .iter()
+        .flat_map(|page| {
+            page.blocks
+                .iter()
+                .filter(|b| runs(b))
+                .map(move |b| (page, b))
+        })
+        .collect();
     blocks.sort_by_key(|(page, block)| page.path == pages[0].path && block.heading == "Undo");
 
-    let mut machines = Machines { root: root.path(), names: BTreeSet::new(), ports: BTreeMap::new() };
-    let mut script = fs::read_to_string(workspace().join("tests/tests/e2e/manual/machines.sh")).unwrap();
+    let mut machines = Machines {
+        root: root.path(),
+        names: BTreeSet::new(),
+        ports: BTreeMap::new(),
+    };
+    let mut script =
+        fs::read_to_string(workspace().join("tests/tests/e2e/manual/machines.sh")).unwrap();
     for (page, block) in blocks {
         for (machine, commands) in by_machine(&block.text) {
-            script += &format!("echo \"=== {}:{} on {machine}, after $SECONDS s\"\n", page.path, block.line);
+            script += &format!(
+                "echo \"=== {}:{} on {machine}, after $SECONDS s\"\n",
+                page.path, block.line
+            );
             script += &machines.translate(machine, commands);
         }
     }
@@ -184,22 +281,55 @@ async fn run(scenario: &[&str]) {
     }
     let mut bash = Command::new("bash");
     bash.arg("script.sh").current_dir(root.path()).env_clear();
-    bash.env("PATH", format!("{}:{}", bin.display(), env::var("PATH").unwrap())).env("TMPDIR", root.path());
-    bash.env("KUMA_DATAPLANE_RUNTIME_CONCURRENCY", "1").env("KUMA_DATAPLANE_DRAIN_TIME", "1s");
-    let mut shell = Process::start("the manual's commands", &mut bash, &root.path().join("output")).unwrap();
-    let succeeded = shell.wait(Duration::from_secs(300)).await.is_ok_and(|status| status.success());
-    assert!(succeeded, "the last block in the output below failed or timed out\n{}", machines.logs());
+    bash.env(
+        "PATH",
+        format!("{}:{}", bin.display(), env::var("PATH").unwrap()),
+    )
+    .env("TMPDIR", root.path());
+    bash.env("KUMA_DATAPLANE_RUNTIME_CONCURRENCY", "1")
+        .env("KUMA_DATAPLANE_DRAIN_TIME", "1s");
+    let mut shell = Process::start(
+        "the manual's commands",
+        &mut bash,
+        &root.path().join("output"),
+    )
+    .unwrap();
+    let succeeded = shell
+        .wait(Duration::from_secs(300))
+        .await
+        .is_ok_and(|status| status.success());
+    assert!(
+        succeeded,
+        "the last block in the output below failed or timed out\n{}",
+        machines.logs()
+    );
     let output = shell.output();
     println!("{output}");
-    let wrong: Vec<String> = pages.iter().flat_map(|page| wrong_samples(page, &output)).collect();
-    assert!(wrong.is_empty(), "the commands did not print these lines of the samples:\n{}", wrong.join("\n"));
+    let wrong: Vec<String> = pages
+        .iter()
+        .flat_map(|page| wrong_samples(page, &output))
+        .collect();
+    assert!(
+        wrong.is_empty(),
+        "the commands did not print these lines of the samples:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn a_sample_may_differ_only_in_numbers_spaces_and_omissions() {
     let output = "NAME    AGE\nweb (a)   12s\ntook 0.25 ms in all\n";
-    assert_eq!(not_printed("NAME AGE\n\nweb (a) 3s\ntook 1 ms…\nweb (b) 3s\nNAME\n", output), ["web (b) 3s", "NAME"]);
-    assert_eq!(not_printed("ca-1 0.3.0\nca-2 0.3.0\nca-1 0.2.0", "ca-1 0.3.0"), ["ca-2 0.3.0", "ca-1 0.2.0"]);
+    assert_eq!(
+        not_printed(
+            "NAME AGE\n\nweb (a) 3s\ntook 1 ms…\nweb (b) 3s\nNAME\n",
+            output
+        ),
+        ["web (b) 3s", "NAME"]
+    );
+    assert_eq!(
+        not_printed("ca-1 0.3.0\nca-2 0.3.0\nca-1 0.2.0", "ca-1 0.3.0"),
+        ["ca-2 0.3.0", "ca-1 0.2.0"]
+    );
 }
 
 #[tokio::test]
@@ -224,8 +354,23 @@ async fn the_zone_pages_run() {
 
 #[test]
 fn the_scenarios_cover_exactly_the_pages_that_have_commands() {
-    let has_commands = |page: &Page| page.blocks.iter().any(|block| runs(block) || block.language == "output");
-    let with_commands: BTreeSet<String> = Page::all("docs").into_iter().filter(has_commands).map(|page| page.path).collect();
-    let covered: BTreeSet<String> = [MESH, CLUSTER, ACCESS, ZONES].concat().iter().map(|name| format!("docs/{name}.md")).collect();
-    assert_eq!(with_commands, covered, "add the page to a scenario, or put <!-- not run: REASON --> before its blocks");
+    let has_commands = |page: &Page| {
+        page.blocks
+            .iter()
+            .any(|block| runs(block) || block.language == "output")
+    };
+    let with_commands: BTreeSet<String> = Page::all("docs")
+        .into_iter()
+        .filter(has_commands)
+        .map(|page| page.path)
+        .collect();
+    let covered: BTreeSet<String> = [MESH, CLUSTER, ACCESS, ZONES]
+        .concat()
+        .iter()
+        .map(|name| format!("docs/{name}.md"))
+        .collect();
+    assert_eq!(
+        with_commands, covered,
+        "add the page to a scenario, or put <!-- not run: REASON --> before its blocks"
+    );
 }

@@ -1,4 +1,5 @@
-//! Keeps the manual true: its commands run, its references resolve, and its generated pages match the code.
+//! Keeps the manual true: its commands run, its references resolve, and its generated pages match
+//! the code.
 
 mod commands;
 mod generated;
@@ -9,21 +10,31 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The root of the clone in which the tests run. It is read at run time, because clones may share a target directory, and `make docs` writes there.
+/// The root of the clone in which the tests run. It is read at run time, because clones may share a
+/// target directory, and `make docs` writes there.
 fn workspace() -> PathBuf {
-    env::var_os("CARGO_MANIFEST_DIR").map_or_else(ikada_tests::process::workspace, |tests| Path::new(&tests).join(".."))
+    env::var_os("CARGO_MANIFEST_DIR").map_or_else(ikada_tests::process::workspace, |tests| {
+        Path::new(&tests).join("..")
+    })
 }
 
-/// Returns the repository's files below `folder`, as sorted paths relative to the root. Build output is left out.
+/// Returns the repository's files below `folder`, as sorted paths relative to the root. Build
+/// output is left out.
 fn files(folder: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(workspace().join(folder)).unwrap().map(Result::unwrap) {
+    for entry in fs::read_dir(workspace().join(folder))
+        .unwrap()
+        .map(Result::unwrap)
+    {
         let name = entry.file_name().into_string().unwrap();
         let path = Path::new(folder).join(&name).display().to_string();
         let kind = entry.file_type().unwrap();
         if kind.is_file() {
             found.push(path);
-        } else if kind.is_dir() && !(name.starts_with('.') && name != ".cargo") && !["target", "node_modules", "dist"].contains(&name.as_str()) {
+        } else if kind.is_dir()
+            && !(name.starts_with('.') && name != ".cargo")
+            && !["target", "node_modules", "dist"].contains(&name.as_str())
+        {
             found.extend(files(&path));
         }
     }
@@ -54,31 +65,50 @@ struct Page {
 
 impl Page {
     fn read(path: &str) -> Page {
-        Page::parse(path, &fs::read_to_string(workspace().join(path)).unwrap_or_else(|error| panic!("{path}: {error}")))
+        Page::parse(
+            path,
+            &fs::read_to_string(workspace().join(path))
+                .unwrap_or_else(|error| panic!("{path}: {error}")),
+        )
     }
 
     /// Reads all Markdown files below `folder`.
     fn all(folder: &str) -> Vec<Page> {
-        files(folder).iter().filter(|path| path.ends_with(".md")).map(|path| Page::read(path)).collect()
+        files(folder)
+            .iter()
+            .filter(|path| path.ends_with(".md"))
+            .map(|path| Page::read(path))
+            .collect()
     }
 
     fn parse(path: &str, text: &str) -> Page {
-        let mut page = Page { path: path.to_owned(), prose: String::new(), headings: Vec::new(), blocks: Vec::new() };
+        let mut page = Page {
+            path: path.to_owned(),
+            prose: String::new(),
+            headings: Vec::new(),
+            blocks: Vec::new(),
+        };
         let (mut lines, mut previous) = (text.lines().zip(1..), "");
         while let Some((line, number)) = lines.next() {
             if let Some(language) = line.trim_start().strip_prefix("```") {
                 let indent = line.len() - line.trim_start().len();
-                let body = lines.by_ref().map(|(line, _)| line).take_while(|line| line.trim() != "```");
+                let body = lines
+                    .by_ref()
+                    .map(|(line, _)| line)
+                    .take_while(|line| line.trim() != "```");
                 page.blocks.push(Block {
                     language: language.to_owned(),
-                    text: body.flat_map(|line| [line.get(indent..).unwrap_or(""), "\n"]).collect(),
+                    text: body
+                        .flat_map(|line| [line.get(indent..).unwrap_or(""), "\n"])
+                        .collect(),
                     line: number,
                     heading: page.headings.last().cloned().unwrap_or_default(),
                     is_exempt: previous.trim_start().starts_with("<!-- not run: "),
                 });
             } else {
                 if line.starts_with('#') {
-                    page.headings.push(line.trim_start_matches(['#', ' ']).to_owned());
+                    page.headings
+                        .push(line.trim_start_matches(['#', ' ']).to_owned());
                 }
                 page.prose.extend([line, "\n"]);
             }

@@ -14,8 +14,14 @@ const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Finds `prometheus`, `promtool` or `prometheus-kuma`, which has Kuma's discovery.
 pub fn tool(name: &str) -> PathBuf {
-    let path = env::var_os("IKADA_PROMETHEUS_DIR").map_or_else(|| workspace().join(".venv/prometheus"), PathBuf::from).join(name);
-    assert!(path.is_file(), "{} is missing: run `make test-system`", path.display());
+    let path = env::var_os("IKADA_PROMETHEUS_DIR")
+        .map_or_else(|| workspace().join(".venv/prometheus"), PathBuf::from)
+        .join(name);
+    assert!(
+        path.is_file(),
+        "{} is missing: run `make test-system`",
+        path.display()
+    );
     path
 }
 
@@ -27,7 +33,11 @@ pub async fn until_complete(mut missing: impl AsyncFnMut() -> Vec<String>) {
         if missing.is_empty() {
             return;
         }
-        assert!(start.elapsed() < DEADLINE, "still missing after {DEADLINE:?}:\n{}", missing.join("\n"));
+        assert!(
+            start.elapsed() < DEADLINE,
+            "still missing after {DEADLINE:?}:\n{}",
+            missing.join("\n")
+        );
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -44,30 +54,57 @@ impl Prometheus {
         let (file, port) = (dir.join("prometheus.yml"), free_port().unwrap());
         fs::write(&file, config).unwrap();
         let mut command = Command::new(tool(program));
-        command.arg("--config.file").arg(file).arg("--storage.tsdb.path").arg(dir.join("tsdb"));
+        command
+            .arg("--config.file")
+            .arg(file)
+            .arg("--storage.tsdb.path")
+            .arg(dir.join("tsdb"));
         command.arg(format!("--web.listen-address=127.0.0.1:{port}"));
-        let mut process = Process::start("prometheus", &mut command, &dir.join("prometheus.log")).unwrap();
+        let mut process =
+            Process::start("prometheus", &mut command, &dir.join("prometheus.log")).unwrap();
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         until_complete(async || {
             assert!(process.is_running(), "Prometheus has exited");
-            let is_ready = http.get(format!("http://127.0.0.1:{port}/-/ready")).send().await.is_ok_and(|answer| answer.status().is_success());
-            if is_ready { Vec::new() } else { vec!["a ready Prometheus".to_owned()] }
+            let is_ready = http
+                .get(format!("http://127.0.0.1:{port}/-/ready"))
+                .send()
+                .await
+                .is_ok_and(|answer| answer.status().is_success());
+            if is_ready {
+                Vec::new()
+            } else {
+                vec!["a ready Prometheus".to_owned()]
+            }
         })
         .await;
-        Prometheus { _process: process, port, http }
+        Prometheus {
+            _process: process,
+            port,
+            http,
+        }
     }
 
     /// Returns the `data` of an answer of the HTTP API. An invalid query fails the test.
     pub async fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Value {
-        let request = self.http.get(format!("http://127.0.0.1:{}/api/v1/{path}", self.port)).query(parameters);
+        let request = self
+            .http
+            .get(format!("http://127.0.0.1:{}/api/v1/{path}", self.port))
+            .query(parameters);
         let mut answer: Value = request.send().await.unwrap().json().await.unwrap();
-        assert_eq!(answer["status"], "success", "{path} {parameters:?}: {answer}");
+        assert_eq!(
+            answer["status"], "success",
+            "{path} {parameters:?}: {answer}"
+        );
         answer["data"].take()
     }
 
-    /// The series of an instant query. Those without a number are left out, because Grafana draws nothing for them.
+    /// The series of an instant query. Those without a number are left out, because Grafana draws
+    /// nothing for them.
     pub async fn query(&self, query: &str) -> Vec<Value> {
         let data = self.get("query", &[("query", query)]).await;
-        items(&data["result"]).filter(|series| series["value"][1] != "NaN").cloned().collect()
+        items(&data["result"])
+            .filter(|series| series["value"][1] != "NaN")
+            .cloned()
+            .collect()
     }
 }

@@ -1,7 +1,8 @@
 //! The audit log: one JSON object per line, for the actions that an AccessAudit selects.
 //!
-//! Every node records every change when it applies the log entry, which carries its author. The loss of a node, or of its leadership, therefore
-//! loses no record. What is not in the Raft log, such as a denial or a token, is recorded by the node that took the request.
+//! Every node records every change when it applies the log entry, which carries its author. The
+//! loss of a node, or of its leadership, therefore loses no record. What is not in the Raft log,
+//! such as a denial or a token, is recorded by the node that took the request.
 
 mod changes;
 mod file;
@@ -61,7 +62,8 @@ pub enum OpenError {
     Thread(io::Error),
 }
 
-/// The log entry that records belong to. The time tells it from an entry of another cluster with the same index.
+/// The log entry that records belong to. The time tells it from an entry of another cluster with
+/// the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
     index: u64,
@@ -94,25 +96,52 @@ impl Audit {
         if options.backends.is_empty() {
             return Ok(None);
         }
-        let open = |backend: &FileBackend| AuditFile::open(backend.clone()).map_err(|source| OpenError::File { path: backend.path.clone(), source });
-        let files = options.backends.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        let open = |backend: &FileBackend| {
+            AuditFile::open(backend.clone()).map_err(|source| OpenError::File {
+                path: backend.path.clone(),
+                source,
+            })
+        };
+        let files = options
+            .backends
+            .iter()
+            .map(open)
+            .collect::<Result<Vec<_>, _>>()?;
         let ((queue, messages), dropped) = (mpsc::sync_channel(QUEUE), Arc::new(AtomicU64::new(0)));
         let (counter, name) = (dropped.clone(), node.to_owned());
-        std::thread::Builder::new().name("audit".to_owned()).spawn(move || write(files, &messages, &counter, &name)).map_err(OpenError::Thread)?;
+        std::thread::Builder::new()
+            .name("audit".to_owned())
+            .spawn(move || write(files, &messages, &counter, &name))
+            .map_err(OpenError::Thread)?;
         let denials = Mutex::new((Instant::now(), HashMap::new()));
-        Ok(Some(Arc::new(Audit { node: node.to_owned(), skipped: options.skip_default_types.clone(), queue, dropped, denials })))
+        Ok(Some(Arc::new(Audit {
+            node: node.to_owned(),
+            skipped: options.skip_default_types.clone(),
+            queue,
+            dropped,
+            denials,
+        })))
     }
 
-    /// Records an action on this node, if an AccessAudit of the world selects it. It never waits for the disk.
+    /// Records an action on this node, if an AccessAudit of the world selects it. It never waits
+    /// for the disk.
     pub fn record(&self, world: &World, record: Record<'_>) {
         if !self.is_selected(world.list(Kind::AccessAudit), &record) {
             return;
         }
         let is_authenticated = record.user.is_some_and(|user| user.is_authenticated());
-        // By default anybody may ask for an Envoy's statistics, so the reads of anonymous callers count as their denials do.
-        let is_limited = record.result == Outcome::Denied || (!is_authenticated && record.token.is_none());
-        let is_over_limit = is_limited && !self.admit_denial(record.user.map_or("", |user| user.name), is_authenticated);
-        if is_over_limit || self.queue.try_send(Message::Lines(record.line(now(), &self.node), None)).is_err() {
+        // By default anybody may ask for an Envoy's statistics, so the reads of anonymous callers
+        // count as their denials do.
+        let is_limited =
+            record.result == Outcome::Denied || (!is_authenticated && record.token.is_none());
+        let is_over_limit = is_limited
+            && !self.admit_denial(record.user.map_or("", |user| user.name), is_authenticated);
+        if is_over_limit
+            || self
+                .queue
+                .try_send(Message::Lines(record.line(now(), &self.node), None))
+                .is_err()
+        {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -127,17 +156,35 @@ impl Audit {
         *count <= DENIALS_PER_SECOND[usize::from(is_authenticated)]
     }
 
-    fn is_selected<'a>(&self, audits: impl Iterator<Item = &'a Arc<Resource>>, record: &Record<'_>) -> bool {
+    fn is_selected<'a>(
+        &self,
+        audits: impl Iterator<Item = &'a Arc<Resource>>,
+        record: &Record<'_>,
+    ) -> bool {
         let kind = record.resource.map(|resource| resource.kind);
-        audits.filter_map(|audit| audit.view::<AccessAudit>()).flat_map(|audit| &audit.rules).any(|rule| {
-            let has_action = rule.access_all || matches!(record.action, Activity::Access(access) if rule.access.contains(&access));
-            let has_type = match kind {
-                Some(kind) if rule.types.is_empty() => !self.skipped.iter().any(|name| name == kind.name()),
-                Some(kind) => rule.types.iter().any(|name| name == kind.name()),
-                None => rule.types.is_empty() || !rule.access_all,
-            };
-            has_action && has_type && (rule.mesh.is_empty() || record.owning_mesh().is_some_and(|mesh| rule.mesh == "*" || rule.mesh == mesh))
-        })
+        audits
+            .filter_map(|audit| audit.view::<AccessAudit>())
+            .flat_map(|audit| &audit.rules)
+            .any(|rule| {
+                let has_action = rule.access_all
+                    || matches!(
+                        record.action,
+                        Activity::Access(access) if rule.access.contains(&access)
+                    );
+                let has_type = match kind {
+                    Some(kind) if rule.types.is_empty() => {
+                        !self.skipped.iter().any(|name| name == kind.name())
+                    }
+                    Some(kind) => rule.types.iter().any(|name| name == kind.name()),
+                    None => rule.types.is_empty() || !rule.access_all,
+                };
+                has_action
+                    && has_type
+                    && (rule.mesh.is_empty()
+                        || record
+                            .owning_mesh()
+                            .is_some_and(|mesh| rule.mesh == "*" || rule.mesh == mesh))
+            })
     }
 
     /// Queues a message, and waits while the queue is full.
@@ -157,12 +204,19 @@ impl Audit {
 }
 
 /// The writer's thread. It exits when the [`Audit`] is dropped.
-fn write(mut files: Vec<AuditFile>, messages: &mpsc::Receiver<Message>, dropped: &AtomicU64, node: &str) {
+fn write(
+    mut files: Vec<AuditFile>,
+    messages: &mpsc::Receiver<Message>,
+    dropped: &AtomicU64,
+    node: &str,
+) {
     let mut synced = Instant::now();
     loop {
         let (waiter, is_last) = match messages.recv_timeout(SYNC_INTERVAL) {
             Ok(Message::Lines(lines, position)) => {
-                files.iter_mut().for_each(|file| file.append(&lines, position));
+                files
+                    .iter_mut()
+                    .for_each(|file| file.append(&lines, position));
                 (None, false)
             }
             Ok(Message::Sync(waiter)) => (Some(waiter), false),

@@ -64,7 +64,11 @@ pub struct ResourceId<'a> {
 
 impl<'a> From<&'a Key> for ResourceId<'a> {
     fn from(key: &'a Key) -> Self {
-        ResourceId { name: &key.name, mesh: &key.mesh, kind: key.kind }
+        ResourceId {
+            name: &key.name,
+            mesh: &key.mesh,
+            kind: key.kind,
+        }
     }
 }
 
@@ -81,7 +85,9 @@ pub struct Actor<'a> {
 
 impl Actor<'_> {
     pub(super) fn is_authenticated(self) -> bool {
-        self.groups.iter().any(|group| group == "mesh-system:authenticated")
+        self.groups
+            .iter()
+            .any(|group| group == "mesh-system:authenticated")
     }
 }
 
@@ -101,11 +107,27 @@ pub struct Token {
 impl Token {
     /// Describes a JWT that the caller has issued or verified.
     pub fn of(jwt: &str) -> Option<Token> {
-        let Value::Object(mut claims) = ikada_pki::token::unverified_claims(jwt)? else { return None };
-        let [id, expires, ..] = ["jti", "exp", "nbf", "iat"].map(|name| claims.remove(name).unwrap_or_default());
+        let Value::Object(mut claims) = ikada_pki::token::unverified_claims(jwt)? else {
+            return None;
+        };
+        let [id, expires, ..] =
+            ["jti", "exp", "nbf", "iat"].map(|name| claims.remove(name).unwrap_or_default());
         let expires_at = Timestamp(expires.as_i64().unwrap_or(0).saturating_mul(1_000_000_000));
-        let claims = claims.into_iter().filter(|(_, value)| *value != "").map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
-        Some(Token { id: id.as_str().unwrap_or_default().chars().take(MAX_TEXT).collect(), expires_at, claims })
+        let claims = claims
+            .into_iter()
+            .filter(|(_, value)| *value != "")
+            .map(|(name, value)| (name.to_ascii_lowercase(), value))
+            .collect();
+        Some(Token {
+            id: id
+                .as_str()
+                .unwrap_or_default()
+                .chars()
+                .take(MAX_TEXT)
+                .collect(),
+            expires_at,
+            claims,
+        })
     }
 }
 
@@ -145,13 +167,28 @@ pub struct Record<'a> {
 impl Record<'_> {
     /// A record without details.
     pub fn new(action: Activity, result: Outcome) -> Self {
-        Record { action, resource: None, mesh: "", token: None, user: None, result, reason: "", request: "", address: "", revision: None }
+        Record {
+            action,
+            resource: None,
+            mesh: "",
+            token: None,
+            user: None,
+            result,
+            reason: "",
+            request: "",
+            address: "",
+            revision: None,
+        }
     }
 
     /// The mesh that a rule's `mesh` is compared with.
     pub(super) fn owning_mesh(&self) -> Option<&str> {
         let mesh = match self.resource {
-            Some(ResourceId { kind: Kind::Mesh | Kind::MeshInsight, name, .. }) => name,
+            Some(ResourceId {
+                kind: Kind::Mesh | Kind::MeshInsight,
+                name,
+                ..
+            }) => name,
             Some(resource) => resource.mesh,
             None => self.mesh,
         };
@@ -166,7 +203,16 @@ impl Record<'_> {
             record: &'a Record<'a>,
             node: &'a str,
         }
-        escape_json(&serde_json::to_string(&Line { date, record: self, node }).unwrap_or_default()).into_owned() + "\n"
+        escape_json(
+            &serde_json::to_string(&Line {
+                date,
+                record: self,
+                node,
+            })
+            .unwrap_or_default(),
+        )
+        .into_owned()
+            + "\n"
     }
 }
 
@@ -192,7 +238,9 @@ fn first_groups<S: Serializer>(groups: &&[String], out: S) -> Result<S::Ok, S::E
 /// Long claims are replaced by the start of their text.
 fn bounded_claims<S: Serializer>(claims: &Value, out: S) -> Result<S::Ok, S::Error> {
     match claims.to_string() {
-        text if text.len() > MAX_LIST => out.collect_map([("truncated", &text[..text.floor_char_boundary(MAX_LIST)])]),
+        text if text.len() > MAX_LIST => {
+            out.collect_map([("truncated", &text[..text.floor_char_boundary(MAX_LIST)])])
+        }
         _ => claims.serialize(out),
     }
 }
@@ -211,16 +259,35 @@ mod tests {
         let long = "\u{9b}2J\u{202e}".repeat(100_000);
         let groups: Vec<String> = (0..100_000).map(|n| n.to_string()).collect();
         let record = Record {
-            resource: Some(ResourceId { name: &long, mesh: &long, kind: Kind::Secret }),
-            user: Some(Actor { name: &long, groups: &groups }),
-            token: Some(Token { id: String::new(), expires_at: Timestamp(0), claims: json!({"groups": groups}) }),
+            resource: Some(ResourceId {
+                name: &long,
+                mesh: &long,
+                kind: Kind::Secret,
+            }),
+            user: Some(Actor {
+                name: &long,
+                groups: &groups,
+            }),
+            token: Some(Token {
+                id: String::new(),
+                expires_at: Timestamp(0),
+                claims: json!({"groups": groups}),
+            }),
             reason: &long,
             request: &long,
             ..Record::new(Activity::Login, Outcome::Denied)
         };
         let line = record.line(Timestamp(0), "n");
-        assert!(line.len() < 32 << 10 && line.is_ascii(), "{} bytes", line.len());
+        assert!(
+            line.len() < 32 << 10 && line.is_ascii(),
+            "{} bytes",
+            line.len()
+        );
         let read: Value = serde_json::from_str(&line).unwrap();
-        assert!(long.starts_with(read["user"]["name"].as_str().unwrap()) && line.contains(" more\"]") && line.contains("truncated"));
+        assert!(
+            long.starts_with(read["user"]["name"].as_str().unwrap())
+                && line.contains(" more\"]")
+                && line.contains("truncated")
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Keeps each user's newest records when rotation deletes their files, so that no user can rotate away the records of others.
+//! Keeps each user's newest records when rotation deletes their files, so that no user can rotate
+//! away the records of others.
 //!
-//! They move to `audit.log.retained`, which is as large as one rotated file. A user loses records there only while holding as much as any other.
+//! They move to `audit.log.retained`, which is as large as one rotated file. A user loses records
+//! there only while holding as much as any other.
 
 use ikada_log_rotation::Rotator;
 use ikada_model::{Timestamp, now};
@@ -26,7 +28,11 @@ struct User {
 }
 
 /// Passes the user and the text of each record since `oldest` to `visit`.
-fn read(files: &[PathBuf], oldest: Option<std::time::SystemTime>, mut visit: impl FnMut(String, &[u8]) -> io::Result<()>) -> io::Result<()> {
+fn read(
+    files: &[PathBuf],
+    oldest: Option<std::time::SystemTime>,
+    mut visit: impl FnMut(String, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
     for path in files {
         for text in BufReader::new(File::open(path)?).split(b'\n') {
             let text = text?;
@@ -53,28 +59,60 @@ fn share(mut sizes: Vec<u64>, mut capacity: u64) -> u64 {
     u64::MAX
 }
 
-/// Moves records from the files that are about to be deleted, and drops the retained ones that are too old.
+/// Moves records from the files that are about to be deleted, and drops the retained ones that are
+/// too old.
 pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
-    let (retained, next) = (rotator.path.with_added_extension("retained"), rotator.path.with_added_extension("retaining"));
-    let files: Vec<PathBuf> = Some(retained.clone()).filter(|path| path.exists()).into_iter().chain(rotator.expired()).collect();
-    let oldest = rotator.rotation.max_age.and_then(|age| now().system_time().checked_sub(age));
+    let (retained, next) = (
+        rotator.path.with_added_extension("retained"),
+        rotator.path.with_added_extension("retaining"),
+    );
+    let files: Vec<PathBuf> = Some(retained.clone())
+        .filter(|path| path.exists())
+        .into_iter()
+        .chain(rotator.expired())
+        .collect();
+    let oldest = rotator
+        .rotation
+        .max_age
+        .and_then(|age| now().system_time().checked_sub(age));
     let mut remaining = HashMap::<String, u64>::new();
     read(&files, oldest, |user, text| {
         *remaining.entry(user).or_default() += text.len() as u64 + 1;
         Ok(())
     })?;
     if remaining.is_empty() {
-        return if retained.exists() { fs::remove_file(&retained) } else { Ok(()) };
+        return if retained.exists() {
+            fs::remove_file(&retained)
+        } else {
+            Ok(())
+        };
     }
-    let share = share(remaining.values().copied().collect(), rotator.rotation.max_bytes);
-    let mut out = BufWriter::new(OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?);
+    let share = share(
+        remaining.values().copied().collect(),
+        rotator.rotation.max_bytes,
+    );
+    let mut out = BufWriter::new(
+        OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&next)?,
+    );
     let written = read(&files, oldest, |user, text| {
         let remaining = remaining.entry(user).or_default();
         let fits = *remaining <= share;
         *remaining = remaining.saturating_sub(text.len() as u64 + 1);
-        if fits { out.write_all(text).and_then(|()| out.write_all(b"\n")) } else { Ok(()) }
+        if fits {
+            out.write_all(text).and_then(|()| out.write_all(b"\n"))
+        } else {
+            Ok(())
+        }
     });
-    let result = written.and_then(|()| out.flush()).and_then(|()| out.get_ref().sync_data()).and_then(|()| fs::rename(&next, &retained));
+    let result = written
+        .and_then(|()| out.flush())
+        .and_then(|()| out.get_ref().sync_data())
+        .and_then(|()| fs::rename(&next, &retained));
     result.inspect_err(|_| drop(fs::remove_file(&next)))
 }
 
@@ -87,10 +125,22 @@ mod tests {
     #[test]
     fn a_flood_rotates_away_only_the_records_of_its_writers() {
         let directory = tempfile::tempdir().unwrap();
-        let rotation = Some(Rotation { max_bytes: 8000, max_files: Some(2), max_age: Some(Duration::from_secs(3600)) });
-        let mut file = AuditFile::open(FileBackend { path: directory.path().join("audit.log"), rotation }).unwrap();
+        let rotation = Some(Rotation {
+            max_bytes: 8000,
+            max_files: Some(2),
+            max_age: Some(Duration::from_secs(3600)),
+        });
+        let mut file = AuditFile::open(FileBackend {
+            path: directory.path().join("audit.log"),
+            rotation,
+        })
+        .unwrap();
         let mut write = |name: &str, reason: &str, date: Timestamp| {
-            let record = Record { user: Some(Actor { name, groups: &[] }), reason, ..Record::new(Activity::Login, Outcome::Allowed) };
+            let record = Record {
+                user: Some(Actor { name, groups: &[] }),
+                reason,
+                ..Record::new(Activity::Login, Outcome::Allowed)
+            };
             file.append(&record.line(date, "n"), None);
         };
         write("bob", "expired", Timestamp::from_millis(1));
@@ -100,9 +150,21 @@ mod tests {
                 write("ann", &format!("evidence {n}."), now());
             }
         }
-        let files: Vec<String> = fs::read_dir(directory.path()).unwrap().map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect();
+        let files: Vec<String> = fs::read_dir(directory.path())
+            .unwrap()
+            .map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap())
+            .collect();
         assert!(files.len() == 4 && files.iter().all(|text| text.len() <= 8000));
         let count = |text: &str| files.concat().matches(text).count();
-        assert_eq!([count("evidence"), count("evidence 0."), count("flood 0."), count("flood 999."), count("expired")], [10, 1, 0, 1, 0]);
+        assert_eq!(
+            [
+                count("evidence"),
+                count("evidence 0."),
+                count("flood 0."),
+                count("flood 999."),
+                count("expired")
+            ],
+            [10, 1, 0, 1, 0]
+        );
     }
 }

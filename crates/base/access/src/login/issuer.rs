@@ -1,6 +1,7 @@
 //! The discovery document and the signing keys of an issuer of JWTs.
 //!
-//! Nothing is fetched at start. The last keys stay in use while the issuer is down, so an outage prevents only new logins.
+//! Nothing is fetched at start. The last keys stay in use while the issuer is down, so an outage
+//! prevents only new logins.
 
 use super::{
     LoginError,
@@ -36,7 +37,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// What the tokens of an issuer are for.
 pub(super) enum Purpose {
     Login,
-    /// Such an issuer needs no endpoint but that of its keys. With their URL, it needs no discovery document either.
+    /// Such an issuer needs no endpoint but that of its keys. With their URL, it needs no discovery
+    /// document either.
     Workloads {
         jwks_uri: Option<String>,
     },
@@ -75,7 +77,8 @@ pub(super) struct Issuer {
     purpose: Purpose,
     pub(super) http: reqwest::Client,
     known: Mutex<Option<Arc<Discovered>>>,
-    /// The end of the last fetch, and its error. It is locked during a fetch, so that there is one at a time.
+    /// The end of the last fetch, and its error. It is locked during a fetch, so that there is one
+    /// at a time.
     last_fetch: tokio::sync::Mutex<Option<(Instant, Option<LoginError>)>>,
 }
 
@@ -83,12 +86,21 @@ pub(super) struct Issuer {
 pub(super) fn secure_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).map_err(|error| format!("{text:?} is not a URL: {error}"))?;
     let is_local = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
-    if url.scheme() == "https" || (url.scheme() == "http" && is_local) { Ok(url) } else { Err(format!("{text:?} must begin with https://")) }
+    if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
+        Ok(url)
+    } else {
+        Err(format!("{text:?} must begin with https://"))
+    }
 }
 
 fn unavailable(error: reqwest::Error) -> LoginError {
     let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
-    LoginError::Unavailable(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    LoginError::Unavailable(
+        causes
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(": "),
+    )
 }
 
 /// A response of the provider.
@@ -101,84 +113,181 @@ pub(super) struct Answer {
 
 impl Answer {
     pub(super) async fn to(request: RequestBuilder) -> Result<Answer, LoginError> {
-        let mut response = request.header(header::ACCEPT, "application/json").send().await.map_err(unavailable)?;
+        let mut response = request
+            .header(header::ACCEPT, "application/json")
+            .send()
+            .await
+            .map_err(unavailable)?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
             body.extend_from_slice(&chunk);
             if body.len() > MAX_ANSWER {
-                return Err(LoginError::Unavailable(format!("the answer of {} is larger than 1 MiB", response.url())));
+                return Err(LoginError::Unavailable(format!(
+                    "the answer of {} is larger than 1 MiB",
+                    response.url()
+                )));
             }
         }
-        Ok(Answer { url: response.url().clone(), status: response.status(), headers: response.headers().clone(), body })
+        Ok(Answer {
+            url: response.url().clone(),
+            status: response.status(),
+            headers: response.headers().clone(),
+            body,
+        })
     }
 
     pub(super) fn object(&self) -> Option<Value> {
-        serde_json::from_slice(&self.body).ok().filter(Value::is_object)
+        serde_json::from_slice(&self.body)
+            .ok()
+            .filter(Value::is_object)
     }
 
     pub(super) fn unusable(&self) -> LoginError {
-        let content = if self.status.is_success() { " and no usable JSON" } else { "" };
-        LoginError::Unavailable(format!("{} answered with status {}{content}", self.url, self.status))
+        let content = if self.status.is_success() {
+            " and no usable JSON"
+        } else {
+            ""
+        };
+        LoginError::Unavailable(format!(
+            "{} answered with status {}{content}",
+            self.url, self.status
+        ))
     }
 
     /// Whether the provider has refused the request, and would refuse it again.
     pub(super) fn is_refusal(&self) -> bool {
-        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) && !self.headers.contains_key(header::RETRY_AFTER)
+        matches!(
+            self.status,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+        ) && !self.headers.contains_key(header::RETRY_AFTER)
     }
 }
 
 impl Issuer {
     /// Creates the client without contacting the issuer. Without `ca_pem`, the system's CAs apply.
-    pub(super) fn new(name: &str, purpose: Purpose, ca_pem: Option<String>) -> Result<Issuer, LoginError> {
-        let first = if let Purpose::Workloads { jwks_uri: Some(url) } = &purpose { url } else { name };
+    pub(super) fn new(
+        name: &str,
+        purpose: Purpose,
+        ca_pem: Option<String>,
+    ) -> Result<Issuer, LoginError> {
+        let first = if let Purpose::Workloads {
+            jwks_uri: Some(url),
+        } = &purpose
+        {
+            url
+        } else {
+            name
+        };
         let issuer = secure_url(first).map_err(LoginError::Settings)?;
-        let cas = ca_pem.or_else(|| SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok()));
+        let cas = ca_pem.or_else(|| {
+            SYSTEM_CA_PATHS
+                .iter()
+                .find_map(|path| std::fs::read_to_string(path).ok())
+        });
         let tls = match &cas {
             Some(pem) => client_config(Trust::Bundle(pem)),
             None if issuer.scheme() == "http" => client_config(Trust::Anything),
-            None => return Err(LoginError::Settings(format!("this system has no CA bundle: set {}.caFile", purpose.setting()))),
+            None => {
+                return Err(LoginError::Settings(format!(
+                    "this system has no CA bundle: set {}.caFile",
+                    purpose.setting()
+                )));
+            }
         };
-        let tls = tls.map_err(|error| LoginError::Settings(format!("the provider's CAs cannot be used: {error}")))?;
-        let mut http = reqwest::Client::builder().use_preconfigured_tls(tls).timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        let tls = tls.map_err(|error| {
+            LoginError::Settings(format!("the provider's CAs cannot be used: {error}"))
+        })?;
+        let mut http = reqwest::Client::builder()
+            .use_preconfigured_tls(tls)
+            .timeout(TIMEOUT)
+            .redirect(reqwest::redirect::Policy::none());
         http = http.user_agent(concat!("ikada-cp/", env!("CARGO_PKG_VERSION")));
         if issuer.scheme() == "http" {
             http = http.no_proxy();
         }
-        let http = http.build().map_err(|error| LoginError::Settings(error.to_string()))?;
-        Ok(Issuer { name: name.to_owned(), purpose, http, known: Mutex::default(), last_fetch: tokio::sync::Mutex::default() })
+        let http = http
+            .build()
+            .map_err(|error| LoginError::Settings(error.to_string()))?;
+        Ok(Issuer {
+            name: name.to_owned(),
+            purpose,
+            http,
+            known: Mutex::default(),
+            last_fetch: tokio::sync::Mutex::default(),
+        })
     }
 
-    /// Fetches a public document. Only these requests follow redirects, because the others carry secrets.
+    /// Fetches a public document. Only these requests follow redirects, because the others carry
+    /// secrets.
     async fn document(&self, url: &str) -> Result<Value, LoginError> {
         let mut answer = Answer::to(self.http.get(url)).await?;
         for _ in 0..MAX_REDIRECTS {
-            let location = answer.headers.get(header::LOCATION).filter(|_| answer.status.is_redirection());
-            let Some(next) = location.and_then(|location| answer.url.join(location.to_str().ok()?).ok()) else { break };
-            if secure_url(next.as_str()).is_err() || (answer.url.scheme() == "https" && next.scheme() != "https") {
-                return Err(LoginError::Unavailable(format!("{url} redirects to {next}, which must begin with https://")));
+            let location = answer
+                .headers
+                .get(header::LOCATION)
+                .filter(|_| answer.status.is_redirection());
+            let Some(next) =
+                location.and_then(|location| answer.url.join(location.to_str().ok()?).ok())
+            else {
+                break;
+            };
+            if secure_url(next.as_str()).is_err()
+                || (answer.url.scheme() == "https" && next.scheme() != "https")
+            {
+                return Err(LoginError::Unavailable(format!(
+                    "{url} redirects to {next}, which must begin with https://"
+                )));
             }
             answer = Answer::to(self.http.get(next)).await?;
         }
-        answer.object().filter(|_| answer.status.is_success()).ok_or_else(|| answer.unusable())
+        answer
+            .object()
+            .filter(|_| answer.status.is_success())
+            .ok_or_else(|| answer.unusable())
     }
 
     async fn metadata(&self) -> Result<Metadata, LoginError> {
-        if let Purpose::Workloads { jwks_uri: Some(url) } = &self.purpose {
-            return Ok(Metadata { jwks_uri: url.clone(), ..Metadata::default() });
+        if let Purpose::Workloads {
+            jwks_uri: Some(url),
+        } = &self.purpose
+        {
+            return Ok(Metadata {
+                jwks_uri: url.clone(),
+                ..Metadata::default()
+            });
         }
-        let url = format!("{}/.well-known/openid-configuration", self.name.trim_end_matches('/'));
-        let metadata: Metadata = serde_json::from_value(self.document(&url).await?)
-            .map_err(|error| LoginError::Unavailable(format!("{url} is not a discovery document: {error}")))?;
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            self.name.trim_end_matches('/')
+        );
+        let metadata: Metadata =
+            serde_json::from_value(self.document(&url).await?).map_err(|error| {
+                LoginError::Unavailable(format!("{url} is not a discovery document: {error}"))
+            })?;
         if metadata.issuer != self.name {
             // Entra ID's endpoints `common` and `organizations` answer with a template.
-            let advice =
-                if metadata.issuer.contains("{tenantid}") { "that, with the id of your tenant in place of {tenantid}" } else { "exactly that" };
-            return Err(LoginError::Unavailable(format!("it calls itself {:?}: set {}.issuer to {advice}", metadata.issuer, self.purpose.setting())));
+            let advice = if metadata.issuer.contains("{tenantid}") {
+                "that, with the id of your tenant in place of {tenantid}"
+            } else {
+                "exactly that"
+            };
+            return Err(LoginError::Unavailable(format!(
+                "it calls itself {:?}: set {}.issuer to {advice}",
+                metadata.issuer,
+                self.purpose.setting()
+            )));
         }
-        let of_login = [&metadata.authorization_endpoint, &metadata.token_endpoint].into_iter().chain(&metadata.userinfo_endpoint);
-        for url in of_login.filter(|_| matches!(self.purpose, Purpose::Login)).chain([&metadata.jwks_uri]) {
+        let of_login = [&metadata.authorization_endpoint, &metadata.token_endpoint]
+            .into_iter()
+            .chain(&metadata.userinfo_endpoint);
+        for url in of_login
+            .filter(|_| matches!(self.purpose, Purpose::Login))
+            .chain([&metadata.jwks_uri])
+        {
             if url.is_empty() {
-                return Err(LoginError::Unavailable("its discovery document lacks an endpoint that a login needs".to_owned()));
+                return Err(LoginError::Unavailable(
+                    "its discovery document lacks an endpoint that a login needs".to_owned(),
+                ));
             }
             secure_url(url).map_err(LoginError::Unavailable)?;
         }
@@ -188,21 +297,44 @@ impl Issuer {
     async fn discover(&self) -> Result<Discovered, LoginError> {
         let metadata = self.metadata().await?;
         let set = self.document(&metadata.jwks_uri).await?;
-        let keys: Vec<_> = set["keys"].as_array().into_iter().flatten().filter_map(PublicKey::from_jwk).take(100).collect();
+        let keys: Vec<_> = set["keys"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(PublicKey::from_jwk)
+            .take(100)
+            .collect();
         if keys.is_empty() {
-            return Err(LoginError::Unavailable(format!("{} has no signing keys", metadata.jwks_uri)));
+            return Err(LoginError::Unavailable(format!(
+                "{} has no signing keys",
+                metadata.jwks_uri
+            )));
         }
-        Ok(Discovered { metadata, keys, at: Instant::now() })
+        Ok(Discovered {
+            metadata,
+            keys,
+            at: Instant::now(),
+        })
     }
 
-    /// Fetches the metadata and the keys, unless the last attempt ended less than `interval` before this call.
+    /// Fetches the metadata and the keys, unless the last attempt ended less than `interval` before
+    /// this call.
     pub(super) async fn refresh(&self, interval: Duration) -> Result<Arc<Discovered>, LoginError> {
         let called = Instant::now();
         let mut last = self.last_fetch.lock().await;
         if last.as_ref().is_none_or(|(at, _)| *at + interval <= called) {
             // Set first, so that callers who disconnect during a fetch cannot cause one each.
-            *last = Some((Instant::now(), Some(LoginError::Unavailable("the last request to it did not complete".to_owned()))));
-            let error = self.discover().await.map(|found| *self.known.lock() = Some(Arc::new(found))).err();
+            *last = Some((
+                Instant::now(),
+                Some(LoginError::Unavailable(
+                    "the last request to it did not complete".to_owned(),
+                )),
+            ));
+            let error = self
+                .discover()
+                .await
+                .map(|found| *self.known.lock() = Some(Arc::new(found)))
+                .err();
             if let Some(error) = &error {
                 tracing::warn!(issuer = self.name, %error, "OIDC discovery failed");
             }
@@ -210,7 +342,9 @@ impl Issuer {
         }
         match last.as_ref().and_then(|(_, error)| error.clone()) {
             Some(error) => Err(error),
-            None => self.known().ok_or_else(|| LoginError::Unavailable("its keys are not known yet".to_owned())),
+            None => self
+                .known()
+                .ok_or_else(|| LoginError::Unavailable("its keys are not known yet".to_owned())),
         }
     }
 
@@ -219,13 +353,24 @@ impl Issuer {
     }
 
     /// Fetches the keys if none of them has signed this token, or if they are old.
-    pub(super) async fn fetch_keys(&self, token: &str, interval: Duration) -> Result<(), LoginError> {
+    pub(super) async fn fetch_keys(
+        &self,
+        token: &str,
+        interval: Duration,
+    ) -> Result<(), LoginError> {
         let interval = match self.signed_claims(token) {
             Err(JwtError::UnknownKey) => return self.refresh(interval).await.map(drop),
             // A provider may replace a key that has no id, or reuse the id.
             Err(JwtError::Signature) => interval,
             // Only one request waits for the refresh of old keys.
-            Ok(_) if self.known().is_some_and(|known| known.at.elapsed() > MAX_AGE) && self.last_fetch.try_lock().is_ok() => RETRY_INTERVAL,
+            Ok(_)
+                if self
+                    .known()
+                    .is_some_and(|known| known.at.elapsed() > MAX_AGE)
+                    && self.last_fetch.try_lock().is_ok() =>
+            {
+                RETRY_INTERVAL
+            }
             _ => return Ok(()),
         };
         // If this fails, the known keys decide.
@@ -234,6 +379,9 @@ impl Issuer {
     }
 
     pub(super) fn signed_claims(&self, token: &str) -> Result<Value, JwtError> {
-        signed_claims(token, self.known().as_ref().map_or(&[][..], |known| &known.keys))
+        signed_claims(
+            token,
+            self.known().as_ref().map_or(&[][..], |known| &known.keys),
+        )
     }
 }

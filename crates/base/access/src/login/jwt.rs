@@ -1,6 +1,9 @@
-//! The signatures of the provider's JWTs. Only algorithms with a private key count, because the provider's keys are public.
+//! The signatures of the provider's JWTs. Only algorithms with a private key count, because the
+//! provider's keys are public.
 
-use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use aws_lc_rs::signature::{
+    self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
 
@@ -30,7 +33,9 @@ const CURVES: [(&str, &str, &dyn VerificationAlgorithm); 5] = [
 pub enum JwtError {
     #[error("it is not a signed JWT of at most 64 KiB")]
     Malformed,
-    #[error("the algorithm {0:?} is not supported; have the provider sign with RSA, ECDSA or Ed25519")]
+    #[error(
+        "the algorithm {0:?} is not supported; have the provider sign with RSA, ECDSA or Ed25519"
+    )]
     Algorithm(String),
     #[error("its signing key is unknown")]
     UnknownKey,
@@ -54,26 +59,55 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 }
 
 impl PublicKey {
-    /// Reads a JWK. It is `None` for a key that is symmetric, is meant for encryption, or has an unknown type.
+    /// Reads a JWK. It is `None` for a key that is symmetric, is meant for encryption, or has an
+    /// unknown type.
     pub fn from_jwk(jwk: &Value) -> Option<PublicKey> {
         let bytes = |field: &str| decode(jwk[field].as_str()?);
         // Some providers write a leading zero, which the verifier rejects.
-        let number = |field: &str| Some(bytes(field)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
-        let material = match (jwk["kty"].as_str().filter(|_| jwk["use"] != "enc")?, jwk["crv"].as_str()) {
-            ("RSA", _) => Material::Rsa(RsaPublicKeyComponents { n: number("n")?, e: number("e")? }),
-            ("EC", Some(name)) => Material::Curve { name: name.to_owned(), point: [vec![4], bytes("x")?, bytes("y")?].concat() },
-            ("OKP", Some(name)) => Material::Curve { name: name.to_owned(), point: bytes("x")? },
+        let number = |field: &str| {
+            Some(
+                bytes(field)?
+                    .into_iter()
+                    .skip_while(|byte| *byte == 0)
+                    .collect::<Vec<u8>>(),
+            )
+        };
+        let material = match (
+            jwk["kty"].as_str().filter(|_| jwk["use"] != "enc")?,
+            jwk["crv"].as_str(),
+        ) {
+            ("RSA", _) => Material::Rsa(RsaPublicKeyComponents {
+                n: number("n")?,
+                e: number("e")?,
+            }),
+            ("EC", Some(name)) => Material::Curve {
+                name: name.to_owned(),
+                point: [vec![4], bytes("x")?, bytes("y")?].concat(),
+            },
+            ("OKP", Some(name)) => Material::Curve {
+                name: name.to_owned(),
+                point: bytes("x")?,
+            },
             _ => return None,
         };
-        Some(PublicKey { id: jwk["kid"].as_str().map(str::to_owned), material })
+        Some(PublicKey {
+            id: jwk["kid"].as_str().map(str::to_owned),
+            material,
+        })
     }
 
     /// Whether the signature is right. It is `None` if the key is not one for this algorithm.
     fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<bool> {
         let result = match &self.material {
-            Material::Rsa(key) => key.verify(RSA.iter().find(|(name, _)| *name == algorithm)?.1, message, signature),
+            Material::Rsa(key) => key.verify(
+                RSA.iter().find(|(name, _)| *name == algorithm)?.1,
+                message,
+                signature,
+            ),
             Material::Curve { name, point } => {
-                let (.., verifier) = CURVES.into_iter().find(|(own, curve, _)| *own == algorithm && curve == name)?;
+                let (.., verifier) = CURVES
+                    .into_iter()
+                    .find(|(own, curve, _)| *own == algorithm && curve == name)?;
                 UnparsedPublicKey::new(verifier, point).verify(message, signature)
             }
         };
@@ -83,21 +117,42 @@ impl PublicKey {
 
 /// The claims of a token that one of these keys has signed. None of the claims is checked.
 pub fn signed_claims(token: &str, keys: &[PublicKey]) -> Result<Value, JwtError> {
-    let object = |part: &str| serde_json::from_slice(&decode(part)?).ok().filter(Value::is_object);
+    let object = |part: &str| {
+        serde_json::from_slice(&decode(part)?)
+            .ok()
+            .filter(Value::is_object)
+    };
     let parse = || {
-        let (message, signature) = token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN)?;
+        let (message, signature) = token
+            .rsplit_once('.')
+            .filter(|_| token.len() <= MAX_TOKEN)?;
         let (header, claims) = message.split_once('.')?;
         // `crit` lists extensions that a verifier must understand, and this one knows none.
-        Some((object(header).filter(|header| header.get("crit").is_none())?, object(claims)?, message, decode(signature)?))
+        Some((
+            object(header).filter(|header| header.get("crit").is_none())?,
+            object(claims)?,
+            message,
+            decode(signature)?,
+        ))
     };
     let (header, claims, message, signature) = parse().ok_or(JwtError::Malformed)?;
     let algorithm = header["alg"].as_str().unwrap_or_default();
-    if RSA.iter().all(|(name, _)| *name != algorithm) && CURVES.iter().all(|(name, ..)| *name != algorithm) {
+    if RSA.iter().all(|(name, _)| *name != algorithm)
+        && CURVES.iter().all(|(name, ..)| *name != algorithm)
+    {
         return Err(JwtError::Algorithm(algorithm.chars().take(20).collect()));
     }
-    let candidates = keys.iter().filter(|key| key.id.as_deref().zip(header["kid"].as_str()).is_none_or(|(own, wanted)| own == wanted));
+    let candidates = keys.iter().filter(|key| {
+        key.id
+            .as_deref()
+            .zip(header["kid"].as_str())
+            .is_none_or(|(own, wanted)| own == wanted)
+    });
     let mut error = JwtError::UnknownKey;
-    for is_right in candidates.filter_map(|key| key.verifies(algorithm, message.as_bytes(), &signature)).take(MAX_CANDIDATES) {
+    for is_right in candidates
+        .filter_map(|key| key.verifies(algorithm, message.as_bytes(), &signature))
+        .take(MAX_CANDIDATES)
+    {
         if is_right {
             return Ok(claims);
         }

@@ -1,4 +1,5 @@
-//! Login by OpenID Connect: the identity provider, the sessions that a login creates, and the tokens of workloads.
+//! Login by OpenID Connect: the identity provider, the sessions that a login creates, and the
+//! tokens of workloads.
 
 mod claims;
 mod issuer;
@@ -32,7 +33,8 @@ pub struct OidcOptions {
     pub bearer_tokens: bool,
     /// The audiences that a bearer token may have besides the client id.
     pub audiences: Vec<String>,
-    /// The clients that a bearer token may have been issued to, besides the client id and the audiences.
+    /// The clients that a bearer token may have been issued to, besides the client id and the
+    /// audiences.
     pub authorized_parties: Vec<String>,
     /// A user needs each of these claims, with one of its values.
     pub required_claims: BTreeMap<String, Vec<String>>,
@@ -42,7 +44,8 @@ pub struct OidcOptions {
     pub username_claim: String,
     /// It is put before each user name.
     pub username_prefix: String,
-    /// The claim with the user's groups. Dots lead into nested objects. If it is empty, no groups are read.
+    /// The claim with the user's groups. Dots lead into nested objects. If it is empty, no groups
+    /// are read.
     pub groups_claim: String,
     /// It is put before each group name.
     pub groups_prefix: String,
@@ -61,7 +64,10 @@ pub enum ClientAuth {
 
 impl fmt::Debug for OidcOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OidcOptions").field("issuer", &self.issuer).field("client_id", &self.client_id).finish_non_exhaustive()
+        f.debug_struct("OidcOptions")
+            .field("issuer", &self.issuer)
+            .field("client_id", &self.client_id)
+            .finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,9 @@
-//! Sessions are stored in the replicated state, so that every node knows them and a logout applies on all nodes.
+//! Sessions are stored in the replicated state, so that every node knows them and a logout applies
+//! on all nodes.
 //!
-//! A session token is `ikada-session.VERIFIER.CODE`. The client chooses the verifier, and the control plane chooses the code after the login.
-//! Neither part is of use alone, so the code can travel through a browser. The state holds only a hash of both.
+//! A session token is `ikada-session.VERIFIER.CODE`. The client chooses the verifier, and the
+//! control plane chooses the code after the login. Neither part is of use alone, so the code can
+//! travel through a browser. The state holds only a hash of both.
 
 use super::{Identity, challenge};
 use ikada_model::{Json, Key, Kind, Labels, Resource};
@@ -33,12 +35,18 @@ fn read(resource: &Resource) -> Option<Stored> {
 }
 
 fn key(challenge: &str, code: &str) -> Key {
-    let hash: String = ikada_pki::sha256(format!("{challenge}.{code}").as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash: String = ikada_pki::sha256(format!("{challenge}.{code}").as_bytes())
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     Key::new(Kind::Config, "", &format!("{NAME_PREFIX}{hash}"))
 }
 
 fn all(world: &World) -> impl Iterator<Item = (&Key, Option<Stored>)> {
-    world.list(Kind::Config).filter(|r| r.name().starts_with(NAME_PREFIX)).map(|r| (&r.key, read(r)))
+    world
+        .list(Kind::Config)
+        .filter(|r| r.name().starts_with(NAME_PREFIX))
+        .map(|r| (&r.key, read(r)))
 }
 
 /// Joins the two parts of a token.
@@ -54,32 +62,65 @@ pub fn key_of(token: &str) -> Option<Key> {
 
 /// The user of a session that has not expired. `now` is in seconds since 1970.
 pub fn find(world: &World, key: &Key, issuer: &str, now: u64) -> Option<Identity> {
-    read(world.get(key)?).filter(|stored| stored.issuer == issuer && stored.user.expires > now).map(|stored| stored.user)
+    read(world.get(key)?)
+        .filter(|stored| stored.issuer == issuer && stored.user.expires > now)
+        .map(|stored| stored.user)
 }
 
-/// The operations that start a session. They also delete expired sessions, and those above the limits.
-pub fn start(world: &World, challenge: &str, code: &str, issuer: &str, user: &Identity, now: u64) -> Vec<Op> {
-    let mut others: Vec<(&Key, Option<Identity>)> = all(world).map(|(key, stored)| (key, stored.map(|stored| stored.user))).collect();
+/// The operations that start a session. They also delete expired sessions, and those above the
+/// limits.
+pub fn start(
+    world: &World,
+    challenge: &str,
+    code: &str,
+    issuer: &str,
+    user: &Identity,
+    now: u64,
+) -> Vec<Op> {
+    let mut others: Vec<(&Key, Option<Identity>)> = all(world)
+        .map(|(key, stored)| (key, stored.map(|stored| stored.user)))
+        .collect();
     others.sort_by_key(|(_, other)| Reverse(other.as_ref().map(|other| other.expires)));
     let (mut kept, mut own, mut ops) = (1, 1, Vec::new());
     for (key, other) in others {
         let live = other.filter(|other| other.expires > now);
         own += usize::from(live.as_ref().is_some_and(|other| other.name == user.name));
-        if live.is_some_and(|other| other.name != user.name || own <= MAX_PER_USER) && kept < MAX_SESSIONS {
+        if live.is_some_and(|other| other.name != user.name || own <= MAX_PER_USER)
+            && kept < MAX_SESSIONS
+        {
             kept += 1;
         } else if ops.len() < MAX_DELETED {
-            ops.push(Op::Delete { key: key.clone(), expect: Expect::Any });
+            ops.push(Op::Delete {
+                key: key.clone(),
+                expect: Expect::Any,
+            });
         }
     }
-    let stored = json!(Stored { issuer: issuer.to_owned(), user: user.clone() }).to_string();
-    ops.push(Op::Put(Put::new(key(challenge, code), Labels::new(), Json::from_value(&json!({ "config": stored })))));
+    let stored = json!(Stored {
+        issuer: issuer.to_owned(),
+        user: user.clone()
+    })
+    .to_string();
+    ops.push(Op::Put(Put::new(
+        key(challenge, code),
+        Labels::new(),
+        Json::from_value(&json!({ "config": stored })),
+    )));
     ops
 }
 
 /// The operations that end all sessions of a user.
 pub fn end_all(world: &World, name: &str) -> Vec<Op> {
-    let own = all(world).filter(|(_, stored)| stored.as_ref().is_some_and(|stored| stored.user.name == name));
-    own.map(|(key, _)| Op::Delete { key: key.clone(), expect: Expect::Any }).collect()
+    let own = all(world).filter(|(_, stored)| {
+        stored
+            .as_ref()
+            .is_some_and(|stored| stored.user.name == name)
+    });
+    own.map(|(key, _)| Op::Delete {
+        key: key.clone(),
+        expect: Expect::Any,
+    })
+    .collect()
 }
 
 #[cfg(test)]
@@ -89,33 +130,85 @@ mod tests {
 
     fn apply(world: &World, ops: Vec<Op>) -> World {
         let index = world.index() + 1;
-        world.apply(EntryMeta { index, time: Default::default() }, &Command { id: u128::from(index).to_be_bytes(), ops }).0
+        world
+            .apply(
+                EntryMeta {
+                    index,
+                    time: Default::default(),
+                },
+                &Command {
+                    id: u128::from(index).to_be_bytes(),
+                    ops,
+                },
+            )
+            .0
     }
 
     fn login(world: &World, name: &str, verifier: &str, now: u64) -> World {
-        let user = Identity { name: name.into(), groups: Vec::new(), expires: now + 100 };
-        apply(world, start(world, &challenge(verifier), "code", "issuer", &user, now))
+        let user = Identity {
+            name: name.into(),
+            groups: Vec::new(),
+            expires: now + 100,
+        };
+        apply(
+            world,
+            start(world, &challenge(verifier), "code", "issuer", &user, now),
+        )
     }
 
     fn user(world: &World, verifier: &str, now: u64) -> Option<String> {
-        find(world, &key_of(&token(verifier, "code")).unwrap(), "issuer", now).map(|user| user.name)
+        find(
+            world,
+            &key_of(&token(verifier, "code")).unwrap(),
+            "issuer",
+            now,
+        )
+        .map(|user| user.name)
     }
 
     #[test]
     fn a_session_needs_both_parts_and_expires() {
         let world = login(&World::empty(), "ann", "v", 0);
-        assert_eq!((user(&world, "v", 99).as_deref(), user(&world, "v", 100)), (Some("ann"), None));
+        assert_eq!(
+            (user(&world, "v", 99).as_deref(), user(&world, "v", 100)),
+            (Some("ann"), None)
+        );
         assert_eq!(user(&world, &challenge("v"), 0), None);
-        assert_eq!(find(&world, &key_of(&token("v", "other")).unwrap(), "issuer", 0), None);
-        assert_eq!(find(&world, &key_of(&token("v", "code")).unwrap(), "another issuer", 0), None);
-        assert_eq!(login(&world, "bob", "w", 100).len(), 1, "a login deletes expired sessions");
+        assert_eq!(
+            find(&world, &key_of(&token("v", "other")).unwrap(), "issuer", 0),
+            None
+        );
+        assert_eq!(
+            find(
+                &world,
+                &key_of(&token("v", "code")).unwrap(),
+                "another issuer",
+                0
+            ),
+            None
+        );
+        assert_eq!(
+            login(&world, "bob", "w", 100).len(),
+            1,
+            "a login deletes expired sessions"
+        );
     }
 
     #[test]
     fn many_logins_end_only_the_oldest_sessions_of_that_user() {
-        let world = (1..=25).fold(login(&World::empty(), "bob", "b", 0), |world, n| login(&world, "ann", &n.to_string(), n));
+        let world = (1..=25).fold(login(&World::empty(), "bob", "b", 0), |world, n| {
+            login(&world, "ann", &n.to_string(), n)
+        });
         assert_eq!(world.len(), MAX_PER_USER + 1);
-        assert_eq!([user(&world, "b", 30), user(&world, "5", 30), user(&world, "6", 30)].map(|name| name.is_some()), [true, false, true]);
+        assert_eq!(
+            [
+                user(&world, "b", 30),
+                user(&world, "5", 30),
+                user(&world, "6", 30)
+            ]
+            .map(|name| name.is_some()),
+            [true, false, true]
+        );
         assert_eq!(apply(&world, end_all(&world, "ann")).len(), 1);
     }
 }

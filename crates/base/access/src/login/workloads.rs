@@ -1,4 +1,5 @@
-//! The JWTs that clouds and CI systems give to workloads, and the rules that say which proxy such a workload may be.
+//! The JWTs that clouds and CI systems give to workloads, and the rules that say which proxy such a
+//! workload may be.
 
 use super::{
     LoginError,
@@ -16,7 +17,8 @@ use std::{collections::BTreeMap, fmt, time::SystemTime};
 pub struct IssuerOptions {
     /// The claim `iss`.
     pub issuer: String,
-    /// A value of the claim `aud`. It must name this cluster alone, or others could replay the tokens that they receive.
+    /// A value of the claim `aud`. It must name this cluster alone, or others could replay the
+    /// tokens that they receive.
     pub audience: String,
     /// The URL of the keys. Without it, the issuer's discovery document names them.
     pub jwks_uri: Option<String>,
@@ -43,7 +45,8 @@ struct Rule {
 pub struct Principal {
     /// The ARN of an IAM role, or the issuer and the subject of a JWT.
     pub name: String,
-    /// What it may be, in the form of the tags of an IAM role: `kuma.io/type`, `kuma.io/mesh`, `kuma.io/service` and so on.
+    /// What it may be, in the form of the tags of an IAM role: `kuma.io/type`, `kuma.io/mesh`,
+    /// `kuma.io/service` and so on.
     pub tags: BTreeMap<String, String>,
 }
 
@@ -60,8 +63,11 @@ fn expand(template: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<S
     let mut parts = template.split('{');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let (name, rest) = part.split_once('}').ok_or_else(|| format!("{template:?} lacks a closing brace"))?;
-        expanded += &value_of(name).ok_or_else(|| format!("the token has no text in the claim {name:?}"))?;
+        let (name, rest) = part
+            .split_once('}')
+            .ok_or_else(|| format!("{template:?} lacks a closing brace"))?;
+        expanded += &value_of(name)
+            .ok_or_else(|| format!("the token has no text in the claim {name:?}"))?;
         expanded += rest;
     }
     Ok(expanded)
@@ -71,38 +77,97 @@ impl Rule {
     fn check(&self) -> Result<(), String> {
         let is_specific = |wanted: &Value| values(wanted).iter().all(|value| value != "*");
         // Google and GitHub sign a token with any audience for any of their customers.
-        if !self.claims.iter().any(|(name, wanted)| !["iss", "aud"].contains(&name.as_str()) && is_specific(wanted)) {
-            return Err("claims must name a claim besides iss and aud, with a value other than *, or anybody with a token could join".to_owned());
+        if !self
+            .claims
+            .iter()
+            .any(|(name, wanted)| !["iss", "aud"].contains(&name.as_str()) && is_specific(wanted))
+        {
+            return Err(
+                "claims must name a claim besides iss and aud, with a value other than *, or \
+                 anybody with a token could join"
+                    .to_owned(),
+            );
         }
-        if let Some((name, _)) = self.claims.iter().find(|(_, wanted)| values(wanted).iter().any(|value| text(value).is_none())) {
-            return Err(format!("the claim {name:?} must have a value or a list of values; write nested claims with dots"));
+        if let Some((name, _)) = self
+            .claims
+            .iter()
+            .find(|(_, wanted)| values(wanted).iter().any(|value| text(value).is_none()))
+        {
+            return Err(format!(
+                "the claim {name:?} must have a value or a list of values; write nested claims \
+                 with dots"
+            ));
         }
-        match (self.proxy_type.as_deref().unwrap_or("dataplane"), &self.mesh, self.service.as_ref().or(self.workload.as_ref())) {
-            ("dataplane", Some(_), Some(_)) | ("ingress" | "egress", None, None) => self.tags(|_| Some("a".to_owned())).map(drop),
+        match (
+            self.proxy_type.as_deref().unwrap_or("dataplane"),
+            &self.mesh,
+            self.service.as_ref().or(self.workload.as_ref()),
+        ) {
+            ("dataplane", Some(_), Some(_)) | ("ingress" | "egress", None, None) => {
+                self.tags(|_| Some("a".to_owned())).map(drop)
+            }
             ("dataplane", ..) => Err("it needs mesh and service".to_owned()),
-            ("ingress" | "egress", ..) => Err("an ingress or an egress has no mesh, service or workload".to_owned()),
-            (other, ..) => Err(format!("the type {other:?} is not dataplane, ingress or egress")),
+            ("ingress" | "egress", ..) => {
+                Err("an ingress or an egress has no mesh, service or workload".to_owned())
+            }
+            (other, ..) => Err(format!(
+                "the type {other:?} is not dataplane, ingress or egress"
+            )),
         }
     }
 
     /// The first claim that the token does not have as required.
     fn mismatch(&self, token: &Value) -> Option<&str> {
-        let fits = |wanted: &str, found: &str| wanted.strip_suffix('*').map_or(wanted == found, |prefix| found.starts_with(prefix));
-        let has = |name: &str, wanted: &Value| {
-            let mut found = claim(token, name).into_iter().flat_map(values).filter_map(text);
-            found.any(|found| values(wanted).iter().filter_map(text).any(|wanted| fits(&wanted, &found)))
+        let fits = |wanted: &str, found: &str| {
+            wanted
+                .strip_suffix('*')
+                .map_or(wanted == found, |prefix| found.starts_with(prefix))
         };
-        self.claims.iter().find(|(name, wanted)| !has(name, wanted)).map(|(name, _)| name.as_str())
+        let has = |name: &str, wanted: &Value| {
+            let mut found = claim(token, name)
+                .into_iter()
+                .flat_map(values)
+                .filter_map(text);
+            found.any(|found| {
+                values(wanted)
+                    .iter()
+                    .filter_map(text)
+                    .any(|wanted| fits(&wanted, &found))
+            })
+        };
+        self.claims
+            .iter()
+            .find(|(name, wanted)| !has(name, wanted))
+            .map(|(name, _)| name.as_str())
     }
 
-    fn tags(&self, value_of: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>, String> {
-        let mut tags = BTreeMap::from([("kuma.io/type".to_owned(), self.proxy_type.clone().unwrap_or_else(|| "dataplane".to_owned()))]);
-        for (field, template) in [("mesh", &self.mesh), ("service", &self.service), ("workload", &self.workload)] {
+    fn tags(
+        &self,
+        value_of: impl Fn(&str) -> Option<String>,
+    ) -> Result<BTreeMap<String, String>, String> {
+        let mut tags = BTreeMap::from([(
+            "kuma.io/type".to_owned(),
+            self.proxy_type
+                .clone()
+                .unwrap_or_else(|| "dataplane".to_owned()),
+        )]);
+        for (field, template) in [
+            ("mesh", &self.mesh),
+            ("service", &self.service),
+            ("workload", &self.workload),
+        ] {
             let Some(template) = template else { continue };
             let value = expand(template, &value_of)?;
             // The names of legacy services may have underscores, as those of meshes may.
-            if let Some(problem) = if field == "workload" { name_error(&value) } else { mesh_error(&value) } {
-                return Err(format!("{:.100} cannot be the {field}: {problem}", format!("{value:?}")));
+            if let Some(problem) = if field == "workload" {
+                name_error(&value)
+            } else {
+                mesh_error(&value)
+            } {
+                return Err(format!(
+                    "{:.100} cannot be the {field}: {problem}",
+                    format!("{value:?}")
+                ));
             }
             tags.insert(format!("kuma.io/{field}"), value);
         }
@@ -116,16 +181,39 @@ impl IssuerOptions {
         if let Some(why) = fault(token, &self.issuer, now) {
             return Err(format!("the token is not valid: {why}"));
         }
-        let name = format!("{} {}", self.issuer, token["sub"].as_str().unwrap_or_default());
-        if !values(&token["aud"]).iter().any(|audience| *audience == self.audience) {
-            return Err(format!("the token of {name:.300} has the audience {:.200}, which is not this cluster's", token["aud"].to_string()));
+        let name = format!(
+            "{} {}",
+            self.issuer,
+            token["sub"].as_str().unwrap_or_default()
+        );
+        if !values(&token["aud"])
+            .iter()
+            .any(|audience| *audience == self.audience)
+        {
+            return Err(format!(
+                "the token of {name:.300} has the audience {:.200}, which is not this cluster's",
+                token["aud"].to_string()
+            ));
         }
-        let Some(rule) = self.rules.iter().find(|rule| rule.mismatch(token).is_none()) else {
-            let differences =
-                self.rules.iter().take(5).enumerate().filter_map(|(at, rule)| Some(format!("rules[{at}] in {}", rule.mismatch(token)?)));
-            return Err(format!("no rule admits {name:.300}: its claims differ from {}", differences.collect::<Vec<_>>().join(", ")));
+        let Some(rule) = self
+            .rules
+            .iter()
+            .find(|rule| rule.mismatch(token).is_none())
+        else {
+            let differences = self
+                .rules
+                .iter()
+                .take(5)
+                .enumerate()
+                .filter_map(|(at, rule)| Some(format!("rules[{at}] in {}", rule.mismatch(token)?)));
+            return Err(format!(
+                "no rule admits {name:.300}: its claims differ from {}",
+                differences.collect::<Vec<_>>().join(", ")
+            ));
         };
-        let tags = rule.tags(|name| text(claim(token, name)?)).map_err(|why| format!("the rule for {name:.300} cannot be applied: {why}"))?;
+        let tags = rule
+            .tags(|name| text(claim(token, name)?))
+            .map_err(|why| format!("the rule for {name:.300} cannot be applied: {why}"))?;
         Ok(Principal { name, tags })
     }
 }
@@ -147,14 +235,26 @@ impl WorkloadIssuer {
     ///
     /// # Errors
     /// The settings cannot work, or a rule would admit anybody.
-    pub fn new(options: IssuerOptions, ca_pem: Option<String>) -> Result<WorkloadIssuer, LoginError> {
+    pub fn new(
+        options: IssuerOptions,
+        ca_pem: Option<String>,
+    ) -> Result<WorkloadIssuer, LoginError> {
         if options.audience.is_empty() || options.rules.is_empty() {
-            return Err(LoginError::Settings("audience and rules must not be empty".to_owned()));
+            return Err(LoginError::Settings(
+                "audience and rules must not be empty".to_owned(),
+            ));
         }
         for (at, rule) in options.rules.iter().enumerate() {
-            rule.check().map_err(|why| LoginError::Settings(format!("rules[{at}]: {why}")))?;
+            rule.check()
+                .map_err(|why| LoginError::Settings(format!("rules[{at}]: {why}")))?;
         }
-        let issuer = Issuer::new(&options.issuer, Purpose::Workloads { jwks_uri: options.jwks_uri.clone() }, ca_pem)?;
+        let issuer = Issuer::new(
+            &options.issuer,
+            Purpose::Workloads {
+                jwks_uri: options.jwks_uri.clone(),
+            },
+            ca_pem,
+        )?;
         Ok(WorkloadIssuer { options, issuer })
     }
 
@@ -169,8 +269,19 @@ impl WorkloadIssuer {
     /// The token is not acceptable, or its key is unknown and the issuer is down.
     pub async fn verify(&self, token: &str) -> Result<Principal, LoginError> {
         self.issuer.fetch_keys(token, MIN_INTERVAL).await?;
-        let claims = self.issuer.signed_claims(token).map_err(|error| LoginError::Rejected(format!("the token is not valid: {error}")))?;
-        self.options.principal(&claims, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()).map_err(LoginError::Rejected)
+        let claims = self
+            .issuer
+            .signed_claims(token)
+            .map_err(|error| LoginError::Rejected(format!("the token is not valid: {error}")))?;
+        self.options
+            .principal(
+                &claims,
+                SystemTime::UNIX_EPOCH
+                    .elapsed()
+                    .unwrap_or_default()
+                    .as_secs_f64(),
+            )
+            .map_err(LoginError::Rejected)
     }
 }
 
@@ -182,30 +293,69 @@ mod tests {
 
     fn options() -> IssuerOptions {
         let rules = json!([
-            {"claims": {"vm.project": 7, "email": ["a@x", "web-*"]}, "mesh": "shop", "service": "{vm.group}"},
+            {
+                "claims": {"vm.project": 7, "email": ["a@x", "web-*"]},
+                "mesh": "shop",
+                "service": "{vm.group}",
+            },
             {"claims": {"groups": "edge"}, "type": "ingress"},
         ]);
         serde_json::from_value(json!({"issuer": "i", "audience": "east", "rules": rules})).unwrap()
     }
 
     fn principal(changes: Value) -> Result<Principal, String> {
-        let mut token = json!({"iss": "i", "sub": "s", "aud": ["east"], "exp": 1000, "email": "web-1@x", "vm": {"project": 7, "group": "web"}});
-        token.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let mut token = json!({
+            "iss": "i",
+            "sub": "s",
+            "aud": ["east"],
+            "exp": 1000,
+            "email": "web-1@x",
+            "vm": {"project": 7, "group": "web"},
+        });
+        token
+            .as_object_mut()
+            .unwrap()
+            .extend(changes.as_object().unwrap().clone());
         options().principal(&token, 500.0)
     }
 
     #[test]
     fn the_first_rule_that_fits_decides() {
-        assert_eq!(Vec::from_iter(principal(json!({"groups": "edge"})).unwrap().tags.into_values()), ["shop", "web", "dataplane"]);
-        assert_eq!(Vec::from_iter(principal(json!({"email": "b@x", "groups": ["x", "edge"]})).unwrap().tags.into_values()), ["ingress"]);
+        assert_eq!(
+            Vec::from_iter(
+                principal(json!({"groups": "edge"}))
+                    .unwrap()
+                    .tags
+                    .into_values()
+            ),
+            ["shop", "web", "dataplane"]
+        );
+        assert_eq!(
+            Vec::from_iter(
+                principal(json!({"email": "b@x", "groups": ["x", "edge"]}))
+                    .unwrap()
+                    .tags
+                    .into_values()
+            ),
+            ["ingress"]
+        );
         for (changes, said) in [
             (json!({"aud": "west"}), "has the audience \"west\""),
             (json!({"iss": "j"}), "another issuer"),
             (json!({"exp": 400}), "expired"),
-            (json!({"email": "a@xy"}), "rules[0] in email, rules[1] in groups"),
+            (
+                json!({"email": "a@xy"}),
+                "rules[0] in email, rules[1] in groups",
+            ),
             (json!({"vm": {"project": 77}}), "rules[0] in vm.project"),
-            (json!({"vm": {"project": 7}}), "no text in the claim \"vm.group\""),
-            (json!({"vm": {"project": 7, "group": "*"}}), "cannot be the service"),
+            (
+                json!({"vm": {"project": 7}}),
+                "no text in the claim \"vm.group\"",
+            ),
+            (
+                json!({"vm": {"project": 7, "group": "*"}}),
+                "cannot be the service",
+            ),
         ] {
             let error = principal(changes).unwrap_err();
             assert!(error.contains(said), "{error}");
@@ -216,12 +366,27 @@ mod tests {
     fn a_rule_that_admits_anybody_or_nobody_is_rejected() {
         for (rule, said) in [
             (json!({"claims": {}, "type": "egress"}), "anybody"),
-            (json!({"claims": {"aud": "a", "sub": ["s", "*"]}, "type": "egress"}), "anybody"),
-            (json!({"claims": {"vm": {"project": 7}}, "type": "egress"}), "with dots"),
-            (json!({"claims": {"sub": "s"}, "mesh": "m"}), "needs mesh and service"),
-            (json!({"claims": {"sub": "s"}, "mesh": "m", "service": "{sub"}), "closing brace"),
+            (
+                json!({"claims": {"aud": "a", "sub": ["s", "*"]}, "type": "egress"}),
+                "anybody",
+            ),
+            (
+                json!({"claims": {"vm": {"project": 7}}, "type": "egress"}),
+                "with dots",
+            ),
+            (
+                json!({"claims": {"sub": "s"}, "mesh": "m"}),
+                "needs mesh and service",
+            ),
+            (
+                json!({"claims": {"sub": "s"}, "mesh": "m", "service": "{sub"}),
+                "closing brace",
+            ),
         ] {
-            let error = serde_json::from_value::<Rule>(rule).unwrap().check().unwrap_err();
+            let error = serde_json::from_value::<Rule>(rule)
+                .unwrap()
+                .check()
+                .unwrap_err();
             assert!(error.contains(said), "{error}");
         }
     }
@@ -230,7 +395,9 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
         #[test]
         fn a_claim_becomes_a_service_as_it_is_or_not_at_all(group in "([a-z{}*é]|\\{sub\\}){0,4}") {
-            let service = principal(json!({"vm": {"project": 7, "group": group}})).ok().map(|found| found.tags["kuma.io/service"].clone());
+            let service = principal(json!({
+                "vm": {"project": 7, "group": group},
+            })).ok().map(|found| found.tags["kuma.io/service"].clone());
             prop_assert_eq!(service, Some(group).filter(|group| mesh_error(group).is_none()));
         }
     }

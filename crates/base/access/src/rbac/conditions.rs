@@ -1,7 +1,8 @@
 //! Evaluates the `when` conditions of rules.
 //!
-//! A resource has up to two lists, such as `from` and `to`, and each pair of their items must be accepted by one condition. A condition never
-//! holds for a resource that lacks the parts that it is about.
+//! A resource has up to two lists, such as `from` and `to`, and each pair of their items must be
+//! accepted by one condition. A condition never holds for a resource that lacks the parts that it
+//! is about.
 
 use ikada_model::{
     Kind, Resource,
@@ -21,25 +22,56 @@ static WHOLE_MESH: LazyLock<Value> = LazyLock::new(|| json!({"kind": "Mesh"}));
 /// Whether the conditions together accept this resource.
 pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
     let spec = &resource.spec.parsed();
-    let selected = |is_about: &dyn Fn(&Qualifier) -> bool| conditions.iter().copied().filter(|q| is_about(q)).collect::<Vec<&Qualifier>>();
+    let selected = |is_about: &dyn Fn(&Qualifier) -> bool| {
+        conditions
+            .iter()
+            .copied()
+            .filter(|q| is_about(q))
+            .collect::<Vec<&Qualifier>>()
+    };
     if resource.kind().is_target_ref_policy() {
         // `rules` applies to all clients, as an item of `from` for the whole mesh does.
         let all_clients = (!list(spec, "rules").is_empty()).then_some(&*WHOLE_MESH);
-        let from: Vec<&Value> = list(spec, "from").iter().map(reference).chain(all_clients).collect();
+        let from: Vec<&Value> = list(spec, "from")
+            .iter()
+            .map(reference)
+            .chain(all_clients)
+            .collect();
         let to: Vec<&Value> = list(spec, "to").iter().map(reference).collect();
         let conditions = selected(&|q| {
-            let has_its_list = (q.from.is_some() && !from.is_empty()) || (q.to.is_some() && !to.is_empty());
-            let is_about_policy = if q.from.is_some() || q.to.is_some() { has_its_list } else { q.target_ref.is_some() };
-            is_about_policy && q.target_ref.as_ref().is_none_or(|wanted| accepts_target(wanted, reference(spec)))
+            let has_its_list =
+                (q.from.is_some() && !from.is_empty()) || (q.to.is_some() && !to.is_empty());
+            let is_about_policy = if q.from.is_some() || q.to.is_some() {
+                has_its_list
+            } else {
+                q.target_ref.is_some()
+            };
+            is_about_policy
+                && q.target_ref
+                    .as_ref()
+                    .is_none_or(|wanted| accepts_target(wanted, reference(spec)))
         });
         let from = accepting(&conditions, &from, |q, item| accepts_peer(&q.from, item));
-        return all_pairs(&from, &accepting(&conditions, &to, |q, item| accepts_peer(&q.to, item)));
+        return all_pairs(
+            &from,
+            &accepting(&conditions, &to, |q, item| accepts_peer(&q.to, item)),
+        );
     }
-    let (sources, destinations) = (tags(spec, "sources", "match"), tags(spec, "destinations", "match"));
+    let (sources, destinations) = (
+        tags(spec, "sources", "match"),
+        tags(spec, "destinations", "match"),
+    );
     if !sources.is_empty() && !destinations.is_empty() {
         let conditions = selected(&|q| q.sources.is_some() || q.destinations.is_some());
-        let sources = accepting(&conditions, &sources, |q, item| accepts_selector(&q.sources, item));
-        return all_pairs(&sources, &accepting(&conditions, &destinations, |q, item| accepts_selector(&q.destinations, item)));
+        let sources = accepting(&conditions, &sources, |q, item| {
+            accepts_selector(&q.sources, item)
+        });
+        return all_pairs(
+            &sources,
+            &accepting(&conditions, &destinations, |q, item| {
+                accepts_selector(&q.destinations, item)
+            }),
+        );
     }
     let mut selectors = tags(spec, "selectors", "match");
     if resource.kind() == Kind::Dataplane {
@@ -48,66 +80,123 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
             return false;
         }
         selectors = tags(&spec["networking"], "inbound", "tags");
-        selectors.extend(spec["networking"].get("gateway").map(|gateway| &gateway["tags"]));
+        selectors.extend(
+            spec["networking"]
+                .get("gateway")
+                .map(|gateway| &gateway["tags"]),
+        );
     }
-    !selectors.is_empty() && selectors.iter().all(|item| conditions.iter().any(|q| q.selectors.is_some() && accepts_selector(&q.selectors, item)))
+    !selectors.is_empty()
+        && selectors.iter().all(|item| {
+            conditions
+                .iter()
+                .any(|q| q.selectors.is_some() && accepts_selector(&q.selectors, item))
+        })
 }
 
 /// Whether a condition accepts a dataplane token with these claims.
 ///
-/// A token without a tag is valid for all of its values, so further tags usually narrow it. The workload and Kubernetes' tags instead give the
-/// proxy an identity, so the condition must allow them. A service's own name is always allowed as its workload.
+/// A token without a tag is valid for all of its values, so further tags usually narrow it. The
+/// workload and Kubernetes' tags instead give the proxy an identity, so the condition must allow
+/// them. A service's own name is always allowed as its workload.
 pub fn accepts_token(condition: &Qualifier, claims: &DataplaneClaims) -> bool {
     let (claimed, workload) = (&claims.tags, claims.workload.as_str());
     const WORKLOAD: &str = "kuma.io/workload";
-    let Some(token) = &condition.dp_token else { return false };
-    let is_allowed = |name: &str, value: &str| token.tags.iter().any(|tag| tag.name == name && (tag.value == "*" || tag.value == value));
+    let Some(token) = &condition.dp_token else {
+        return false;
+    };
+    let is_allowed = |name: &str, value: &str| {
+        token
+            .tags
+            .iter()
+            .any(|tag| tag.name == name && (tag.value == "*" || tag.value == value))
+    };
     let is_limited = |name: &str| match claimed.get(name) {
         Some(values) => !values.is_empty() && values.iter().all(|value| is_allowed(name, value)),
         None => name == WORKLOAD && !workload.is_empty() && is_allowed(WORKLOAD, workload),
     };
-    // Services and policies select by labels and by tags, so a condition with `labels` must list each one that the token lets a proxy have.
+    // Services and policies select by labels and by tags, so a condition with `labels` must list
+    // each one that the token lets a proxy have.
     let is_listed = |(name, values): (&String, &Vec<String>)| {
-        let is_label = |value: &str| token.labels.iter().any(|label| label.name == *name && (label.value == "*" || label.value == value));
-        values.iter().all(|value| is_label(value) || is_allowed(name, value))
+        let is_label = |value: &str| {
+            token
+                .labels
+                .iter()
+                .any(|label| label.name == *name && (label.value == "*" || label.value == value))
+        };
+        values
+            .iter()
+            .all(|value| is_label(value) || is_allowed(name, value))
     };
     token.tags.iter().all(|tag| is_limited(&tag.name))
-        && (token.labels.is_empty() || claims.labels.as_ref().is_some_and(|labels| labels.iter().chain(claimed).all(is_listed)))
-        && claimed.keys().filter(|name| name.starts_with("k8s.kuma.io/")).all(|name| is_limited(name))
-        && (workload.is_empty() || is_allowed(WORKLOAD, workload) || is_allowed("kuma.io/service", workload))
+        && (token.labels.is_empty()
+            || claims
+                .labels
+                .as_ref()
+                .is_some_and(|labels| labels.iter().chain(claimed).all(is_listed)))
+        && claimed
+            .keys()
+            .filter(|name| name.starts_with("k8s.kuma.io/"))
+            .all(|name| is_limited(name))
+        && (workload.is_empty()
+            || is_allowed(WORKLOAD, workload)
+            || is_allowed("kuma.io/service", workload))
 }
 
 fn reference(parent: &Value) -> &Value {
-    parent.get("targetRef").filter(|reference| reference.get("kind").is_some()).unwrap_or(&WHOLE_MESH)
+    parent
+        .get("targetRef")
+        .filter(|reference| reference.get("kind").is_some())
+        .unwrap_or(&WHOLE_MESH)
 }
 
 fn tags<'a>(parent: &'a Value, field: &str, name: &str) -> Vec<&'a Value> {
     list(parent, field).iter().map(|item| &item[name]).collect()
 }
 
-/// For each item, which conditions accept it. Equal answers are merged, so that long lists do not multiply. An empty list excludes no condition.
-fn accepting(conditions: &[&Qualifier], items: &[&Value], accepts: impl Fn(&Qualifier, &Value) -> bool) -> BTreeSet<Vec<bool>> {
+/// For each item, which conditions accept it. Equal answers are merged, so that long lists do not
+/// multiply. An empty list excludes no condition.
+fn accepting(
+    conditions: &[&Qualifier],
+    items: &[&Value],
+    accepts: impl Fn(&Qualifier, &Value) -> bool,
+) -> BTreeSet<Vec<bool>> {
     if items.is_empty() {
         return BTreeSet::from([vec![true; conditions.len()]]);
     }
-    items.iter().map(|item| conditions.iter().map(|q| accepts(q, item)).collect()).collect()
+    items
+        .iter()
+        .map(|item| conditions.iter().map(|q| accepts(q, item)).collect())
+        .collect()
 }
 
 fn all_pairs(left: &BTreeSet<Vec<bool>>, right: &BTreeSet<Vec<bool>>) -> bool {
-    left.iter().all(|a| right.iter().all(|b| a.iter().zip(b).any(|(a, b)| *a && *b)))
+    left.iter()
+        .all(|a| right.iter().all(|b| a.iter().zip(b).any(|(a, b)| *a && *b)))
 }
 
 fn accepts_peer(peer: &Option<Peer>, reference: &Value) -> bool {
-    peer.as_ref().is_none_or(|peer| peer.target_ref.as_ref().is_some_and(|wanted| accepts_target(wanted, reference)))
+    peer.as_ref().is_none_or(|peer| {
+        peer.target_ref
+            .as_ref()
+            .is_some_and(|wanted| accepts_target(wanted, reference))
+    })
 }
 
 fn accepts_target(wanted: &Target, reference: &Value) -> bool {
     let is_equal = |field: &str, value: &str| value.is_empty() || reference[field] == value;
     let contains = |field: &str, pairs: &BTreeMap<String, String>| {
-        pairs.iter().all(|(name, value)| reference[field][name].as_str().is_some_and(|found| value == "*" || value == found))
+        pairs.iter().all(|(name, value)| {
+            reference[field][name]
+                .as_str()
+                .is_some_and(|found| value == "*" || value == found)
+        })
     };
     // Labels take precedence where a reference has both, so its name would not limit it.
-    let is_by_name = wanted.name.is_empty() || reference["labels"].as_object().is_none_or(|labels| labels.is_empty());
+    let is_by_name = wanted.name.is_empty()
+        || reference["labels"]
+            .as_object()
+            .is_none_or(|labels| labels.is_empty());
     reference["kind"] == wanted.kind.as_str()
         && is_by_name
         && is_equal("name", &wanted.name)
@@ -117,13 +206,30 @@ fn accepts_target(wanted: &Target, reference: &Value) -> bool {
 }
 
 fn accepts_selector(wanted: &Option<Selector>, tags: &Value) -> bool {
-    wanted.iter().flat_map(|selector| &selector.tags).all(|(name, pattern)| tags[name].as_str().is_some_and(|value| glob(pattern, value)))
+    wanted
+        .iter()
+        .flat_map(|selector| &selector.tags)
+        .all(|(name, pattern)| {
+            tags[name]
+                .as_str()
+                .is_some_and(|value| glob(pattern, value))
+        })
 }
 
 /// Matches a pattern in which `*` stands for any text.
 pub(super) fn glob(pattern: &str, text: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some((head, rest)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = text.strip_prefix(head).and_then(|text| text.strip_suffix(tail));
-    inner.and_then(|inner| middle.split('*').try_fold(inner, |text, part| Some(text.split_once(part)?.1))).is_some()
+    let inner = text
+        .strip_prefix(head)
+        .and_then(|text| text.strip_suffix(tail));
+    inner
+        .and_then(|inner| {
+            middle
+                .split('*')
+                .try_fold(inner, |text, part| Some(text.split_once(part)?.1))
+        })
+        .is_some()
 }

@@ -31,12 +31,15 @@ fn insights(kind: Kind) -> Kinds {
 }
 
 pub(super) fn kinds_where(is_wanted: impl Fn(Kind) -> bool) -> Kinds {
-    Kind::all().filter(|kind| is_wanted(*kind)).fold(0, |all, kind| all | bit(kind))
+    Kind::all()
+        .filter(|kind| is_wanted(*kind))
+        .fold(0, |all, kind| all | bit(kind))
 }
 
 /// A compiled rule.
 pub(super) struct Grant {
-    /// The kinds for each value of [`Access`]. An access that is not for resources has all kinds or none.
+    /// The kinds for each value of [`Access`]. An access that is not for resources has all kinds or
+    /// none.
     kinds: [Kinds; Access::ALL.len()],
     pub names: BTreeSet<String>,
     pub mesh: Option<String>,
@@ -46,14 +49,30 @@ pub(super) struct Grant {
 impl Grant {
     fn new(rule: &Rule) -> Grant {
         static IN_MESHES: LazyLock<Kinds> = LazyLock::new(|| kinds_where(belongs_to_a_mesh));
-        static SECRETS: LazyLock<Kinds> = LazyLock::new(|| kinds_where(|kind| kind.descriptor().admin_only));
-        let named = rule.types.iter().filter_map(|name| Kind::by_name(name)).fold(0, |all, kind| all | bit(kind) | insights(kind));
-        let in_scope = if rule.mesh.is_empty() { Kinds::MAX } else { *IN_MESHES };
-        let types = in_scope & if rule.types.is_empty() { Kinds::MAX } else { named };
+        static SECRETS: LazyLock<Kinds> =
+            LazyLock::new(|| kinds_where(|kind| kind.descriptor().admin_only));
+        let named = rule
+            .types
+            .iter()
+            .filter_map(|name| Kind::by_name(name))
+            .fold(0, |all, kind| all | bit(kind) | insights(kind));
+        let in_scope = if rule.mesh.is_empty() {
+            Kinds::MAX
+        } else {
+            *IN_MESHES
+        };
+        let types = in_scope
+            & if rule.types.is_empty() {
+                Kinds::MAX
+            } else {
+                named
+            };
         let mut kinds = [0; Access::ALL.len()];
         for &access in &rule.access {
             match access {
-                Access::Read if rule.types.is_empty() => kinds[access as usize] |= types & !*SECRETS,
+                Access::Read if rule.types.is_empty() => {
+                    kinds[access as usize] |= types & !*SECRETS
+                }
                 // Who may write a resource may read it.
                 _ if access.is_for_resources() => {
                     kinds[access as usize] |= types;
@@ -63,7 +82,12 @@ impl Grant {
             }
         }
         let mesh = Some(rule.mesh.clone()).filter(|mesh| !mesh.is_empty() && mesh != "*");
-        Grant { kinds, names: rule.names.iter().cloned().collect(), mesh, when: rule.when.clone() }
+        Grant {
+            kinds,
+            names: rule.names.iter().cloned().collect(),
+            mesh,
+            when: rule.when.clone(),
+        }
     }
 
     pub fn kinds(&self, access: Access) -> Kinds {
@@ -72,7 +96,9 @@ impl Grant {
 
     /// Whether it applies to every resource of its kinds in this mesh, or in all meshes.
     pub fn is_unconditional_in(&self, mesh: Option<&str>) -> bool {
-        self.when.is_empty() && self.names.is_empty() && (self.mesh.is_none() || self.mesh.as_deref() == mesh)
+        self.when.is_empty()
+            && self.names.is_empty()
+            && (self.mesh.is_none() || self.mesh.as_deref() == mesh)
     }
 }
 
@@ -84,18 +110,37 @@ pub(super) struct Role {
 }
 
 /// The role of the default administrators while no binding makes one.
-pub(super) static EVERYTHING: LazyLock<Role> = LazyLock::new(|| Role::new(&[Rule { access: Access::ALL.to_vec(), ..Rule::default() }]));
+pub(super) static EVERYTHING: LazyLock<Role> = LazyLock::new(|| {
+    Role::new(&[Rule {
+        access: Access::ALL.to_vec(),
+        ..Rule::default()
+    }])
+});
 
 impl Role {
     fn new(rules: &[Rule]) -> Role {
         let grants: Vec<Grant> = rules.iter().map(Grant::new).collect();
-        let is_unlimited = |access| grants.iter().any(|grant| grant.is_unconditional_in(None) && grant.kinds(access) == Kinds::MAX);
-        let is_administrator = [Access::Create, Access::Update, Access::Delete].into_iter().all(is_unlimited);
-        Role { grants, is_administrator }
+        let is_unlimited = |access| {
+            grants
+                .iter()
+                .any(|grant| grant.is_unconditional_in(None) && grant.kinds(access) == Kinds::MAX)
+        };
+        let is_administrator = [Access::Create, Access::Update, Access::Delete]
+            .into_iter()
+            .all(is_unlimited);
+        Role {
+            grants,
+            is_administrator,
+        }
     }
 
     pub fn of(resource: &Resource) -> Role {
-        Role::new(resource.view::<AccessRole>().map(|role| role.rules.as_slice()).unwrap_or_default())
+        Role::new(
+            resource
+                .view::<AccessRole>()
+                .map(|role| role.rules.as_slice())
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -114,26 +159,58 @@ pub(super) struct Index {
 
 impl Index {
     pub fn of(world: &World) -> &Index {
-        world.access_index(|| Index::new(world.list(Kind::AccessRole).chain(world.list(Kind::AccessRoleBinding)).map(|r| &**r).collect()))
+        world.access_index(|| {
+            Index::new(
+                world
+                    .list(Kind::AccessRole)
+                    .chain(world.list(Kind::AccessRoleBinding))
+                    .map(|r| &**r)
+                    .collect(),
+            )
+        })
     }
 
     pub fn new(resources: Vec<&Resource>) -> Index {
         let mut index = Index::default();
         for role in resources.iter().filter(|r| r.kind() == Kind::AccessRole) {
-            index.by_name.insert(role.name().to_owned(), index.roles.len());
+            index
+                .by_name
+                .insert(role.name().to_owned(), index.roles.len());
             index.roles.push(Role::of(role));
         }
         for resource in resources {
-            let Some(binding) = resource.view::<AccessRoleBinding>() else { continue };
-            let roles: Vec<usize> = binding.roles.iter().filter_map(|name| index.by_name.get(name).copied()).collect();
-            let administrator = binding.roles.iter().find(|name| index.role(name).is_some_and(|role| role.is_administrator));
+            let Some(binding) = resource.view::<AccessRoleBinding>() else {
+                continue;
+            };
+            let roles: Vec<usize> = binding
+                .roles
+                .iter()
+                .filter_map(|name| index.by_name.get(name).copied())
+                .collect();
+            let administrator = binding
+                .roles
+                .iter()
+                .find(|name| index.role(name).is_some_and(|role| role.is_administrator));
             for subject in &binding.subjects {
-                let subjects = if subject.is_group() { &mut index.by_group } else { &mut index.by_user };
-                subjects.entry(subject.name.clone()).or_default().extend(&roles);
+                let subjects = if subject.is_group() {
+                    &mut index.by_group
+                } else {
+                    &mut index.by_user
+                };
+                subjects
+                    .entry(subject.name.clone())
+                    .or_default()
+                    .extend(&roles);
                 if let Some(role) = administrator {
                     let is_anonymous = subject.name == UNAUTHENTICATED || subject.name == ANONYMOUS;
-                    let found = if is_anonymous { &mut index.anonymous_administrator } else { &mut index.administrator };
-                    found.get_or_insert_with(|| [resource.key.clone(), Key::new(Kind::AccessRole, "", role)]);
+                    let found = if is_anonymous {
+                        &mut index.anonymous_administrator
+                    } else {
+                        &mut index.administrator
+                    };
+                    found.get_or_insert_with(|| {
+                        [resource.key.clone(), Key::new(Kind::AccessRole, "", role)]
+                    });
                 }
             }
         }
@@ -145,7 +222,13 @@ impl Index {
     }
 
     pub fn roles_of(&self, user: &str, groups: &[String]) -> Vec<&Role> {
-        let sets = self.by_user.get(user).into_iter().chain(groups.iter().filter_map(|group| self.by_group.get(group)));
-        sets.flatten().filter_map(|position| self.roles.get(*position)).collect()
+        let sets = self
+            .by_user
+            .get(user)
+            .into_iter()
+            .chain(groups.iter().filter_map(|group| self.by_group.get(group)));
+        sets.flatten()
+            .filter_map(|position| self.roles.get(*position))
+            .collect()
     }
 }

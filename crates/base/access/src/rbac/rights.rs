@@ -32,34 +32,56 @@ pub enum Denial {
     #[error("the request does not meet the `when` conditions of the user's roles")]
     Request,
     /// The answer is computed from resources that the user may not read.
-    #[error("the answer is computed from other resources, so it needs READ on all types of the mesh, or of all meshes")]
+    #[error(
+        "the answer is computed from other resources, so it needs READ on all types of the mesh, \
+         or of all meshes"
+    )]
     PartialRead,
     /// It needs a role that may write everything.
     #[error("only an administrator may do this")]
     AdministratorsOnly,
     /// The write names a key of the mesh, which would then be sent to proxies.
-    #[error("the resource refers to a signing key or CA key of the mesh, which the user may not read")]
+    #[error(
+        "the resource refers to a signing key or CA key of the mesh, which the user may not read"
+    )]
     SigningKey,
     /// The write names a Secret, which would then be sent to proxies.
     #[error("the resource refers to the Secret {0:?}, which needs READ on that Secret")]
     Secret(String),
-    /// The control plane would send a Secret or a stored credential to an address that the user chose.
-    #[error("an external CA is sent credentials, so configuring one needs READ on all Secrets of the mesh, including its keys")]
+    /// The control plane would send a Secret or a stored credential to an address that the user
+    /// chose.
+    #[error(
+        "an external CA is sent credentials, so configuring one needs READ on all Secrets of the \
+         mesh, including its keys"
+    )]
     ExternalCa,
     /// The credentials of the control plane's machines may reach the CAs of other meshes.
-    #[error("only an administrator may configure an external CA that uses a file or the control plane's own identity")]
+    #[error(
+        "only an administrator may configure an external CA that uses a file or the control \
+         plane's own identity"
+    )]
     NodeCredentials,
     /// The resource would pass for one that the user may not write.
-    #[error("the user's roles do not allow the display name {0:?}, or the other resource that has it")]
+    #[error(
+        "the user's roles do not allow the display name {0:?}, or the other resource that has it"
+    )]
     DisplayName(String),
     /// The Dataplane would get the traffic or the identity of another team.
-    #[error("the Dataplane would join the {0}, which has no other Dataplane that the user may update")]
+    #[error(
+        "the Dataplane would join the {0}, which has no other Dataplane that the user may update"
+    )]
     Joins(String),
     /// A mesh with any TrafficRoute routes all of its outbounds by TrafficRoutes.
-    #[error("the first and the last TrafficRoute of a mesh change all its outbounds, so they need the right to a route between all services")]
+    #[error(
+        "the first and the last TrafficRoute of a mesh change all its outbounds, so they need the \
+         right to a route between all services"
+    )]
     SwitchesRouting,
     /// A zone proxy carries the traffic of all services, and an egress gets their client keys.
-    #[error("a dataplane token of the type ingress or egress needs GENERATE_ZONE_TOKEN too, or a rule without `when`")]
+    #[error(
+        "a dataplane token of the type ingress or egress needs GENERATE_ZONE_TOKEN too, or a rule \
+         without `when`"
+    )]
     ZoneListener,
     /// The user would give or take a permission that the user does not have.
     #[error("the AccessRole {0:?} allows more than the user may do")]
@@ -86,12 +108,20 @@ pub struct Scope<'a> {
 impl<'a> Scope<'a> {
     /// One resource.
     pub fn of(key: &'a Key) -> Self {
-        Scope { kind: key.kind, mesh: Some(&key.mesh), name: Some(&key.name) }
+        Scope {
+            kind: key.kind,
+            mesh: Some(&key.mesh),
+            name: Some(&key.name),
+        }
     }
 
     /// The mesh that a rule's `mesh` is compared with.
     fn owning_mesh(self) -> Option<&'a str> {
-        if self.kind.is_mesh_scoped() { self.mesh } else { self.name }
+        if self.kind.is_mesh_scoped() {
+            self.mesh
+        } else {
+            self.name
+        }
     }
 }
 
@@ -112,15 +142,24 @@ impl<'w> Rights<'w> {
     }
 
     fn grants(&self, access: Access) -> impl Iterator<Item = &'w Grant> {
-        self.roles.iter().copied().flat_map(|role| &role.grants).filter(move |grant| grant.kinds(access) != 0)
+        self.roles
+            .iter()
+            .copied()
+            .flat_map(|role| &role.grants)
+            .filter(move |grant| grant.kinds(access) != 0)
     }
 
     /// The grants that apply to at least a part of the scope.
     fn grants_in(&self, access: Access, scope: Scope<'_>) -> impl Iterator<Item = &'w Grant> {
         self.grants(access).filter(move |grant| {
             grant.kinds(access) & bit(scope.kind) != 0
-                && grant.mesh.as_deref().zip(scope.owning_mesh()).is_none_or(|(allowed, mesh)| allowed == mesh)
-                && (grant.names.is_empty() || scope.name.is_none_or(|name| grant.names.contains(name)))
+                && grant
+                    .mesh
+                    .as_deref()
+                    .zip(scope.owning_mesh())
+                    .is_none_or(|(allowed, mesh)| allowed == mesh)
+                && (grant.names.is_empty()
+                    || scope.name.is_none_or(|name| grant.names.contains(name)))
         })
     }
 
@@ -129,16 +168,29 @@ impl<'w> Rights<'w> {
     }
 
     fn may_be_any_proxy(&self, mesh: Option<&str>) -> bool {
-        self.is_administrator() || self.grants(Access::GenerateDataplaneToken).any(|grant| grant.is_unconditional_in(mesh))
+        self.is_administrator()
+            || self
+                .grants(Access::GenerateDataplaneToken)
+                .any(|grant| grant.is_unconditional_in(mesh))
     }
 
-    /// Whether the scope may contain a secret of the control plane that is more powerful than the user.
+    /// Whether the scope may contain a secret of the control plane that is more powerful than the
+    /// user.
     fn reaches_system_secret(&self, access: Access, scope: Scope<'_>) -> bool {
         match scope.kind {
-            Kind::GlobalSecret => scope.name.is_none_or(secrets::is_system_secret) && !self.is_administrator(),
+            Kind::GlobalSecret => {
+                scope.name.is_none_or(secrets::is_system_secret) && !self.is_administrator()
+            }
             Kind::Secret => {
                 !self.may_be_any_proxy(scope.mesh)
-                    && scope.name.is_none_or(|name| secrets::gives_any_identity(self.world, access, scope.mesh.unwrap_or_default(), name))
+                    && scope.name.is_none_or(|name| {
+                        secrets::gives_any_identity(
+                            self.world,
+                            access,
+                            scope.mesh.unwrap_or_default(),
+                            name,
+                        )
+                    })
             }
             _ => false,
         }
@@ -147,15 +199,20 @@ impl<'w> Rights<'w> {
     /// Whether some resource in the scope could be allowed, depending on its content.
     pub fn some(&self, access: Access, scope: Scope<'_>) -> bool {
         self.is_open(access, scope.kind)
-            || (self.grants_in(access, scope).next().is_some() && !(scope.name.is_some() && self.reaches_system_secret(access, scope)))
+            || (self.grants_in(access, scope).next().is_some()
+                && !(scope.name.is_some() && self.reaches_system_secret(access, scope)))
     }
 
     /// Whether every resource in the scope is allowed, whatever its content.
     pub fn all(&self, access: Access, scope: Scope<'_>) -> bool {
         let covers = |grant: &Grant| {
-            grant.when.is_empty() && (grant.mesh.is_none() || scope.owning_mesh().is_some()) && (grant.names.is_empty() || scope.name.is_some())
+            grant.when.is_empty()
+                && (grant.mesh.is_none() || scope.owning_mesh().is_some())
+                && (grant.names.is_empty() || scope.name.is_some())
         };
-        self.is_open(access, scope.kind) || (self.grants_in(access, scope).any(covers) && !self.reaches_system_secret(access, scope))
+        self.is_open(access, scope.kind)
+            || (self.grants_in(access, scope).any(covers)
+                && !self.reaches_system_secret(access, scope))
     }
 
     /// Whether this resource is allowed as it is.
@@ -164,35 +221,65 @@ impl<'w> Rights<'w> {
         if self.all(access, scope) {
             return true;
         }
-        let conditions: Vec<&Qualifier> = self.grants_in(access, scope).flat_map(|grant| &grant.when).collect();
+        let conditions: Vec<&Qualifier> = self
+            .grants_in(access, scope)
+            .flat_map(|grant| &grant.when)
+            .collect();
         !conditions.is_empty() && conditions::accept_resource(&conditions, resource)
     }
 
-    /// Whether the user may read everything in a mesh, or in the whole control plane, except for secrets and access control.
+    /// Whether the user may read everything in a mesh, or in the whole control plane, except for
+    /// secrets and access control.
     pub fn reads_everything(&self, mesh: Option<&str>) -> bool {
-        static SHOWN: LazyLock<Kinds> =
-            LazyLock::new(|| kinds_where(|kind| !kind.descriptor().admin_only && !kind.is_access_control() && kind != Kind::Config));
-        static IN_MESHES: LazyLock<Kinds> = LazyLock::new(|| kinds_where(ikada_model::kinds::access::belongs_to_a_mesh));
-        let needed = if mesh.is_some() { *SHOWN & *IN_MESHES } else { *SHOWN };
-        let readable =
-            self.grants(Access::Read).filter(|grant| grant.is_unconditional_in(mesh)).fold(0, |all, grant| all | grant.kinds(Access::Read));
+        static SHOWN: LazyLock<Kinds> = LazyLock::new(|| {
+            kinds_where(|kind| {
+                !kind.descriptor().admin_only && !kind.is_access_control() && kind != Kind::Config
+            })
+        });
+        static IN_MESHES: LazyLock<Kinds> =
+            LazyLock::new(|| kinds_where(ikada_model::kinds::access::belongs_to_a_mesh));
+        let needed = if mesh.is_some() {
+            *SHOWN & *IN_MESHES
+        } else {
+            *SHOWN
+        };
+        let readable = self
+            .grants(Access::Read)
+            .filter(|grant| grant.is_unconditional_in(mesh))
+            .fold(0, |all, grant| all | grant.kinds(Access::Read));
         !self.restrict_reads || needed & !readable == 0
     }
 
-    /// Checks an access that is not for resources. `mesh` is that of the proxy or the token, if there is one.
+    /// Checks an access that is not for resources. `mesh` is that of the proxy or the token, if
+    /// there is one.
     ///
     /// # Errors
     /// No role allows it.
     pub fn check(&self, access: Access, mesh: Option<&str>) -> Result<(), Denial> {
-        let is_allowed = self.grants(access).any(|grant| grant.mesh.as_deref().zip(mesh).is_none_or(|(allowed, mesh)| allowed == mesh));
-        if is_allowed { Ok(()) } else { Err(Denial::NoRule(access)) }
+        let is_allowed = self.grants(access).any(|grant| {
+            grant
+                .mesh
+                .as_deref()
+                .zip(mesh)
+                .is_none_or(|(allowed, mesh)| allowed == mesh)
+        });
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denial::NoRule(access))
+        }
     }
 
     /// Checks the creation, change or deletion of a resource.
     ///
     /// # Errors
     /// The reason why it is not allowed.
-    pub fn check_write(&self, key: &Key, stored: Option<&Resource>, new: Option<&Resource>) -> Result<(), Denial> {
+    pub fn check_write(
+        &self,
+        key: &Key,
+        stored: Option<&Resource>,
+        new: Option<&Resource>,
+    ) -> Result<(), Denial> {
         if self.is_administrator() {
             return Ok(());
         }
@@ -202,7 +289,11 @@ impl<'w> Rights<'w> {
             (Some(_), Some(_)) => Access::Update,
         };
         if !self.some(access, Scope::of(key)) {
-            return Err(if self.reaches_system_secret(access, Scope::of(key)) { Denial::AdministratorsOnly } else { Denial::NoRule(access) });
+            return Err(if self.reaches_system_secret(access, Scope::of(key)) {
+                Denial::AdministratorsOnly
+            } else {
+                Denial::NoRule(access)
+            });
         }
         if stored.is_some_and(|stored| !self.allows(access, stored)) {
             return Err(Denial::StoredResource);
@@ -215,7 +306,10 @@ impl<'w> Rights<'w> {
             self.check_external_cas(stored, new)?;
             self.check_display_name(access, new)?;
             self.check_membership(access, new)?;
-            if let Some(name) = bound_roles(new).iter().find(|name| self.index.role(name).is_none()) {
+            if let Some(name) = bound_roles(new)
+                .iter()
+                .find(|name| self.index.role(name).is_none())
+            {
                 return Err(Denial::UnknownRole(name.clone()));
             }
         }
@@ -224,21 +318,34 @@ impl<'w> Rights<'w> {
             if key.kind == Kind::AccessRole && !self.covers(&Role::of(resource)) {
                 return Err(Denial::Escalation(key.name.to_string()));
             }
-            if let Some(name) = bound_roles(resource).iter().find(|name| self.index.role(name).is_some_and(|role| !self.covers(role))) {
+            if let Some(name) = bound_roles(resource)
+                .iter()
+                .find(|name| self.index.role(name).is_some_and(|role| !self.covers(role)))
+            {
                 return Err(Denial::Escalation(name.clone()));
             }
         }
         Ok(())
     }
 
-    /// A resource can have a Secret sent to a proxy of its writer, so referring to one is as good as reading it.
+    /// A resource can have a Secret sent to a proxy of its writer, so referring to one is as good
+    /// as reading it.
     fn check_secrets(&self, new: &Resource) -> Result<(), Denial> {
         let mesh = Some(new.mesh());
         for name in secrets::used_by(new) {
-            if secrets::gives_any_identity(self.world, Access::Read, new.mesh(), &name) && !self.may_be_any_proxy(mesh) {
+            if secrets::gives_any_identity(self.world, Access::Read, new.mesh(), &name)
+                && !self.may_be_any_proxy(mesh)
+            {
                 return Err(Denial::SigningKey);
             }
-            if !self.all(Access::Read, Scope { kind: Kind::Secret, mesh, name: Some(&name) }) {
+            if !self.all(
+                Access::Read,
+                Scope {
+                    kind: Kind::Secret,
+                    mesh,
+                    name: Some(&name),
+                },
+            ) {
                 return Err(Denial::Secret(name));
             }
         }
@@ -247,71 +354,165 @@ impl<'w> Rights<'w> {
 
     fn check_external_cas(&self, stored: Option<&Resource>, new: &Resource) -> Result<(), Denial> {
         let changed = secrets::changed_external_cas(stored, new);
-        if changed.iter().filter_map(|backend| backend.external_conf()).any(|conf| conf.uses_node_credentials()) {
+        if changed
+            .iter()
+            .filter_map(|backend| backend.external_conf())
+            .any(|conf| conf.uses_node_credentials())
+        {
             return Err(Denial::NodeCredentials);
         }
-        let mesh = Some(if new.kind() == Kind::Mesh { new.name() } else { new.mesh() });
-        let reads_secrets = || self.may_be_any_proxy(mesh) && self.all(Access::Read, Scope { kind: Kind::Secret, mesh, name: None });
-        if changed.is_empty() || reads_secrets() { Ok(()) } else { Err(Denial::ExternalCa) }
+        let mesh = Some(if new.kind() == Kind::Mesh {
+            new.name()
+        } else {
+            new.mesh()
+        });
+        let reads_secrets = || {
+            self.may_be_any_proxy(mesh)
+                && self.all(
+                    Access::Read,
+                    Scope {
+                        kind: Kind::Secret,
+                        mesh,
+                        name: None,
+                    },
+                )
+        };
+        if changed.is_empty() || reads_secrets() {
+            Ok(())
+        } else {
+            Err(Denial::ExternalCa)
+        }
     }
 
-    /// Zones, host names and references know a resource by its display name. The user needs the right to that name, and to whatever has it.
+    /// Zones, host names and references know a resource by its display name. The user needs the
+    /// right to that name, and to whatever has it.
     fn check_display_name(&self, access: Access, new: &Resource) -> Result<(), Denial> {
         let (key, shown) = (&new.key, new.display_name());
-        if self.all(Access::Update, Scope { name: None, ..Scope::of(key) }) {
+        if self.all(
+            Access::Update,
+            Scope {
+                name: None,
+                ..Scope::of(key)
+            },
+        ) {
             return Ok(());
         }
-        let renamed = Resource::new(Key::new(key.kind, &key.mesh, shown), new.spec.clone()).with_labels(Labels::clone(&new.labels));
-        // The name in other zones has a hash of the zone and the namespace, which are joined without a separator.
+        let renamed = Resource::new(Key::new(key.kind, &key.mesh, shown), new.spec.clone())
+            .with_labels(Labels::clone(&new.labels));
+        // The name in other zones has a hash of the zone and the namespace, which are joined
+        // without a separator.
         let place = |r: &Resource| [r.zone(), r.namespace()].concat();
-        let has_name = |r: &Resource| r.display_name() == shown && place(r) == place(new) && r.key != *key;
-        let takes_place = self.world.list_in(key.kind, &key.mesh).any(|other| has_name(other) && !self.allows(Access::Update, other));
-        if takes_place || !self.allows(access, &renamed) { Err(Denial::DisplayName(shown.to_owned())) } else { Ok(()) }
+        let has_name =
+            |r: &Resource| r.display_name() == shown && place(r) == place(new) && r.key != *key;
+        let takes_place = self
+            .world
+            .list_in(key.kind, &key.mesh)
+            .any(|other| has_name(other) && !self.allows(Access::Update, other));
+        if takes_place || !self.allows(access, &renamed) {
+            Err(Denial::DisplayName(shown.to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Once a mesh has a TrafficRoute, each outbound that matches none closes its connections.
     fn check_routing(&self, access: Access, key: &Key) -> Result<(), Denial> {
-        let is_alone = || self.world.list_in(key.kind, &key.mesh).all(|route| route.key == *key);
+        let is_alone = || {
+            self.world
+                .list_in(key.kind, &key.mesh)
+                .all(|route| route.key == *key)
+        };
         if key.kind != Kind::TrafficRoute || access == Access::Update || !is_alone() {
             return Ok(());
         }
         let all = json!([{"match": {labels::TAG_SERVICE: "*"}}]);
-        let between_all = Resource::new(key.clone(), Json::from_value(&json!({"sources": all, "destinations": all})));
-        if self.allows(access, &between_all) { Ok(()) } else { Err(Denial::SwitchesRouting) }
+        let between_all = Resource::new(
+            key.clone(),
+            Json::from_value(&json!({"sources": all, "destinations": all})),
+        );
+        if self.allows(access, &between_all) {
+            Ok(())
+        } else {
+            Err(Denial::SwitchesRouting)
+        }
     }
 
-    /// A condition limits a Dataplane's service tag, but a MeshService can select it by anything else, and its workload can give it an identity.
+    /// A condition limits a Dataplane's service tag, but a MeshService can select it by anything
+    /// else, and its workload can give it an identity.
     fn check_membership(&self, access: Access, new: &Resource) -> Result<(), Denial> {
-        let Some(dataplane) = new.view::<Dataplane>().filter(|_| !self.all(access, Scope::of(&new.key))) else { return Ok(()) };
-        let (services, stored) = (dataplane.services(), || self.world.list_in(Kind::Dataplane, new.mesh()));
-        let owns_any = |is_member: &dyn Fn(&Resource) -> bool| stored().any(|other| is_member(other) && self.allows(Access::Update, other));
-        for service in self.world.list_in(Kind::MeshService, new.mesh()).filter(|service| service.zone() == new.zone()) {
-            let Some(selector) = service.view::<MeshService>().map(|spec| &spec.selector) else { continue };
+        let Some(dataplane) = new
+            .view::<Dataplane>()
+            .filter(|_| !self.all(access, Scope::of(&new.key)))
+        else {
+            return Ok(());
+        };
+        let (services, stored) = (dataplane.services(), || {
+            self.world.list_in(Kind::Dataplane, new.mesh())
+        });
+        let owns_any = |is_member: &dyn Fn(&Resource) -> bool| {
+            stored().any(|other| is_member(other) && self.allows(Access::Update, other))
+        };
+        for service in self
+            .world
+            .list_in(Kind::MeshService, new.mesh())
+            .filter(|service| service.zone() == new.zone())
+        {
+            let Some(selector) = service.view::<MeshService>().map(|spec| &spec.selector) else {
+                continue;
+            };
             let selects = |dataplane: &Resource| selector.inbounds(dataplane).is_some();
-            let is_own = || services.contains(service.display_name()) || self.allows(Access::Update, service);
+            let is_own = || {
+                services.contains(service.display_name()) || self.allows(Access::Update, service)
+            };
             if selects(new) && !is_own() && !owns_any(&selects) {
-                return Err(Denial::Joins(format!("MeshService {:?}", service.display_name())));
+                return Err(Denial::Joins(format!(
+                    "MeshService {:?}",
+                    service.display_name()
+                )));
             }
         }
-        let Some(workload) = new.label(labels::WORKLOAD).filter(|workload| !services.contains(*workload)) else { return Ok(()) };
+        let Some(workload) = new
+            .label(labels::WORKLOAD)
+            .filter(|workload| !services.contains(*workload))
+        else {
+            return Ok(());
+        };
         let is_member = |other: &Resource| other.label(labels::WORKLOAD) == Some(workload);
-        if stored().any(|other| is_member(other)) && !owns_any(&is_member) { Err(Denial::Joins(format!("workload {workload:?}"))) } else { Ok(()) }
+        if stored().any(|other| is_member(other)) && !owns_any(&is_member) {
+            Err(Denial::Joins(format!("workload {workload:?}")))
+        } else {
+            Ok(())
+        }
     }
 
-    /// Whether the user already has all that a role allows. Conditions are compared for equality, so the answer errs towards no.
+    /// Whether the user already has all that a role allows. Conditions are compared for equality,
+    /// so the answer errs towards no.
     fn covers(&self, role: &Role) -> bool {
         let includes = |own: &Grant, other: &Grant| {
             (own.mesh.is_none() || own.mesh == other.mesh)
-                && (own.names.is_empty() || (!other.names.is_empty() && other.names.is_subset(&own.names)))
-                && (own.when.is_empty() || (!other.when.is_empty() && other.when.iter().all(|condition| own.when.contains(condition))))
+                && (own.names.is_empty()
+                    || (!other.names.is_empty() && other.names.is_subset(&own.names)))
+                && (own.when.is_empty()
+                    || (!other.when.is_empty()
+                        && other
+                            .when
+                            .iter()
+                            .all(|condition| own.when.contains(condition))))
         };
-        // The parts of an administrator's role can come from several roles, which together do not make an administrator.
+        // The parts of an administrator's role can come from several roles, which together do not
+        // make an administrator.
         !role.is_administrator
             && role.grants.iter().all(|other| {
-                Access::ALL.into_iter().filter(|access| other.kinds(*access) != 0).all(|access| {
-                    let owned = self.grants(access).filter(|own| includes(own, other)).fold(0, |all, own| all | own.kinds(access));
-                    other.kinds(access) & !owned == 0
-                })
+                Access::ALL
+                    .into_iter()
+                    .filter(|access| other.kinds(*access) != 0)
+                    .all(|access| {
+                        let owned = self
+                            .grants(access)
+                            .filter(|own| includes(own, other))
+                            .fold(0, |all, own| all | own.kinds(access));
+                        other.kinds(access) & !owned == 0
+                    })
             })
     }
 
@@ -322,20 +523,42 @@ impl<'w> Rights<'w> {
     pub fn check_dataplane_token(&self, claims: &DataplaneClaims) -> Result<(), Denial> {
         let mesh = claims.mesh.as_str();
         self.check(Access::GenerateDataplaneToken, Some(mesh))?;
-        let mut grants = self.grants(Access::GenerateDataplaneToken).filter(|grant| grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh));
-        let is_allowed = grants.any(|grant| grant.when.is_empty() || grant.when.iter().any(|condition| conditions::accepts_token(condition, claims)));
-        if is_allowed { Ok(()) } else { Err(Denial::Request) }
+        let mut grants = self
+            .grants(Access::GenerateDataplaneToken)
+            .filter(|grant| grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh));
+        let is_allowed = grants.any(|grant| {
+            grant.when.is_empty()
+                || grant
+                    .when
+                    .iter()
+                    .any(|condition| conditions::accepts_token(condition, claims))
+        });
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denial::Request)
+        }
     }
 
     /// Checks that a dataplane token of this type gives its proxy no more than one service has.
     ///
     /// # Errors
-    /// It allows the listeners of a zone ingress or egress, and the user's tokens are limited to some services.
+    /// It allows the listeners of a zone ingress or egress, and the user's tokens are limited to
+    /// some services.
     pub fn check_proxy_type(&self, mesh: &str, proxy_type: &str) -> Result<(), Denial> {
         let is_allowed = matches!(proxy_type, "" | "dataplane" | "sidecar" | "gateway")
             || self.check(Access::GenerateZoneToken, None).is_ok()
-            || self.check_dataplane_token(&DataplaneClaims { mesh: mesh.to_owned(), ..DataplaneClaims::default() }).is_ok();
-        if is_allowed { Ok(()) } else { Err(Denial::ZoneListener) }
+            || self
+                .check_dataplane_token(&DataplaneClaims {
+                    mesh: mesh.to_owned(),
+                    ..DataplaneClaims::default()
+                })
+                .is_ok();
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denial::ZoneListener)
+        }
     }
 
     /// Checks the generation of a user token.
@@ -344,12 +567,22 @@ impl<'w> Rights<'w> {
     /// The reason why it is not allowed.
     pub fn check_user_token(&self, name: &str, groups: &[String]) -> Result<(), Denial> {
         self.check(Access::GenerateUserToken, None)?;
-        // Every token adds the group of authenticated users, so a caller without a credential would gain it.
-        let is_own = name == self.name && groups.iter().all(|group| self.groups.contains(group)) && !self.groups.iter().any(|g| g == UNAUTHENTICATED);
-        if is_own || self.is_administrator() { Ok(()) } else { Err(Denial::OtherIdentity) }
+        // Every token adds the group of authenticated users, so a caller without a credential would
+        // gain it.
+        let is_own = name == self.name
+            && groups.iter().all(|group| self.groups.contains(group))
+            && !self.groups.iter().any(|g| g == UNAUTHENTICATED);
+        if is_own || self.is_administrator() {
+            Ok(())
+        } else {
+            Err(Denial::OtherIdentity)
+        }
     }
 }
 
 fn bound_roles(resource: &Resource) -> &[String] {
-    resource.view::<AccessRoleBinding>().map(|binding| binding.roles.as_slice()).unwrap_or_default()
+    resource
+        .view::<AccessRoleBinding>()
+        .map(|binding| binding.roles.as_slice())
+        .unwrap_or_default()
 }

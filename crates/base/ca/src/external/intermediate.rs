@@ -1,4 +1,5 @@
-//! The intermediate CA of a zone. It is a Config, so its key is in no answer of the API, and never leaves the zone.
+//! The intermediate CA of a zone. It is a Config, so its key is in no answer of the API, and never
+//! leaves the zone.
 
 use super::{External, as_stored};
 use ikada_model::{Json, Key, Labels, Timestamp};
@@ -47,6 +48,10 @@ impl External {
     pub fn store_intermediate(&self, world: &World, intermediate: &Intermediate) -> Op {
         let key = self.intermediate_key();
         let (owner, expect) = (Some(self.owner.clone()), as_stored(world, &key));
-        Op::Put(Put { owner, expect, ..Put::new(key, Labels::new(), Json::from_value(&json!(intermediate))) })
+        Op::Put(Put {
+            owner,
+            expect,
+            ..Put::new(key, Labels::new(), Json::from_value(&json!(intermediate)))
+        })
     }
 }

@@ -3,23 +3,38 @@
 use super::record::Rotation;
 use crate::mesh_ca;
 use ikada_api_types::ca::{Awaited, CaStatus, CaSummary, RotationProgress};
-use ikada_model::{DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight, mesh::CaBackend};
+use ikada_model::{
+    DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight,
+    mesh::CaBackend,
+};
 use ikada_world::World;
 use ikada_zone_state::zone_online;
 use std::time::UNIX_EPOCH;
 
-/// Key in `metadata` of a ZoneEgressInsight, which has no `mTLS`, for the steps that it has acknowledged.
+/// Key in `metadata` of a ZoneEgressInsight, which has no `mTLS`, for the steps that it has
+/// acknowledged.
 pub const EGRESS_RECEIPTS: &str = "ikada.caRotations";
 
 fn summary(backend: &CaBackend, issues: bool, pem: Result<String, String>) -> CaSummary {
     let chain = pem.and_then(|pem| ikada_pki::parse_chain(&pem).map_err(|e| e.to_string()));
-    let end = chain.iter().flatten().filter_map(|c| c.not_after.duration_since(UNIX_EPOCH).ok()).min();
+    let end = chain
+        .iter()
+        .flatten()
+        .filter_map(|c| c.not_after.duration_since(UNIX_EPOCH).ok())
+        .min();
     CaSummary {
         name: backend.name.clone(),
         kind: backend.kind.clone(),
         issues,
-        subject: chain.iter().flatten().next().map(|c| c.subject.clone()).unwrap_or_default(),
-        expires: end.map(|end| Timestamp(i64::try_from(end.as_nanos()).unwrap_or(i64::MAX)).to_string()).unwrap_or_default(),
+        subject: chain
+            .iter()
+            .flatten()
+            .next()
+            .map(|c| c.subject.clone())
+            .unwrap_or_default(),
+        expires: end
+            .map(|end| Timestamp(i64::try_from(end.as_nanos()).unwrap_or(i64::MAX)).to_string())
+            .unwrap_or_default(),
         error: chain.err().unwrap_or_default(),
     }
 }
@@ -27,9 +42,21 @@ fn summary(backend: &CaBackend, issues: bool, pem: Result<String, String>) -> Ca
 /// The CAs of a mesh in which this backend issues.
 pub(super) fn status(world: &World, mode: Mode, mesh: &str, backend: &CaBackend) -> CaStatus {
     let rotation = Rotation::of(world, mesh, &backend.name);
-    let mut authorities = vec![summary(backend, true, mesh_ca::public(world, mesh, backend))];
-    authorities.extend(rotation.iter().map(|r| r.idle(&backend.name)).map(|idle| summary(&idle.backend(), false, Ok(idle.pem()))));
-    CaStatus { authorities, rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name)) }
+    let mut authorities = vec![summary(
+        backend,
+        true,
+        mesh_ca::public(world, mesh, backend),
+    )];
+    authorities.extend(
+        rotation
+            .iter()
+            .map(|r| r.idle(&backend.name))
+            .map(|idle| summary(&idle.backend(), false, Ok(idle.pem()))),
+    );
+    CaStatus {
+        authorities,
+        rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name)),
+    }
 }
 
 /// A proxy that has, or may have, a certificate of the mesh.
@@ -40,19 +67,37 @@ struct Holder<'w> {
     has_acknowledged: bool,
 }
 
-fn holders<'w>(world: &'w World, mesh: &'w str, receipt: &'w str) -> impl Iterator<Item = Holder<'w>> {
+fn holders<'w>(
+    world: &'w World,
+    mesh: &'w str,
+    receipt: &'w str,
+) -> impl Iterator<Item = Holder<'w>> {
     let dataplanes = world.list_in(Kind::Dataplane, mesh).map(move |proxy| {
-        let insight = world.find(Kind::DataplaneInsight, mesh, proxy.name()).and_then(|r| r.view::<DataplaneInsight>());
-        let has_acknowledged = insight.and_then(|i| i.mtls.as_ref()).is_some_and(|m| m.supported_backends.iter().any(|b| **b == *receipt));
+        let insight = world
+            .find(Kind::DataplaneInsight, mesh, proxy.name())
+            .and_then(|r| r.view::<DataplaneInsight>());
+        let has_acknowledged = insight
+            .and_then(|i| i.mtls.as_ref())
+            .is_some_and(|m| m.supported_backends.iter().any(|b| **b == *receipt));
         let has_certificate = insight.is_some_and(DataplaneInsight::has_certificate);
-        Holder { proxy, is_online: insight.is_some_and(DataplaneInsight::is_online), has_certificate, has_acknowledged }
+        Holder {
+            proxy,
+            is_online: insight.is_some_and(DataplaneInsight::is_online),
+            has_certificate,
+            has_acknowledged,
+        }
     });
     dataplanes.chain(world.list(Kind::ZoneEgress).map(move |proxy| {
         let insight = world.find(Kind::ZoneEgressInsight, "", proxy.name());
-        let mut receipts = insight.and_then(|r| r.spec.value()["metadata"][EGRESS_RECEIPTS].as_array()).into_iter().flatten();
+        let mut receipts = insight
+            .and_then(|r| r.spec.value()["metadata"][EGRESS_RECEIPTS].as_array())
+            .into_iter()
+            .flatten();
         Holder {
             proxy,
-            is_online: insight.and_then(|r| r.view()).is_some_and(ZoneProxyInsight::is_online),
+            is_online: insight
+                .and_then(|r| r.view())
+                .is_some_and(ZoneProxyInsight::is_online),
             has_certificate: true,
             has_acknowledged: receipts.any(|r| r == receipt),
         }
@@ -61,25 +106,61 @@ fn holders<'w>(world: &'w World, mesh: &'w str, receipt: &'w str) -> impl Iterat
 
 /// The zones that are not connected to this global.
 fn absent_zones(world: &World, mode: Mode) -> Vec<&str> {
-    world.list(Kind::Zone).map(|zone| zone.name()).filter(|zone| mode == Mode::Global && !zone_online(world, zone)).collect()
+    world
+        .list(Kind::Zone)
+        .map(|zone| zone.name())
+        .filter(|zone| mode == Mode::Global && !zone_online(world, zone))
+        .collect()
 }
 
-/// The absent zones, and the proxies with a certificate of the mesh that do not report this receipt. One that is offline may still serve requests.
+/// The absent zones, and the proxies with a certificate of the mesh that do not report this
+/// receipt. One that is offline may still serve requests.
 pub(crate) fn unaware(world: &World, mode: Mode, mesh: &str, receipt: &str) -> Awaited {
     let mut all = Awaited::default();
-    absent_zones(world, mode).iter().for_each(|zone| all.add(|| format!("zone {zone}")));
-    let proxies = holders(world, mesh, receipt).filter(|holder| holder.has_certificate && !holder.has_acknowledged);
+    absent_zones(world, mode)
+        .iter()
+        .for_each(|zone| all.add(|| format!("zone {zone}")));
+    let proxies = holders(world, mesh, receipt)
+        .filter(|holder| holder.has_certificate && !holder.has_acknowledged);
     proxies.for_each(|holder| all.add(|| holder.proxy.display_name().to_owned()));
     all
 }
 
-pub(super) fn progress(world: &World, mode: Mode, mesh: &str, rotation: &Rotation, issuer: &str) -> RotationProgress {
-    let (old, new, receipt) = (rotation.old.name.clone(), rotation.new.name.clone(), rotation.receipt(issuer));
-    let mut progress = RotationProgress { switched: new == issuer, old, new, ..RotationProgress::default() };
+pub(super) fn progress(
+    world: &World,
+    mode: Mode,
+    mesh: &str,
+    rotation: &Rotation,
+    issuer: &str,
+) -> RotationProgress {
+    let (old, new, receipt) = (
+        rotation.old.name.clone(),
+        rotation.new.name.clone(),
+        rotation.receipt(issuer),
+    );
+    let mut progress = RotationProgress {
+        switched: new == issuer,
+        old,
+        new,
+        ..RotationProgress::default()
+    };
     let away = absent_zones(world, mode);
-    away.iter().for_each(|zone| progress.offline.add(|| format!("zone {zone}")));
-    let shown = |r: &Resource| if mode == Mode::Global { format!("{}/{}", r.zone(), r.display_name()) } else { r.name().to_owned() };
-    for Holder { proxy, is_online, has_acknowledged, .. } in holders(world, mesh, &receipt) {
+    away.iter()
+        .for_each(|zone| progress.offline.add(|| format!("zone {zone}")));
+    let shown = |r: &Resource| {
+        if mode == Mode::Global {
+            format!("{}/{}", r.zone(), r.display_name())
+        } else {
+            r.name().to_owned()
+        }
+    };
+    for Holder {
+        proxy,
+        is_online,
+        has_acknowledged,
+        ..
+    } in holders(world, mesh, &receipt)
+    {
         if has_acknowledged {
             progress.acknowledged += 1;
         } else if is_online && !away.contains(&proxy.zone()) {

@@ -25,21 +25,30 @@ pub(super) fn check(mut format: &str) -> Result<(), String> {
 pub(super) fn printf(mut format: &str, arguments: &[Value]) -> Result<String, String> {
     let mut out = String::new();
     let mut arguments = arguments.iter();
-    let mut add = |text: &str| check_size("the value", out.len() + text.len()).map(|()| out.push_str(text));
+    let mut add =
+        |text: &str| check_size("the value", out.len() + text.len()).map(|()| out.push_str(text));
     while let Some((text, rest)) = format.split_once('%') {
         let (directive, rest) = Directive::read(rest)?;
         add(text)?;
         add(&match directive.verb {
             None => "%!(NOVERB)".to_owned(),
             Some('%') => "%".to_owned(),
-            Some(verb) => arguments.next().map_or_else(|| format!("%!{verb}(MISSING)"), |value| directive.show(verb, value)),
+            Some(verb) => arguments.next().map_or_else(
+                || format!("%!{verb}(MISSING)"),
+                |value| directive.show(verb, value),
+            ),
         })?;
         format = rest;
     }
     add(format)?;
     let extra = arguments.len();
     for (i, value) in arguments.enumerate() {
-        add(&format!("{}{}={value}{}", if i == 0 { "%!(EXTRA " } else { ", " }, value.type_name(), if i + 1 == extra { ")" } else { "" }))?;
+        add(&format!(
+            "{}{}={value}{}",
+            if i == 0 { "%!(EXTRA " } else { ", " },
+            value.type_name(),
+            if i + 1 == extra { ")" } else { "" }
+        ))?;
     }
     Ok(out)
 }
@@ -52,8 +61,15 @@ fn leading(text: &str, fits: impl Fn(char) -> bool) -> (&str, &str) {
 /// A width or a precision, 0 when there is none, and what follows it.
 fn number(text: &str) -> Result<(usize, &str), String> {
     let (digits, rest) = leading(text, |c| c.is_ascii_digit());
-    let number = if digits.is_empty() { Some(0) } else { digits.parse().ok().filter(|n| *n <= MAX_BYTES) };
-    Ok((number.ok_or_else(|| format!("width or precision {digits} is more than {MAX_BYTES}"))?, rest))
+    let number = if digits.is_empty() {
+        Some(0)
+    } else {
+        digits.parse().ok().filter(|n| *n <= MAX_BYTES)
+    };
+    Ok((
+        number.ok_or_else(|| format!("width or precision {digits} is more than {MAX_BYTES}"))?,
+        rest,
+    ))
 }
 
 impl Directive {
@@ -68,11 +84,24 @@ impl Directive {
             return Err(unsupported(&format!("%{other}")));
         }
         let left = flags.contains('-');
-        Ok((Directive { left, zeros: !left && flags.contains('0'), width, precision: precision.map(|(n, _)| n), verb }, rest.as_str()))
+        Ok((
+            Directive {
+                left,
+                zeros: !left && flags.contains('0'),
+                width,
+                precision: precision.map(|(n, _)| n),
+                verb,
+            },
+            rest.as_str(),
+        ))
     }
 
     fn show(&self, verb: char, value: &Value) -> String {
-        let cut = |text: &str| text.chars().take(self.precision.unwrap_or(usize::MAX)).collect::<String>();
+        let cut = |text: &str| {
+            text.chars()
+                .take(self.precision.unwrap_or(usize::MAX))
+                .collect::<String>()
+        };
         match (verb, value, value.integer()) {
             ('s' | 'v', Value::Text(text), _) => self.pad(&cut(text), self.zeros),
             ('q', Value::Text(text), _) => self.pad(&crate::quote(&cut(text)), self.zeros),
@@ -86,21 +115,34 @@ impl Directive {
     /// Zeros come after the sign; the precision says how many digits there are at least.
     fn digits(&self, n: i64) -> String {
         let sign = if n < 0 { "-" } else { "" };
-        match self.precision.unwrap_or(if self.zeros { self.width.saturating_sub(sign.len()).max(1) } else { 1 }) {
+        match self.precision.unwrap_or(if self.zeros {
+            self.width.saturating_sub(sign.len()).max(1)
+        } else {
+            1
+        }) {
             0 if n == 0 => String::new(),
             count => format!("{sign}{:0count$}", n.unsigned_abs()),
         }
     }
 
     fn pad(&self, text: &str, zeros: bool) -> String {
-        let fill = if zeros { "0" } else { " " }.repeat(self.width.saturating_sub(text.chars().count()));
-        if self.left { format!("{text}{fill}") } else { format!("{fill}{text}") }
+        let fill =
+            if zeros { "0" } else { " " }.repeat(self.width.saturating_sub(text.chars().count()));
+        if self.left {
+            format!("{text}{fill}")
+        } else {
+            format!("{fill}{text}")
+        }
     }
 }
 
 /// `%q` of a number.
 fn character(code: i64) -> String {
-    match u32::try_from(code).ok().and_then(char::from_u32).unwrap_or(char::REPLACEMENT_CHARACTER) {
+    match u32::try_from(code)
+        .ok()
+        .and_then(char::from_u32)
+        .unwrap_or(char::REPLACEMENT_CHARACTER)
+    {
         '\'' => r"'\''".to_owned(),
         '"' => "'\"'".to_owned(),
         c => crate::quote(&c.to_string()).replace('"', "'"),

@@ -56,14 +56,22 @@ fn code_point(c: char) -> String {
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(text: &'a str) -> Self {
-        Lexer { rest: text, place: (1, 0) }
+        Lexer {
+            rest: text,
+            place: (1, 0),
+        }
     }
 
     fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at(bytes);
         self.rest = rest;
         match taken.rfind('\n') {
-            Some(last) => self.place = (self.place.0 + taken.matches('\n').count(), taken.len() - last - 1),
+            Some(last) => {
+                self.place = (
+                    self.place.0 + taken.matches('\n').count(),
+                    taken.len() - last - 1,
+                )
+            }
             None => self.place.1 += taken.len(),
         }
         taken
@@ -78,26 +86,45 @@ impl<'a> Lexer<'a> {
         self.place
     }
 
-    /// Text up to the next action, and whether there is one. Markers beside the braces (`{{-`, `-}}`) take the blanks next to them away.
+    /// Text up to the next action, and whether there is one. Markers beside the braces (`{{-`,
+    /// `-}}`) take the blanks next to them away.
     pub(super) fn text(&mut self) -> (&'a str, bool) {
         let rest = self.rest;
-        let Some(end) = rest.find(OPEN) else { return (self.take(rest.len()), false) };
+        let Some(end) = rest.find(OPEN) else {
+            return (self.take(rest.len()), false);
+        };
         let text = self.take(end);
         self.take(OPEN.len());
-        let trims = self.rest.strip_prefix('-').is_some_and(|r| r.starts_with(is_blank));
+        let trims = self
+            .rest
+            .strip_prefix('-')
+            .is_some_and(|r| r.starts_with(is_blank));
         if trims {
             // With the blank that makes a marker of it.
             self.take(2);
         }
-        (if trims { text.trim_end_matches(is_blank) } else { text }, true)
+        (
+            if trims {
+                text.trim_end_matches(is_blank)
+            } else {
+                text
+            },
+            true,
+        )
     }
 
     /// Skips a comment, which is an action of its own, if there is one here.
     pub(super) fn comment(&mut self) -> Option<Result<(), &'static str>> {
         let comment = self.rest.strip_prefix("/*")?;
-        let Some(end) = comment.find("*/") else { return Some(Err("unclosed comment")) };
+        let Some(end) = comment.find("*/") else {
+            return Some(Err("unclosed comment"));
+        };
         self.take(end + 4);
-        Some(if self.close() { Ok(()) } else { Err("comment ends before closing delimiter") })
+        Some(if self.close() {
+            Ok(())
+        } else {
+            Err("comment ends before closing delimiter")
+        })
     }
 
     /// Takes the end of an action, if it is here.
@@ -122,7 +149,9 @@ impl<'a> Lexer<'a> {
         }
         let rest = self.rest;
         let mut chars = rest.chars();
-        let Some(first) = chars.next() else { return Token::Error("unclosed action".to_owned()) };
+        let Some(first) = chars.next() else {
+            return Token::Error("unclosed action".to_owned());
+        };
         match first {
             c if is_blank(c) => {
                 self.take_while(is_blank);
@@ -158,7 +187,10 @@ impl<'a> Lexer<'a> {
                 self.ended(Token::Word(word))
             }
             c if c.is_ascii_graphic() => Token::Other(self.take(1)),
-            c => Token::Error(format!("unrecognized character in action: {}", code_point(c))),
+            c => Token::Error(format!(
+                "unrecognized character in action: {}",
+                code_point(c)
+            )),
         }
     }
 
@@ -193,7 +225,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Go takes single quotes for one character, which is not supported here. Mostly a string was meant.
+    /// Go takes single quotes for one character, which is not supported here. Mostly a string was
+    /// meant.
     fn character(&mut self) -> Token<'a> {
         let rest = self.rest;
         let mut escaped = false;
@@ -202,11 +235,15 @@ impl<'a> Lexer<'a> {
             escaped = !escaped && *c == '\\';
             ends
         });
-        let Some((end, '\'')) = end else { return Token::Error("unterminated character constant".to_owned()) };
+        let Some((end, '\'')) = end else {
+            return Token::Error("unterminated character constant".to_owned());
+        };
         let whole = self.take(end + 1);
         match whole[1..end].chars().count() {
             0 => Token::Error("invalid syntax".to_owned()),
-            2.. if !whole[1..].starts_with('\\') => Token::Error(format!("malformed character constant: {whole}")),
+            2.. if !whole[1..].starts_with('\\') => {
+                Token::Error(format!("malformed character constant: {whole}"))
+            }
             _ => Token::Other(whole),
         }
     }
@@ -226,7 +263,8 @@ impl<'a> Lexer<'a> {
                     return Token::Text(whole[1..end].to_owned());
                 }
                 // The escapes that JSON and Go share.
-                serde_json::from_str(whole).map_or_else(|_| Token::Error("invalid syntax".to_owned()), Token::Text)
+                serde_json::from_str(whole)
+                    .map_or_else(|_| Token::Error("invalid syntax".to_owned()), Token::Text)
             }
             _ if quote == '`' => Token::Error("unterminated raw quoted string".to_owned()),
             _ => Token::Error("unterminated quoted string".to_owned()),

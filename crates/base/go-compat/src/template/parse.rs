@@ -9,7 +9,10 @@ use super::{
 };
 
 /// What Go knows and this does not.
-const GO_ONLY: &[&str] = &["block", "break", "call", "continue", "define", "html", "js", "nil", "println", "range", "template", "urlquery"];
+const GO_ONLY: &[&str] = &[
+    "block", "break", "call", "continue", "define", "html", "js", "nil", "println", "range",
+    "template", "urlquery",
+];
 const KEYWORDS: &[&str] = &["if", "with", "else", "end"];
 const GROUP: &str = "parenthesized pipeline";
 
@@ -35,9 +38,22 @@ enum Stop<'a> {
 }
 
 pub(super) fn template(text: &str, functions: &[&str]) -> Result<Template, String> {
-    let mut parser = Parser { lexer: Lexer::new(text), functions, line: 1, depth: 0, variables: Vec::new(), has_dot: false, uses: Uses::default() };
+    let mut parser = Parser {
+        lexer: Lexer::new(text),
+        functions,
+        line: 1,
+        depth: 0,
+        variables: Vec::new(),
+        has_dot: false,
+        uses: Uses::default(),
+    };
     let error = match check_size("the template", text.len()).and_then(|()| parser.nodes()) {
-        Ok((nodes, Stop::Eof)) => return Ok(Template { nodes, uses: parser.uses }),
+        Ok((nodes, Stop::Eof)) => {
+            return Ok(Template {
+                nodes,
+                uses: parser.uses,
+            });
+        }
         Ok((_, Stop::End)) => "unexpected {{end}}".to_owned(),
         Ok((_, Stop::Else(_))) => "unexpected {{else}}".to_owned(),
         Err(error) => error,
@@ -63,7 +79,9 @@ impl<'a> Parser<'a> {
             }
             let start = self.lexer.clone();
             match self.lexer.next_filled() {
-                Token::Word(keyword @ ("if" | "with")) => nodes.push(self.nested(|p| p.choice(keyword))?),
+                Token::Word(keyword @ ("if" | "with")) => {
+                    nodes.push(self.nested(|p| p.choice(keyword))?)
+                }
                 Token::Word(keyword @ ("else" | "end")) => return Ok((nodes, self.stop(keyword)?)),
                 _ => {
                     self.lexer = start;
@@ -84,9 +102,14 @@ impl<'a> Parser<'a> {
     }
 
     /// All recursion goes through here.
-    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+    fn nested<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, String>,
+    ) -> Result<T, String> {
         if self.depth == MAX_DEPTH {
-            return Err(format!("the template is nested deeper than {MAX_DEPTH} levels"));
+            return Err(format!(
+                "the template is nested deeper than {MAX_DEPTH} levels"
+            ));
         }
         self.depth += 1;
         let result = read(self);
@@ -114,7 +137,11 @@ impl<'a> Parser<'a> {
         };
         self.variables.truncate(known);
         match stop {
-            Stop::End => Ok(Node::Choice { sets_dot, arms, otherwise }),
+            Stop::End => Ok(Node::Choice {
+                sets_dot,
+                arms,
+                otherwise,
+            }),
             Stop::Else(_) => Err("expected end; found {{else}}".to_owned()),
             Stop::Eof => Err("unexpected EOF".to_owned()),
         }
@@ -129,7 +156,9 @@ impl<'a> Parser<'a> {
             let end = self.lexer.next();
             match end {
                 Token::Close if context == GROUP => return Err("unclosed left paren".to_owned()),
-                Token::RightParen if context != GROUP => return Err("unexpected right paren".to_owned()),
+                Token::RightParen if context != GROUP => {
+                    return Err("unexpected right paren".to_owned());
+                }
                 _ => {}
             }
             let command = command.ok_or_else(|| format!("missing value for {context}"))?;
@@ -139,8 +168,15 @@ impl<'a> Parser<'a> {
                 break;
             }
         }
-        match commands.iter().skip(1).position(|c| matches!(c.first.term, Term::Constant(_) | Term::Dot)) {
-            Some(i) => Err(format!("non executable command in pipeline stage {}", i + 2)),
+        match commands
+            .iter()
+            .skip(1)
+            .position(|c| matches!(c.first.term, Term::Constant(_) | Term::Dot))
+        {
+            Some(i) => Err(format!(
+                "non executable command in pipeline stage {}",
+                i + 2
+            )),
             None => Ok(Pipeline { target, commands }),
         }
     }
@@ -148,14 +184,22 @@ impl<'a> Parser<'a> {
     fn target(&mut self) -> Result<Option<Target>, String> {
         self.lexer.skip(&Token::Blank);
         let mut ahead = self.lexer.clone();
-        let Token::Variable(name) = ahead.next() else { return Ok(None) };
-        let sign @ (Token::Declare | Token::Assign) = ahead.next_filled() else { return Ok(None) };
+        let Token::Variable(name) = ahead.next() else {
+            return Ok(None);
+        };
+        let sign @ (Token::Declare | Token::Assign) = ahead.next_filled() else {
+            return Ok(None);
+        };
         if name == "$" {
             return Err(unsupported(name));
         }
         let place = std::mem::replace(&mut self.lexer, ahead).place();
         self.variables.push(name);
-        Ok(Some(Target { place, name: name.to_owned(), is_new: sign == Token::Declare }))
+        Ok(Some(Target {
+            place,
+            name: name.to_owned(),
+            is_new: sign == Token::Declare,
+        }))
     }
 
     /// Up to what ends it, which is left; `None` when there is nothing before that.
@@ -163,14 +207,24 @@ impl<'a> Parser<'a> {
         let mut operands = Vec::new();
         loop {
             let separated = self.lexer.skip(&Token::Blank) || operands.is_empty();
-            if matches!(self.lexer.peek(), Token::Pipe | Token::Close | Token::RightParen) {
+            if matches!(
+                self.lexer.peek(),
+                Token::Pipe | Token::Close | Token::RightParen
+            ) {
                 let mut all = operands.into_iter();
-                return Ok(all.next().map(|first| Command { first, arguments: all.collect() }));
+                return Ok(all.next().map(|first| Command {
+                    first,
+                    arguments: all.collect(),
+                }));
             }
             if !separated {
                 return Err(unexpected(&self.lexer.next(), "operand"));
             }
-            operands.push(self.operand(if operands.is_empty() { context } else { "operand" })?);
+            operands.push(self.operand(if operands.is_empty() {
+                context
+            } else {
+                "operand"
+            })?);
         }
     }
 
@@ -178,7 +232,9 @@ impl<'a> Parser<'a> {
         let mut place = self.lexer.place();
         let term = match self.lexer.next() {
             Token::Text(text) => Term::Constant(Value::Text(text)),
-            Token::Number(number) => Term::Constant(Value::Integer(integer(number).ok_or_else(|| unsupported(number))?)),
+            Token::Number(number) => Term::Constant(Value::Integer(
+                integer(number).ok_or_else(|| unsupported(number))?,
+            )),
             Token::Word(word) if !KEYWORDS.contains(&word) => self.word(word)?,
             Token::Dot if self.has_dot => Term::Dot,
             Token::Dot => return Err(unsupported(".")),
@@ -222,15 +278,25 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Looks at the constants that a function gets, for its branch may not be taken when the template is tried out.
+    /// Looks at the constants that a function gets, for its branch may not be taken when the
+    /// template is tried out.
     fn note(&mut self, command: &Command, before: Option<&Command>) -> Result<(), String> {
-        let mut constants = command.arguments.iter().chain(before.map(|c| &c.first)).map(|operand| match &operand.term {
-            Term::Constant(value) => Some(value.to_string()),
-            _ => None,
-        });
+        let mut constants = command
+            .arguments
+            .iter()
+            .chain(before.map(|c| &c.first))
+            .map(|operand| match &operand.term {
+                Term::Constant(value) => Some(value.to_string()),
+                _ => None,
+            });
         match &command.first.term {
-            Term::Function(name) => self.uses.arguments.extend(constants.map(|known| (name.clone(), known))),
-            Term::Builtin(builtin) if builtin.name == "printf" => format::check(&constants.next().flatten().unwrap_or_default())?,
+            Term::Function(name) => self
+                .uses
+                .arguments
+                .extend(constants.map(|known| (name.clone(), known))),
+            Term::Builtin(builtin) if builtin.name == "printf" => {
+                format::check(&constants.next().flatten().unwrap_or_default())?
+            }
             _ => {}
         }
         Ok(())
@@ -239,7 +305,15 @@ impl<'a> Parser<'a> {
 
 /// A zero in front makes it octal.
 fn integer(number: &str) -> Option<i64> {
-    i64::from_str_radix(number, if number.trim_start_matches(['+', '-']).starts_with('0') { 8 } else { 10 }).ok()
+    i64::from_str_radix(
+        number,
+        if number.trim_start_matches(['+', '-']).starts_with('0') {
+            8
+        } else {
+            10
+        },
+    )
+    .ok()
 }
 
 /// The error for a token that cannot stand here.

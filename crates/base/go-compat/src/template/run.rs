@@ -34,7 +34,12 @@ impl<'a> Site<'a> {
 }
 
 pub(super) fn render(nodes: &[Node], data: &dyn Data) -> Result<String, String> {
-    let mut run = Run { data, dot: None, variables: Vec::new(), out: String::new() };
+    let mut run = Run {
+        data,
+        dot: None,
+        variables: Vec::new(),
+        out: String::new(),
+    };
     run.nodes(nodes)?;
     Ok(run.out)
 }
@@ -50,7 +55,11 @@ impl<'a> Run<'a> {
                         self.out.push_str(&value.to_string());
                     }
                 }
-                Node::Choice { sets_dot, arms, otherwise } => {
+                Node::Choice {
+                    sets_dot,
+                    arms,
+                    otherwise,
+                } => {
                     let (dot, known) = (self.dot.clone(), self.variables.len());
                     let mut chosen = otherwise;
                     for (condition, body) in arms {
@@ -77,24 +86,46 @@ impl<'a> Run<'a> {
     fn pipeline(&mut self, pipeline: &'a Pipeline, optional: bool) -> Result<Value, String> {
         let mut value = None;
         for (i, command) in pipeline.commands.iter().enumerate() {
-            value = Some(self.command(command, value, optional && i + 1 == pipeline.commands.len())?);
+            value =
+                Some(self.command(command, value, optional && i + 1 == pipeline.commands.len())?);
         }
         let value = value.ok_or("template: missing value for command")?;
         match &pipeline.target {
-            Some(Target { name, is_new: true, .. }) => self.variables.push((name, value.clone())),
-            Some(Target { name, place, .. }) => *self.variable(name, Site(*place, name))? = value.clone(),
+            Some(Target {
+                name, is_new: true, ..
+            }) => self.variables.push((name, value.clone())),
+            Some(Target { name, place, .. }) => {
+                *self.variable(name, Site(*place, name))? = value.clone()
+            }
             None => {}
         }
         Ok(value)
     }
 
     fn variable(&mut self, name: &str, site: Site<'_>) -> Result<&mut Value, String> {
-        let found = self.variables.iter_mut().rev().find(|(known, _)| *known == name);
-        found.map(|(_, value)| value).ok_or_else(|| site.error(format_args!("undefined variable: {name}")))
+        let found = self
+            .variables
+            .iter_mut()
+            .rev()
+            .find(|(known, _)| *known == name);
+        found
+            .map(|(_, value)| value)
+            .ok_or_else(|| site.error(format_args!("undefined variable: {name}")))
     }
 
-    fn command(&mut self, command: &'a Command, before: Option<Value>, optional: bool) -> Result<Value, String> {
-        self.evaluate(&command.first, &command.arguments, before, optional, Site(command.first.place, command))
+    fn command(
+        &mut self,
+        command: &'a Command,
+        before: Option<Value>,
+        optional: bool,
+    ) -> Result<Value, String> {
+        self.evaluate(
+            &command.first,
+            &command.arguments,
+            before,
+            optional,
+            Site(command.first.place, command),
+        )
     }
 
     /// An operand with what it is given, if anything.
@@ -109,20 +140,38 @@ impl<'a> Run<'a> {
         let has_arguments = !arguments.is_empty() || before.is_some();
         let value = match &first.term {
             Term::Function(name) => {
-                let mut all: Vec<Value> = arguments.iter().map(|a| self.evaluate(a, &[], None, false, site)).collect::<Result<_, _>>()?;
+                let mut all: Vec<Value> = arguments
+                    .iter()
+                    .map(|a| self.evaluate(a, &[], None, false, site))
+                    .collect::<Result<_, _>>()?;
                 all.extend(before);
                 let texts: Vec<String> = all.iter().map(Value::to_string).collect();
-                Value::Text(self.data.call(name, &texts).map_err(|e| site.error(format_args!("error calling {name}: {e}")))?)
+                Value::Text(
+                    self.data
+                        .call(name, &texts)
+                        .map_err(|e| site.error(format_args!("error calling {name}: {e}")))?,
+                )
             }
             Term::Builtin(builtin) => {
-                builtin.check_count(arguments.len() + usize::from(before.is_some())).map_err(|e| Site::of(first).error(e))?;
+                builtin
+                    .check_count(arguments.len() + usize::from(before.is_some()))
+                    .map_err(|e| Site::of(first).error(e))?;
                 self.builtin(builtin, arguments, before, optional, site)?
             }
-            Term::Field(_, name) if has_arguments => return Err(site.error(format_args!("{name} has arguments but cannot be invoked as function"))),
-            other if has_arguments => return Err(site.error(format_args!("can't give argument to non-function {other}"))),
+            Term::Field(_, name) if has_arguments => {
+                return Err(site.error(format_args!(
+                    "{name} has arguments but cannot be invoked as function"
+                )));
+            }
+            other if has_arguments => {
+                return Err(site.error(format_args!("can't give argument to non-function {other}")));
+            }
             Term::Field(of, name) => self.field(of.as_deref(), name, optional, site)?,
             Term::Constant(value) => value.clone(),
-            Term::Dot => self.dot.clone().ok_or_else(|| site.error("the dot has no value"))?,
+            Term::Dot => self
+                .dot
+                .clone()
+                .ok_or_else(|| site.error("the dot has no value"))?,
             Term::Variable(name) => self.variable(name, site)?.clone(),
             Term::Group(pipeline) => self.pipeline(pipeline, optional)?,
         };
@@ -133,7 +182,13 @@ impl<'a> Run<'a> {
     }
 
     /// Only the data has fields.
-    fn field(&mut self, of: Option<&str>, name: &str, optional: bool, site: Site<'_>) -> Result<Value, String> {
+    fn field(
+        &mut self,
+        of: Option<&str>,
+        name: &str,
+        optional: bool,
+        site: Site<'_>,
+    ) -> Result<Value, String> {
         let owner = match of {
             Some("$") => None,
             Some(variable) => Some(self.variable(variable, site)?.type_name()),
@@ -142,8 +197,13 @@ impl<'a> Run<'a> {
         if let Some(owner) = owner {
             return Err(site.error(format_args!("can't evaluate field {name} in type {owner}")));
         }
-        let text = if optional { self.data.optional_field(name) } else { self.data.field(name) };
-        text.map(Value::Text).ok_or_else(|| site.error(format_args!("can't evaluate field {name}")))
+        let text = if optional {
+            self.data.optional_field(name)
+        } else {
+            self.data.field(name)
+        };
+        text.map(Value::Text)
+            .ok_or_else(|| site.error(format_args!("can't evaluate field {name}")))
     }
 
     fn builtin(

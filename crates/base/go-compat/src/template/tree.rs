@@ -70,14 +70,23 @@ impl fmt::Display for Pipeline {
         if let Some(Target { name, is_new, .. }) = &self.target {
             write!(f, "{name} {} ", if *is_new { ":=" } else { "=" })?;
         }
-        f.write_str(&self.commands.iter().map(Command::to_string).collect::<Vec<_>>().join(" | "))
+        f.write_str(
+            &self
+                .commands
+                .iter()
+                .map(Command::to_string)
+                .collect::<Vec<_>>()
+                .join(" | "),
+        )
     }
 }
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.first.term.fmt(f)?;
-        self.arguments.iter().try_for_each(|argument| write!(f, " {}", argument.term))
+        self.arguments
+            .iter()
+            .try_for_each(|argument| write!(f, " {}", argument.term))
     }
 }
 

@@ -31,7 +31,10 @@ pub struct Failure {
 
 impl From<IssueError> for Failure {
     fn from(error: IssueError) -> Self {
-        Self { status: None, text: error.to_string() }
+        Self {
+            status: None,
+            text: error.to_string(),
+        }
     }
 }
 
@@ -67,21 +70,39 @@ impl Resolve for FixedHost {
 impl Transport {
     pub fn new(address: Url, conf: &VaultServer, load: Load<'_>) -> Result<Self, String> {
         let (cert, key) = match &conf.auth {
-            Some(VaultAuth::Tls { client_cert, client_key, .. }) => (Some(load(client_cert)?), Some(load(client_key)?)),
+            Some(VaultAuth::Tls {
+                client_cert,
+                client_key,
+                ..
+            }) => (Some(load(client_cert)?), Some(load(client_key)?)),
             _ => (None, None),
         };
         // An IP address would replace the host without asking the resolver.
-        let server_name = Some(conf.tls.server_name.clone()).filter(|name| address.host_str() != Some(name.as_str())).unwrap_or_default();
+        let server_name = Some(conf.tls.server_name.clone())
+            .filter(|name| address.host_str() != Some(name.as_str()))
+            .unwrap_or_default();
         let mut named = address.clone();
-        if !server_name.is_empty() && (named.set_host(Some(&server_name)).is_err() || named.domain().is_none()) {
+        if !server_name.is_empty()
+            && (named.set_host(Some(&server_name)).is_err() || named.domain().is_none())
+        {
             return Err("tls.serverName has to be a DNS name".to_owned());
         }
         let tls = [conf.tls.ca_cert.as_ref().map(load).transpose()?, cert, key];
-        Ok(Self { address, namespace: conf.namespace.clone(), server_name, skip_verify: conf.tls.skip_verify, tls, client: Mutex::default() })
+        Ok(Self {
+            address,
+            namespace: conf.namespace.clone(),
+            server_name,
+            skip_verify: conf.tls.skip_verify,
+            tls,
+            client: Mutex::default(),
+        })
     }
 
     fn client(&self) -> anyhow::Result<Client> {
-        let [ca, cert, key] = self.tls.each_ref().map(|source| source.as_ref().map(Source::read).transpose());
+        let [ca, cert, key] = self
+            .tls
+            .each_ref()
+            .map(|source| source.as_ref().map(Source::read).transpose());
         let texts = [ca?, cert?, key?];
         let mut kept = self.client.lock();
         if let Some((_, client)) = kept.as_ref().filter(|(before, _)| *before == texts) {
@@ -91,57 +112,138 @@ impl Transport {
         let mut config = if self.skip_verify || self.address.scheme() == "http" {
             client_config(Trust::Anything)?
         } else {
-            let bundle = ca.clone().or_else(|| SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok()));
-            client_config(Trust::Bundle(&bundle.context("this system has no trusted CAs: set tls.caCert")?)).context("tls.caCert")?
+            let bundle = ca.clone().or_else(|| {
+                SYSTEM_CA_PATHS
+                    .iter()
+                    .find_map(|path| std::fs::read_to_string(path).ok())
+            });
+            client_config(Trust::Bundle(
+                &bundle.context("this system has no trusted CAs: set tls.caCert")?,
+            ))
+            .context("tls.caCert")?
         };
         if let (Some(cert), Some(key)) = (cert, key) {
-            let chain = CertificateDer::pem_slice_iter(cert.as_bytes()).collect::<Result<_, _>>().ok().context("clientCert is not PEM")?;
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok().context("clientKey is not a key in PEM")?;
-            let pair = CertifiedKey::from_der(chain, key, config.crypto_provider()).context("clientCert and clientKey")?;
+            let chain = CertificateDer::pem_slice_iter(cert.as_bytes())
+                .collect::<Result<_, _>>()
+                .ok()
+                .context("clientCert is not PEM")?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+                .ok()
+                .context("clientKey is not a key in PEM")?;
+            let pair = CertifiedKey::from_der(chain, key, config.crypto_provider())
+                .context("clientCert and clientKey")?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
         }
-        let mut builder = ikada_http_client::builder(config, "ikada-cp", |_| false).timeout(TIMEOUT);
+        let mut builder =
+            ikada_http_client::builder(config, "ikada-cp", |_| false).timeout(TIMEOUT);
         if !self.server_name.is_empty() {
-            builder = builder.dns_resolver(Arc::new(FixedHost(self.address.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned())));
+            builder = builder.dns_resolver(Arc::new(FixedHost(
+                self.address
+                    .host_str()
+                    .unwrap_or_default()
+                    .trim_matches(['[', ']'])
+                    .to_owned(),
+            )));
         }
         Ok(kept.insert((texts, builder.build()?)).1.clone())
     }
 
-    async fn exchange(&self, path: &str, token: &str, body: Option<&Value>) -> anyhow::Result<(StatusCode, String)> {
+    async fn exchange(
+        &self,
+        path: &str,
+        token: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<(StatusCode, String)> {
         let mut url = self.address.clone();
-        url.set_path(&format!("{}/v1/{path}", self.address.path().trim_end_matches('/')));
+        url.set_path(&format!(
+            "{}/v1/{path}",
+            self.address.path().trim_end_matches('/')
+        ));
         if !self.server_name.is_empty() {
             url.set_host(Some(&self.server_name))?;
         }
-        let request = self.client()?.request(if body.is_some() { Method::POST } else { Method::GET }, url);
-        let headers =
-            [("host", self.address.authority()), ("x-vault-request", "true"), ("x-vault-token", token), ("x-vault-namespace", &self.namespace)];
-        let mut request =
-            headers.into_iter().filter(|(_, value)| !value.is_empty()).fold(request, |request, (name, value)| request.header(name, value));
+        let request = self.client()?.request(
+            if body.is_some() {
+                Method::POST
+            } else {
+                Method::GET
+            },
+            url,
+        );
+        let headers = [
+            ("host", self.address.authority()),
+            ("x-vault-request", "true"),
+            ("x-vault-token", token),
+            ("x-vault-namespace", &self.namespace),
+        ];
+        let mut request = headers
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .fold(request, |request, (name, value)| {
+                request.header(name, value)
+            });
         if let Some(body) = body {
             request = request.json(body);
         }
         let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
         let text = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?;
-        Ok((response.status(), String::from_utf8_lossy(&text).into_owned()))
+        Ok((
+            response.status(),
+            String::from_utf8_lossy(&text).into_owned(),
+        ))
     }
 
-    /// Sends a POST if there is a body, and otherwise a GET. A failure's text has neither the token nor the other `credentials`.
-    pub async fn text(&self, path: &str, token: &str, body: Option<&Value>, credentials: &[&str]) -> Result<String, Failure> {
+    /// Sends a POST if there is a body, and otherwise a GET. A failure's text has neither the token
+    /// nor the other `credentials`.
+    pub async fn text(
+        &self,
+        path: &str,
+        token: &str,
+        body: Option<&Value>,
+        credentials: &[&str],
+    ) -> Result<String, Failure> {
         let (status, text) = match self.exchange(path, token, body).await {
             Ok((status, text)) if status.is_success() => return Ok(text),
             Ok((status, text)) => {
                 let answer: Value = serde_json::from_str(&text).unwrap_or_default();
-                let errors = answer["errors"].as_array().into_iter().flatten().filter_map(Value::as_str);
-                (Some(status), errors.fold(format!("Vault answered {} to {path}", status.as_u16()), |text, error| format!("{text}: {error}")))
+                let errors = answer["errors"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(Value::as_str);
+                (
+                    Some(status),
+                    errors.fold(
+                        format!("Vault answered {} to {path}", status.as_u16()),
+                        |text, error| format!("{text}: {error}"),
+                    ),
+                )
             }
-            Err(e) => (None, format!("cannot call Vault at {}: {e:#}", self.address.origin().ascii_serialization())),
+            Err(e) => (
+                None,
+                format!(
+                    "cannot call Vault at {}: {e:#}",
+                    self.address.origin().ascii_serialization()
+                ),
+            ),
         };
-        Err(Failure { status, text: reason(&text, &[credentials, &[token]].concat()) })
+        Err(Failure {
+            status,
+            text: reason(&text, &[credentials, &[token]].concat()),
+        })
     }
 
-    pub async fn json(&self, path: &str, token: &str, body: Option<&Value>, credentials: &[&str]) -> Result<Value, Failure> {
+    pub async fn json(
+        &self,
+        path: &str,
+        token: &str,
+        body: Option<&Value>,
+        credentials: &[&str],
+    ) -> Result<Value, Failure> {
         let text = self.text(path, token, body, credentials).await?;
-        serde_json::from_str(&text).map_err(|_| Failure { status: None, text: format!("Vault's response to {path} is not JSON") })
+        serde_json::from_str(&text).map_err(|_| Failure {
+            status: None,
+            text: format!("Vault's response to {path} is not JSON"),
+        })
     }
 }

@@ -1,13 +1,17 @@
 //! What Envoy demands of the values in policies, beyond what Kuma's validators check.
 //!
-//! One table serves two purposes. [`check`] rejects a write that breaks a rule. [`repair`] leaves the offending part out of a policy that is
-//! already stored, or that came from another control plane, so that Envoy does not reject a whole listener or cluster because of it.
+//! One table serves two purposes. [`check`] rejects a write that breaks a rule. [`repair`] leaves
+//! the offending part out of a policy that is already stored, or that came from another control
+//! plane, so that Envoy does not reject a whole listener or cluster because of it.
 
 pub mod format;
 mod table;
 mod values;
 
-pub use values::{MAX_HEADERS, domain, header_name, header_value, is_host_header, kbps, regex, regex_syntax, removable_header};
+pub use values::{
+    MAX_HEADERS, domain, header_name, header_value, is_host_header, kbps, regex, regex_syntax,
+    removable_header,
+};
 
 use crate::{
     kind::Kind,
@@ -21,8 +25,8 @@ const REPORTED: usize = 8;
 
 /// A demand on the values at one place.
 struct Rule {
-    /// The path below a conf. `*` stands for each element of a list. A repair removes the part that is marked with `!`; without a mark, the
-    /// generator copes with the value.
+    /// The path below a conf. `*` stands for each element of a list. A repair removes the part that
+    /// is marked with `!`; without a mark, the generator copes with the value.
     path: &'static str,
     /// Says what is wrong with a value.
     check: fn(&Value) -> Result<(), String>,
@@ -34,50 +38,78 @@ enum Step {
     Index(usize),
 }
 
-/// Calls `found` with each value at the end of `path`, the steps that lead to it, and how many of them lead to the marked part.
+/// Calls `found` with each value at the end of `path`, the steps that lead to it, and how many of
+/// them lead to the marked part.
 fn walk(
     value: &Value,
     mut path: impl Iterator<Item = &'static str> + Clone,
     (steps, marked): (&mut Vec<Step>, Option<usize>),
     found: &mut impl FnMut(&Value, &[Step], Option<usize>),
 ) {
-    let Some(segment) = path.next() else { return found(value, steps, marked) };
-    let (name, marked) = segment.strip_suffix('!').map_or((segment, marked), |name| (name, Some(steps.len() + 1)));
+    let Some(segment) = path.next() else {
+        return found(value, steps, marked);
+    };
+    let (name, marked) = segment
+        .strip_suffix('!')
+        .map_or((segment, marked), |name| (name, Some(steps.len() + 1)));
     let mut descend = |step: Step, inner: &Value| {
         steps.push(step);
         walk(inner, path.clone(), (steps, marked), found);
         steps.pop();
     };
     match (name, value) {
-        ("*", Value::Array(items)) => items.iter().enumerate().for_each(|(i, item)| descend(Step::Index(i), item)),
-        (_, Value::Object(fields)) => fields.get(name).into_iter().for_each(|field| descend(Step::Field(name), field)),
+        ("*", Value::Array(items)) => items
+            .iter()
+            .enumerate()
+            .for_each(|(i, item)| descend(Step::Index(i), item)),
+        (_, Value::Object(fields)) => fields
+            .get(name)
+            .into_iter()
+            .for_each(|field| descend(Step::Field(name), field)),
         _ => {}
     }
 }
 
-/// Calls `found` with the place of each flaw, the length of the part of it that a repair removes, and what is wrong.
+/// Calls `found` with the place of each flaw, the length of the part of it that a repair removes,
+/// and what is wrong.
 fn flaws(kind: Kind, spec: &Value, mut found: impl FnMut(&[Step], Option<usize>, String)) {
     let confs: &[&'static str] = match kind {
         Kind::MeshHTTPRoute => &["to/*"],
         Kind::MeshExternalService => &["tls"],
-        _ if kind.is_target_ref_policy() => &["default", "to/*/default", "from/*/default", "rules/*/default"],
+        _ if kind.is_target_ref_policy() => &[
+            "default",
+            "to/*/default",
+            "from/*/default",
+            "rules/*/default",
+        ],
         _ => &["conf"],
     };
-    let for_gateway = spec.pointer("/targetRef/kind").is_some_and(|target| target == "MeshGateway");
+    let for_gateway = spec
+        .pointer("/targetRef/kind")
+        .is_some_and(|target| target == "MeshGateway");
     let mut steps = Vec::new();
     for rule in table::rules(kind, for_gateway) {
         for conf in confs {
-            walk(spec, conf.split('/').chain(rule.path.split('/')), (&mut steps, None), &mut |value, steps, marked| {
-                if let Err(why) = (rule.check)(value) {
-                    found(steps, marked, why);
-                }
-            });
+            walk(
+                spec,
+                conf.split('/').chain(rule.path.split('/')),
+                (&mut steps, None),
+                &mut |value, steps, marked| {
+                    if let Err(why) = (rule.check)(value) {
+                        found(steps, marked, why);
+                    }
+                },
+            );
         }
     }
 }
 
 fn path(kind: Kind, steps: &[Step]) -> Path {
-    let root = if kind.descriptor().is_plugin() { Path::of("spec") } else { Path::root() };
+    let root = if kind.descriptor().is_plugin() {
+        Path::of("spec")
+    } else {
+        Path::root()
+    };
     steps.iter().fold(root, |path, step| match step {
         Step::Field(name) => path.field(name),
         Step::Index(i) => path.index(*i),
@@ -98,9 +130,15 @@ pub fn check(kind: Kind, spec: &Value, out: &mut Violations) {
 pub fn repair(kind: Kind, spec: &mut Value) -> Vec<String> {
     let (mut parts, mut reasons) = (BTreeSet::new(), Vec::new());
     flaws(kind, spec, |steps, marked, why| {
-        let Some(part) = marked.and_then(|length| steps.get(..length)) else { return };
+        let Some(part) = marked.and_then(|length| steps.get(..length)) else {
+            return;
+        };
         if parts.insert(part.to_vec()) && reasons.len() < REPORTED {
-            reasons.push(format!("{} is ignored, because {} {why}", path(kind, part), path(kind, steps)));
+            reasons.push(format!(
+                "{} is ignored, because {} {why}",
+                path(kind, part),
+                path(kind, steps)
+            ));
         }
     });
     // Later elements of a list go first, so that the indices of earlier ones stay right.
@@ -110,7 +148,9 @@ pub fn repair(kind: Kind, spec: &mut Value) -> Vec<String> {
             Step::Index(i) => value.get_mut(*i),
         });
         match (parent, last) {
-            (Some(Value::Array(items)), Step::Index(i)) if *i < items.len() => drop(items.remove(*i)),
+            (Some(Value::Array(items)), Step::Index(i)) if *i < items.len() => {
+                drop(items.remove(*i))
+            }
             (Some(Value::Object(fields)), Step::Field(name)) => drop(fields.remove(*name)),
             _ => {}
         }
@@ -118,7 +158,8 @@ pub fn repair(kind: Kind, spec: &mut Value) -> Vec<String> {
     reasons
 }
 
-/// Warns of words in the formats of a MeshAccessLog that look like commands of Envoy and are none. They are logged as they are written.
+/// Warns of words in the formats of a MeshAccessLog that look like commands of Envoy and are none.
+/// They are logged as they are written.
 pub fn warnings(kind: Kind, spec: &Value) -> Vec<String> {
     fn collect<'v>(value: &'v Value, names: &mut BTreeSet<&'v str>) {
         match value {
@@ -133,11 +174,22 @@ pub fn warnings(kind: Kind, spec: &Value) -> Vec<String> {
         collect(spec, &mut names);
     }
     let of_kuma = |name: &&str| {
-        const NAMES: &str = "SOURCE_ADDRESS SOURCE_ADDRESS_WITHOUT_PORT SOURCE_SERVICE DESTINATION_SERVICE MESH ZONE WORKLOAD TRAFFIC_DIRECTION";
-        name.strip_prefix("KUMA_").is_some_and(|rest| NAMES.split(' ').any(|known| known == rest))
+        const NAMES: &str = "SOURCE_ADDRESS SOURCE_ADDRESS_WITHOUT_PORT SOURCE_SERVICE \
+                             DESTINATION_SERVICE MESH ZONE WORKLOAD TRAFFIC_DIRECTION";
+        name.strip_prefix("KUMA_")
+            .is_some_and(|rest| NAMES.split(' ').any(|known| known == rest))
     };
-    let unknown = names.into_iter().filter(|name| !of_kuma(name)).take(REPORTED);
-    unknown.map(|name| format!("%{name:.64}% is not a command of Envoy's access log and is logged as plain text")).collect()
+    let unknown = names
+        .into_iter()
+        .filter(|name| !of_kuma(name))
+        .take(REPORTED);
+    unknown
+        .map(|name| {
+            format!(
+                "%{name:.64}% is not a command of Envoy's access log and is logged as plain text"
+            )
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -159,26 +211,51 @@ mod tests {
     fn a_write_is_rejected_at_the_field_and_a_stored_policy_loses_only_that_part() {
         let path = |value: &str| json!({"path": {"type": "RegularExpression", "value": value}});
         let header = |name: &str| json!({"name": name, "value": "v"});
-        let filters = |set: Value| json!({"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": set}}]});
-        let mut spec =
-            route(json!([{"matches": [path("*.png"), path("/a.*"), path("(?!b)")], "default": filters(json!([header("host"), header("x-a")]))}]));
-        let expected = ["matches[0].path", "matches[2].path", "default.filters[0].requestHeaderModifier.set[0].name"];
-        assert_eq!(violations(Kind::MeshHTTPRoute, &spec), expected.map(|field| format!("spec.to[0].rules[0].{field}")));
+        let filters = |set: Value| {
+            json!({
+                "filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": set}}],
+            })
+        };
+        let mut spec = route(json!([{
+            "matches": [path("*.png"), path("/a.*"), path("(?!b)")],
+            "default": filters(json!([header("host"), header("x-a")])),
+        }]));
+        let expected = [
+            "matches[0].path",
+            "matches[2].path",
+            "default.filters[0].requestHeaderModifier.set[0].name",
+        ];
+        assert_eq!(
+            violations(Kind::MeshHTTPRoute, &spec),
+            expected.map(|field| format!("spec.to[0].rules[0].{field}"))
+        );
         let reasons = repair(Kind::MeshHTTPRoute, &mut spec);
-        assert!(reasons[0].starts_with("spec.to[0].rules[0].matches[0] is ignored, because"), "{reasons:?}");
-        assert_eq!(spec, route(json!([{"matches": [path("/a.*")], "default": filters(json!([header("x-a")]))}])));
+        assert!(
+            reasons[0].starts_with("spec.to[0].rules[0].matches[0] is ignored, because"),
+            "{reasons:?}"
+        );
+        assert_eq!(
+            spec,
+            route(json!([{"matches": [path("/a.*")], "default": filters(json!([header("x-a")]))}]))
+        );
     }
 
     #[test]
     fn a_stored_expression_that_is_only_large_stays() {
-        let mut spec = route(json!([{"matches": [{"path": {"type": "RegularExpression", "value": "\\pL{200}"}}], "default": {}}]));
+        let mut spec = route(json!([{
+            "matches": [{"path": {"type": "RegularExpression", "value": "\\pL{200}"}}],
+            "default": {},
+        }]));
         assert_eq!(violations(Kind::MeshHTTPRoute, &spec).len(), 1);
         assert_eq!(repair(Kind::MeshHTTPRoute, &mut spec), Vec::<String>::new());
     }
 
     #[test]
     fn a_gateway_may_set_the_host() {
-        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "host", "value": "a"}]}});
+        let filter = json!({
+            "type": "RequestHeaderModifier",
+            "requestHeaderModifier": {"set": [{"name": "host", "value": "a"}]},
+        });
         let mut spec = route(json!([{"matches": [], "default": {"filters": [filter]}}]));
         spec["targetRef"] = json!({"kind": "MeshGateway", "name": "edge"});
         assert_eq!(violations(Kind::MeshHTTPRoute, &spec), Vec::<String>::new());
@@ -186,7 +263,12 @@ mod tests {
 
     #[test]
     fn a_legacy_bandwidth_is_usable_or_rejected() {
-        let of = |limit: &str| violations(Kind::FaultInjection, &json!({"conf": {"responseBandwidth": {"limit": limit, "percentage": 1}}}));
+        let of = |limit: &str| {
+            violations(
+                Kind::FaultInjection,
+                &json!({"conf": {"responseBandwidth": {"limit": limit, "percentage": 1}}}),
+            )
+        };
         assert!(of("8 mbps").is_empty());
         assert_eq!(of("fast mbps"), ["conf.responseBandwidth.limit"]);
     }
@@ -194,6 +276,12 @@ mod tests {
     #[test]
     fn a_misspelt_log_command_gets_a_warning() {
         let spec = json!({"plain": "%START_TIME% %KUMA_MESH% %REPSONSE_CODE% 100% a%20b%20"});
-        assert_eq!(warnings(Kind::MeshAccessLog, &spec), ["%REPSONSE_CODE% is not a command of Envoy's access log and is logged as plain text"]);
+        assert_eq!(
+            warnings(Kind::MeshAccessLog, &spec),
+            [
+                "%REPSONSE_CODE% is not a command of Envoy's access log and is logged as plain \
+                 text"
+            ]
+        );
     }
 }

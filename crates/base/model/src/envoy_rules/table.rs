@@ -1,4 +1,5 @@
-//! The rules, by kind. `admission/tests/generated` finds those that are missing: it sends every accepted variation of each kind to Envoy.
+//! The rules, by kind. `admission/tests/generated` finds those that are missing: it sends every
+//! accepted variation of each kind to Envoy.
 
 use super::{
     Rule, format,
@@ -36,7 +37,9 @@ pub(super) fn rules(kind: Kind, for_gateway: bool) -> impl Iterator<Item = &'sta
         _ => &[],
     };
     // Kuma's gateways turn this header into a rewrite of the host.
-    rules.iter().filter(move |rule| !(for_gateway && rule.path == SET_REQUEST_HEADER))
+    rules
+        .iter()
+        .filter(move |rule| !(for_gateway && rule.path == SET_REQUEST_HEADER))
 }
 
 const SET_REQUEST_HEADER: &str = "rules/*/default/filters/*/requestHeaderModifier/set/*!/name";
@@ -48,21 +51,62 @@ const HTTP_ROUTE: &[Rule] = &[
     rule("rules/*/matches/*/headers/*", regex),
     rule("rules/*/matches/*!/queryParams/*", regex_syntax),
     rule("rules/*/matches/*/queryParams/*", regex),
-    rule("rules/*/matches/*!/queryParams/*/name", |name| demand(text(name).len() <= 1024, "must have at most 1024 bytes")),
+    rule("rules/*/matches/*!/queryParams/*/name", |name| {
+        demand(text(name).len() <= 1024, "must have at most 1024 bytes")
+    }),
     rule(SET_REQUEST_HEADER, header_name),
-    rule("rules/*/default/filters/*/requestHeaderModifier/set/*!/value", header_value),
-    rule("rules/*/default/filters/*/requestHeaderModifier/add/*!/name", header_name),
-    rule("rules/*/default/filters/*/requestHeaderModifier/add/*!/value", header_value),
-    rule("rules/*/default/filters/*/requestHeaderModifier/remove/*!", removable_header),
-    rule("rules/*/default/filters/*/responseHeaderModifier/set/*!/name", header_name),
-    rule("rules/*/default/filters/*/responseHeaderModifier/set/*!/value", header_value),
-    rule("rules/*/default/filters/*/responseHeaderModifier/add/*!/name", header_name),
-    rule("rules/*/default/filters/*/responseHeaderModifier/add/*!/value", header_value),
-    rule("rules/*/default/filters/*/responseHeaderModifier/remove/*!", removable_header),
-    rule("rules/*/default/filters/*/requestRedirect/path!/replaceFullPath", one_line),
-    rule("rules/*/default/filters/*/requestRedirect/path!/replacePrefixMatch", one_line),
-    rule("rules/*/default/filters/*/urlRewrite/path!/replaceFullPath", one_line),
-    rule("rules/*/default/filters/*/urlRewrite/path!/replacePrefixMatch", one_line),
+    rule(
+        "rules/*/default/filters/*/requestHeaderModifier/set/*!/value",
+        header_value,
+    ),
+    rule(
+        "rules/*/default/filters/*/requestHeaderModifier/add/*!/name",
+        header_name,
+    ),
+    rule(
+        "rules/*/default/filters/*/requestHeaderModifier/add/*!/value",
+        header_value,
+    ),
+    rule(
+        "rules/*/default/filters/*/requestHeaderModifier/remove/*!",
+        removable_header,
+    ),
+    rule(
+        "rules/*/default/filters/*/responseHeaderModifier/set/*!/name",
+        header_name,
+    ),
+    rule(
+        "rules/*/default/filters/*/responseHeaderModifier/set/*!/value",
+        header_value,
+    ),
+    rule(
+        "rules/*/default/filters/*/responseHeaderModifier/add/*!/name",
+        header_name,
+    ),
+    rule(
+        "rules/*/default/filters/*/responseHeaderModifier/add/*!/value",
+        header_value,
+    ),
+    rule(
+        "rules/*/default/filters/*/responseHeaderModifier/remove/*!",
+        removable_header,
+    ),
+    rule(
+        "rules/*/default/filters/*/requestRedirect/path!/replaceFullPath",
+        one_line,
+    ),
+    rule(
+        "rules/*/default/filters/*/requestRedirect/path!/replacePrefixMatch",
+        one_line,
+    ),
+    rule(
+        "rules/*/default/filters/*/urlRewrite/path!/replaceFullPath",
+        one_line,
+    ),
+    rule(
+        "rules/*/default/filters/*/urlRewrite/path!/replacePrefixMatch",
+        one_line,
+    ),
     rule("rules/*/default/filters", headers_of_route),
     rule("rules/*/default/backendRefs", weights),
 ];
@@ -79,18 +123,32 @@ const RETRY: &[Rule] = &[
 const LOAD_BALANCING: &[Rule] = &[
     rule("hashPolicies/*!/header/name", one_line),
     rule("hashPolicies/*/cookie/ttl!", not_negative),
-    rule("loadBalancer/ringHash/hashPolicies/*!/header/name", one_line),
-    rule("loadBalancer/ringHash/hashPolicies/*/cookie/ttl!", not_negative),
+    rule(
+        "loadBalancer/ringHash/hashPolicies/*!/header/name",
+        one_line,
+    ),
+    rule(
+        "loadBalancer/ringHash/hashPolicies/*/cookie/ttl!",
+        not_negative,
+    ),
     rule("loadBalancer/maglev/hashPolicies/*!/header/name", one_line),
-    rule("loadBalancer/maglev/hashPolicies/*/cookie/ttl!", not_negative),
+    rule(
+        "loadBalancer/maglev/hashPolicies/*/cookie/ttl!",
+        not_negative,
+    ),
     rule("localityAwareness/crossZone/failover", |rules| {
-        demand(rules.as_array().is_none_or(|rules| rules.len() <= 128), "must have at most 128 items: Envoy has no more priorities")
+        demand(
+            rules.as_array().is_none_or(|rules| rules.len() <= 128),
+            "must have at most 128 items: Envoy has no more priorities",
+        )
     }),
 ];
 
 /// A header named `host` becomes the host of the check.
-const HEALTH_CHECK: &[Rule] =
-    &[rule("http/requestHeadersToAdd/set/*!/value", header_value), rule("http/requestHeadersToAdd/add/*!/value", header_value)];
+const HEALTH_CHECK: &[Rule] = &[
+    rule("http/requestHeadersToAdd/set/*!/value", header_value),
+    rule("http/requestHeadersToAdd/add/*!/value", header_value),
+];
 
 const RATE_LIMIT: &[Rule] = &[
     rule("local/http/onRateLimit/headers/set/*!/name", header_name),
@@ -106,7 +164,10 @@ const GLOBAL_RATE_LIMIT: &[Rule] = &[
     rule("http/onRateLimit/headers/add/*!/value", header_value),
 ];
 
-const FAULT_INJECTION: &[Rule] = &[rule("http/*/abort/httpStatus", final_status), rule("http/*/responseBandwidth/limit", bandwidth)];
+const FAULT_INJECTION: &[Rule] = &[
+    rule("http/*/abort/httpStatus", final_status),
+    rule("http/*/responseBandwidth/limit", bandwidth),
+];
 
 const ACCESS_LOG: &[Rule] = &[
     rule("backends/*/file/format", formats),
@@ -121,16 +182,29 @@ const TRACE: &[Rule] = &[
     rule("backends/*!/datadog/url", url),
     rule("backends/*!/openTelemetry/endpoint", endpoint),
     rule("tags/*!/literal", not_empty),
-    rule("tags/*!/header/name", |name| not_empty(name).and_then(|()| one_line(name))),
+    rule("tags/*!/header/name", |name| {
+        not_empty(name).and_then(|()| one_line(name))
+    }),
 ];
 
-const METRIC: &[Rule] = &[rule("backends/*!/openTelemetry/endpoint", endpoint), rule("backends", distinct_ports)];
+const METRIC: &[Rule] = &[
+    rule("backends/*!/openTelemetry/endpoint", endpoint),
+    rule("backends", distinct_ports),
+];
 
-const EXTERNAL_SERVICE: &[Rule] = &[rule("verification/serverName", |name| demand(text(name).len() <= 255, "must have at most 255 bytes"))];
+const EXTERNAL_SERVICE: &[Rule] = &[rule("verification/serverName", |name| {
+    demand(text(name).len() <= 255, "must have at most 255 bytes")
+})];
 
-const LEGACY_FAULT_INJECTION: &[Rule] = &[rule("abort/httpStatus", final_status), rule("responseBandwidth/limit", bandwidth)];
+const LEGACY_FAULT_INJECTION: &[Rule] = &[
+    rule("abort/httpStatus", final_status),
+    rule("responseBandwidth/limit", bandwidth),
+];
 
-const LEGACY_RATE_LIMIT: &[Rule] = &[rule("http/onRateLimit/headers/*/key", header_name), rule("http/onRateLimit/headers/*/value", header_value)];
+const LEGACY_RATE_LIMIT: &[Rule] = &[
+    rule("http/onRateLimit/headers/*/key", header_name),
+    rule("http/onRateLimit/headers/*/value", header_value),
+];
 
 const GATEWAY_ROUTE: &[Rule] = &[
     rule("http/hostnames/*", |name| values::domain(text(name))),
@@ -138,35 +212,92 @@ const GATEWAY_ROUTE: &[Rule] = &[
     rule("http/rules/*/matches/*!/headers/*", gateway_regex),
     rule("http/rules/*/matches/*!/headers/*/name", one_line),
     rule("http/rules/*/matches/*!/queryParameters/*", gateway_regex),
-    rule("http/rules/*/matches/*!/queryParameters/*/name", |name| demand(text(name).len() <= 1024, "must have at most 1024 bytes")),
-    rule("http/rules/*/filters/*/requestHeader/set/*!/name", |name| if values::is_host_header(text(name)) { Ok(()) } else { header_name(name) }),
-    rule("http/rules/*/filters/*/requestHeader/set/*!/value", header_value),
-    rule("http/rules/*/filters/*/requestHeader/add/*!/name", header_name),
-    rule("http/rules/*/filters/*/requestHeader/add/*!/value", header_value),
-    rule("http/rules/*/filters/*/requestHeader/remove/*!", removable_header),
-    rule("http/rules/*/filters/*/responseHeader/set/*!/name", header_name),
-    rule("http/rules/*/filters/*/responseHeader/set/*!/value", header_value),
-    rule("http/rules/*/filters/*/responseHeader/add/*!/name", header_name),
-    rule("http/rules/*/filters/*/responseHeader/add/*!/value", header_value),
-    rule("http/rules/*/filters/*/responseHeader/remove/*!", removable_header),
+    rule("http/rules/*/matches/*!/queryParameters/*/name", |name| {
+        demand(text(name).len() <= 1024, "must have at most 1024 bytes")
+    }),
+    rule("http/rules/*/filters/*/requestHeader/set/*!/name", |name| {
+        if values::is_host_header(text(name)) {
+            Ok(())
+        } else {
+            header_name(name)
+        }
+    }),
+    rule(
+        "http/rules/*/filters/*/requestHeader/set/*!/value",
+        header_value,
+    ),
+    rule(
+        "http/rules/*/filters/*/requestHeader/add/*!/name",
+        header_name,
+    ),
+    rule(
+        "http/rules/*/filters/*/requestHeader/add/*!/value",
+        header_value,
+    ),
+    rule(
+        "http/rules/*/filters/*/requestHeader/remove/*!",
+        removable_header,
+    ),
+    rule(
+        "http/rules/*/filters/*/responseHeader/set/*!/name",
+        header_name,
+    ),
+    rule(
+        "http/rules/*/filters/*/responseHeader/set/*!/value",
+        header_value,
+    ),
+    rule(
+        "http/rules/*/filters/*/responseHeader/add/*!/name",
+        header_name,
+    ),
+    rule(
+        "http/rules/*/filters/*/responseHeader/add/*!/value",
+        header_value,
+    ),
+    rule(
+        "http/rules/*/filters/*/responseHeader/remove/*!",
+        removable_header,
+    ),
     rule("http/rules/*/filters/*/redirect/statusCode", |code| {
-        demand(matches!(code.as_u64(), Some(301 | 302 | 303 | 307 | 308)), "must be 301, 302, 303, 307 or 308")
+        demand(
+            matches!(code.as_u64(), Some(301 | 302 | 303 | 307 | 308)),
+            "must be 301, 302, 303, 307 or 308",
+        )
     }),
     rule("http/rules/*/filters/*/redirect/hostname!", one_line),
-    rule("http/rules/*/filters/*/redirect/path!/replaceFull", one_line),
-    rule("http/rules/*/filters/*/redirect/path!/replacePrefixMatch", one_line),
+    rule(
+        "http/rules/*/filters/*/redirect/path!/replaceFull",
+        one_line,
+    ),
+    rule(
+        "http/rules/*/filters/*/redirect/path!/replacePrefixMatch",
+        one_line,
+    ),
     rule("http/rules/*/filters/*/rewrite/replaceFull!", one_line),
-    rule("http/rules/*/filters/*/rewrite/replacePrefixMatch!", one_line),
+    rule(
+        "http/rules/*/filters/*/rewrite/replacePrefixMatch!",
+        one_line,
+    ),
 ];
 
 /// A match of a MeshGatewayRoute on a path, a header or a query parameter.
 fn gateway_regex(matcher: &Value) -> Checked {
-    if matcher["match"] == "REGEX" { values::regex(text(&matcher["value"])) } else { Ok(()) }
+    if matcher["match"] == "REGEX" {
+        values::regex(text(&matcher["value"]))
+    } else {
+        Ok(())
+    }
 }
 
-const LEGACY_RETRY: &[Rule] = &[rule("http/backOff", back_off), rule("grpc/backOff", back_off)];
+const LEGACY_RETRY: &[Rule] = &[
+    rule("http/backOff", back_off),
+    rule("grpc/backOff", back_off),
+];
 
-const LEGACY_HEALTH_CHECK: &[Rule] = &[rule("http/path", printable), rule("http/requestHeadersToAdd/*/header/value", header_value)];
+const LEGACY_HEALTH_CHECK: &[Rule] = &[
+    rule("http/path", printable),
+    rule("http/requestHeadersToAdd/*/header/value", header_value),
+];
 
 const TRAFFIC_ROUTE: &[Rule] = &[
     rule("http/*/match/path/regex", pattern),
@@ -180,10 +311,16 @@ const TRAFFIC_ROUTE: &[Rule] = &[
     rule("http/*/modify/host/fromPath/substitution", one_line),
     rule("http/*/modify/requestHeaders/add/*/name", header_name),
     rule("http/*/modify/requestHeaders/add/*/value", header_value),
-    rule("http/*/modify/requestHeaders/remove/*/name", removable_header),
+    rule(
+        "http/*/modify/requestHeaders/remove/*/name",
+        removable_header,
+    ),
     rule("http/*/modify/responseHeaders/add/*/name", header_name),
     rule("http/*/modify/responseHeaders/add/*/value", header_value),
-    rule("http/*/modify/responseHeaders/remove/*/name", removable_header),
+    rule(
+        "http/*/modify/responseHeaders/remove/*/name",
+        removable_header,
+    ),
 ];
 
 fn pattern(value: &Value) -> Checked {
@@ -196,7 +333,9 @@ fn header_matchers(matchers: &Value) -> Checked {
         .as_object()
         .into_iter()
         .flatten()
-        .try_for_each(|(name, matcher)| values::one_line(name).and_then(|()| matcher.get("regex").map_or(Ok(()), pattern)))
+        .try_for_each(|(name, matcher)| {
+            values::one_line(name).and_then(|()| matcher.get("regex").map_or(Ok(()), pattern))
+        })
 }
 
 fn text(value: &Value) -> &str {
@@ -208,7 +347,11 @@ fn items(value: &Value) -> &[Value] {
 }
 
 fn demand(holds: bool, otherwise: &str) -> Checked {
-    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+    if holds {
+        Ok(())
+    } else {
+        Err(otherwise.to_owned())
+    }
 }
 
 fn not_empty(value: &Value) -> Checked {
@@ -220,7 +363,11 @@ fn one_line(value: &Value) -> Checked {
 }
 
 fn printable(value: &Value) -> Checked {
-    if text(value).contains(|c: char| c.is_ascii_control()) { Err("must not contain a control character".to_owned()) } else { Ok(()) }
+    if text(value).contains(|c: char| c.is_ascii_control()) {
+        Err("must not contain a control character".to_owned())
+    } else {
+        Ok(())
+    }
 }
 
 fn header_name(name: &Value) -> Checked {
@@ -237,27 +384,54 @@ fn removable_header(name: &Value) -> Checked {
 
 /// A match on a path, a header or a query parameter.
 fn regex(matcher: &Value) -> Checked {
-    if matcher["type"] == "RegularExpression" { values::regex(text(&matcher["value"])) } else { Ok(()) }
+    if matcher["type"] == "RegularExpression" {
+        values::regex(text(&matcher["value"]))
+    } else {
+        Ok(())
+    }
 }
 
-/// The same without the limits of size, which are stricter than Envoy's: a stored expression beyond them may well work.
+/// The same without the limits of size, which are stricter than Envoy's: a stored expression beyond
+/// them may well work.
 fn regex_syntax(matcher: &Value) -> Checked {
-    regex(matcher).or_else(|why| if values::is_about_size(&why) { Ok(()) } else { Err(why) })
+    regex(matcher).or_else(|why| {
+        if values::is_about_size(&why) {
+            Ok(())
+        } else {
+            Err(why)
+        }
+    })
 }
 
 fn headers_of_route(filters: &Value) -> Checked {
-    let added = |modifier: &str| items(filters).iter().map(|f| items(&f[modifier]["set"]).len() + items(&f[modifier]["add"]).len()).sum::<usize>();
-    demand(added("requestHeaderModifier").max(added("responseHeaderModifier")) <= MAX_HEADERS, "must set and add at most 1000 headers together")
+    let added = |modifier: &str| {
+        items(filters)
+            .iter()
+            .map(|f| items(&f[modifier]["set"]).len() + items(&f[modifier]["add"]).len())
+            .sum::<usize>()
+    };
+    demand(
+        added("requestHeaderModifier").max(added("responseHeaderModifier")) <= MAX_HEADERS,
+        "must set and add at most 1000 headers together",
+    )
 }
 
 fn weights(backends: &Value) -> Checked {
-    let sum = items(backends).iter().fold(0u64, |sum, backend| sum.saturating_add(backend["weight"].as_u64().unwrap_or(1)));
-    demand(sum <= u64::from(u32::MAX), "must have weights that add up to at most 4294967295")
+    let sum = items(backends).iter().fold(0u64, |sum, backend| {
+        sum.saturating_add(backend["weight"].as_u64().unwrap_or(1))
+    });
+    demand(
+        sum <= u64::from(u32::MAX),
+        "must have weights that add up to at most 4294967295",
+    )
 }
 
 fn back_off(conf: &Value) -> Checked {
     let [base, max] = ["baseInterval", "maxInterval"].map(|field| conf.get(field));
-    demand(max.is_none() || checks::nanos(base) <= checks::nanos(max), "must have a maxInterval that is at least its baseInterval")
+    demand(
+        max.is_none() || checks::nanos(base) <= checks::nanos(max),
+        "must have a maxInterval that is at least its baseInterval",
+    )
 }
 
 fn not_negative(duration: &Value) -> Checked {
@@ -265,11 +439,17 @@ fn not_negative(duration: &Value) -> Checked {
 }
 
 fn final_status(status: &Value) -> Checked {
-    demand(status.as_u64().is_some_and(|status| status >= 200), "must be at least 200: Envoy cannot abort a request with an informational status")
+    demand(
+        status.as_u64().is_some_and(|status| status >= 200),
+        "must be at least 200: Envoy cannot abort a request with an informational status",
+    )
 }
 
 fn bandwidth(limit: &Value) -> Checked {
-    demand(values::kbps(text(limit)).is_some(), "must be a number and a unit that come to at least 1 kbps, such as \"50 kbps\"")
+    demand(
+        values::kbps(text(limit)).is_some(),
+        "must be a number and a unit that come to at least 1 kbps, such as \"50 kbps\"",
+    )
 }
 
 /// Every string in a part of an access log backend.
@@ -284,26 +464,57 @@ fn formats(value: &Value) -> Checked {
 
 fn server(host: &str, port: &str) -> Checked {
     let name = host.trim_start_matches('[').trim_end_matches(']');
-    demand(!name.is_empty() && !name.contains(|c: char| c.is_control() || c.is_whitespace()), "must have a host")?;
-    demand(port.is_empty() || port.parse::<u16>().is_ok_and(|port| port > 0), "must have a port in the range [1, 65535]")
+    demand(
+        !name.is_empty() && !name.contains(|c: char| c.is_control() || c.is_whitespace()),
+        "must have a host",
+    )?;
+    demand(
+        port.is_empty() || port.parse::<u16>().is_ok_and(|port| port > 0),
+        "must have a port in the range [1, 65535]",
+    )
 }
 
 fn url(url: &Value) -> Checked {
-    let uri = RequestUri::parse(text(url)).filter(|uri| !uri.host.is_empty()).ok_or("must be a URL with a scheme and a host")?;
+    let uri = RequestUri::parse(text(url))
+        .filter(|uri| !uri.host.is_empty())
+        .ok_or("must be a URL with a scheme and a host")?;
     server(uri.host, uri.port)
 }
 
-/// `host[:port]`. Several colons without brackets are those of an IPv6 address, and a port that is no number stands for the default one.
+/// `host[:port]`. Several colons without brackets are those of an IPv6 address, and a port that is
+/// no number stands for the default one.
 fn endpoint(endpoint: &Value) -> Checked {
     let endpoint = text(endpoint);
     let (host, port) = crate::url::split_host_port(endpoint).unwrap_or((endpoint, ""));
-    if endpoint.is_empty() { Ok(()) } else { server(host, if port.parse::<u32>().is_ok() { port } else { "" }) }
+    if endpoint.is_empty() {
+        Ok(())
+    } else {
+        server(
+            host,
+            if port.parse::<u32>().is_ok() {
+                port
+            } else {
+                ""
+            },
+        )
+    }
 }
 
 /// Each client of Prometheus gets a listener.
 fn distinct_ports(backends: &Value) -> Checked {
     let mut clients = std::collections::BTreeMap::new();
-    let mut scraped = items(backends).iter().filter(|backend| backend["type"] == "Prometheus").map(|backend| &backend["prometheus"]);
-    let distinct = scraped.all(|p| *clients.entry(p["port"].as_u64()).or_insert(text(&p["clientId"])) == text(&p["clientId"]));
-    demand(distinct, "must give each Prometheus clientId a port of its own")
+    let mut scraped = items(backends)
+        .iter()
+        .filter(|backend| backend["type"] == "Prometheus")
+        .map(|backend| &backend["prometheus"]);
+    let distinct = scraped.all(|p| {
+        *clients
+            .entry(p["port"].as_u64())
+            .or_insert(text(&p["clientId"]))
+            == text(&p["clientId"])
+    });
+    demand(
+        distinct,
+        "must give each Prometheus clientId a port of its own",
+    )
 }

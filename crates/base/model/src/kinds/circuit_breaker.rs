@@ -13,7 +13,8 @@ use crate::{
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Limits the load that clients put on a service, and ejects instances that fail. MeshCircuitBreaker is its successor.
+/// Limits the load that clients put on a service, and ejects instances that fail.
+/// MeshCircuitBreaker is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.CircuitBreaker")]
@@ -147,20 +148,30 @@ const CONSECUTIVE: u32 = 5;
 impl Conf {
     /// The conf of a MeshCircuitBreaker with the same effect.
     pub fn successor(&self) -> successor::Conf {
-        let limits = self.thresholds.as_ref().map(|t| successor::ConnectionLimits {
-            max_connections: t.max_connections,
-            max_pending_requests: t.max_pending_requests,
-            max_retries: t.max_retries,
-            max_requests: t.max_requests,
-            ..Default::default()
-        });
-        successor::Conf { connection_limits: limits, outlier_detection: self.detectors.is_some().then(|| self.outlier_detection()) }
+        let limits = self
+            .thresholds
+            .as_ref()
+            .map(|t| successor::ConnectionLimits {
+                max_connections: t.max_connections,
+                max_pending_requests: t.max_pending_requests,
+                max_retries: t.max_retries,
+                max_requests: t.max_requests,
+                ..Default::default()
+            });
+        successor::Conf {
+            connection_limits: limits,
+            outlier_detection: self.detectors.is_some().then(|| self.outlier_detection()),
+        }
     }
 
     /// The successor's `outlierDetection`. Durations that Envoy would reject are left out.
     pub fn outlier_detection(&self) -> successor::OutlierDetection {
         let given = self.detectors.clone().unwrap_or_default();
-        let in_a_row = |errors: Option<Errors>| errors.map(|e| successor::Consecutive { consecutive: e.consecutive.or(Some(CONSECUTIVE)) });
+        let in_a_row = |errors: Option<Errors>| {
+            errors.map(|e| successor::Consecutive {
+                consecutive: e.consecutive.or(Some(CONSECUTIVE)),
+            })
+        };
         let detectors = successor::Detectors {
             total_failures: in_a_row(given.total_errors),
             gateway_failures: in_a_row(given.gateway_errors),
@@ -191,16 +202,26 @@ impl Conf {
 pub static KIND: KindSpec = KindSpec {
     validate: |_, spec, out| {
         selectors::outbound(spec, out);
-        conf(&Path::of("conf"), spec.get("conf").unwrap_or(&Value::Null), out);
+        conf(
+            &Path::of("conf"),
+            spec.get("conf").unwrap_or(&Value::Null),
+            out,
+        );
     },
     ..KindSpec::message::<CircuitBreaker>(Kind::CircuitBreaker)
 };
 
 fn conf(at: &Path, conf: &Value, out: &mut Violations) {
-    let section = |name: &str| conf.get(name).map(|section| section.as_object().is_some_and(|fields| !fields.is_empty()));
+    let section = |name: &str| {
+        conf.get(name)
+            .map(|section| section.as_object().is_some_and(|fields| !fields.is_empty()))
+    };
     let (detectors, thresholds) = (section("detectors"), section("thresholds"));
     if detectors != Some(true) && thresholds != Some(true) {
-        return out.add(at, "must have at least one of the detector or threshold configured");
+        return out.add(
+            at,
+            "must have at least one of the detector or threshold configured",
+        );
     }
     if detectors == Some(false) {
         out.add(at.field("detectors"), "can't be empty");
@@ -209,7 +230,11 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
         checks::percentage(&at.field("maxEjectionPercent"), percent, out);
     }
     if let Some(percent) = conf.pointer("/detectors/failure/threshold") {
-        checks::percentage(&at.field("detectors").field("failure").field("threshold"), percent, out);
+        checks::percentage(
+            &at.field("detectors").field("failure").field("threshold"),
+            percent,
+            out,
+        );
     }
     if thresholds == Some(false) {
         out.add(at.field("thresholds"), "can't be empty");
@@ -225,10 +250,19 @@ mod tests {
     #[test]
     fn one_section_is_enough() {
         let nothing = ["conf: must have at least one of the detector or threshold configured"];
-        assert_eq!(conf_errors(&KIND, json!({"interval": "5s", "maxEjectionPercent": 101})), nothing);
+        assert_eq!(
+            conf_errors(&KIND, json!({"interval": "5s", "maxEjectionPercent": 101})),
+            nothing
+        );
         assert_eq!(conf_errors(&KIND, json!({"detectors": {}})), nothing);
         // A detector without settings has Envoy's, a threshold of 0 is one.
-        assert!(conf_errors(&KIND, json!({"detectors": {"localErrors": {}}, "maxEjectionPercent": 100})).is_empty());
+        assert!(
+            conf_errors(
+                &KIND,
+                json!({"detectors": {"localErrors": {}}, "maxEjectionPercent": 100})
+            )
+            .is_empty()
+        );
         assert!(conf_errors(&KIND, json!({"thresholds": {"maxRetries": 0}})).is_empty());
     }
 }

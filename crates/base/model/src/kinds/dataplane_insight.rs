@@ -250,12 +250,16 @@ impl DataplaneInsight {
     }
     /// It has a certificate of a mesh's CA.
     pub fn has_certificate(&self) -> bool {
-        self.mtls.as_ref().is_some_and(|m| !m.issued_backend.is_empty())
+        self.mtls
+            .as_ref()
+            .is_some_and(|m| !m.issued_backend.is_empty())
     }
 }
 
 pub(super) fn is_online(subscriptions: &[Subscription]) -> bool {
-    subscriptions.iter().any(|s| s.connect_time.is_some() && s.disconnect_time.is_none())
+    subscriptions
+        .iter()
+        .any(|s| s.connect_time.is_some() && s.disconnect_time.is_none())
 }
 
 /// What is known of the kind.

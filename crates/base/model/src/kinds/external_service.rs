@@ -14,7 +14,8 @@ use crate::{
 use serde::Deserialize;
 use serde_json::Value;
 
-/// One server outside of the mesh. Those with the same `kuma.io/service` form one service. MeshExternalService is its successor.
+/// One server outside of the mesh. Those with the same `kuma.io/service` form one service.
+/// MeshExternalService is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.ExternalService")]
@@ -56,7 +57,8 @@ pub struct Tls {
     /// Turns TLS on.
     #[proto(1)]
     pub enabled: bool,
-    /// The CAs that the server's certificate must come from. Without them the server is not verified.
+    /// The CAs that the server's certificate must come from. Without them the server is not
+    /// verified.
     #[proto(2)]
     pub ca_cert: Option<DataSource>,
     /// The certificate that the proxy presents.
@@ -95,7 +97,10 @@ impl ExternalService {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::message::<ExternalService>(Kind::ExternalService) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    ..KindSpec::message::<ExternalService>(Kind::ExternalService)
+};
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let networking = spec.get("networking");
@@ -115,7 +120,10 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     match tags.iter().find(|(name, _)| *name == TAG_SERVICE) {
         None => out.add(at, SERVICE_MISSING),
         // Both would get a DNS name.
-        Some((name, service)) if !service.is_empty() && split_host_port(address).is_some_and(|(host, _)| host == *service) => {
+        Some((name, service))
+            if !service.is_empty()
+                && split_host_port(address).is_some_and(|(host, _)| host == *service) =>
+        {
             out.add(at.key(name), "cannot be the same as networking.address");
         }
         Some(_) => {}
@@ -135,7 +143,10 @@ fn address(at: &Path, address: &str, out: &mut Violations) {
     if checks::ip(host).is_none() && !checks::is_dns_name(host) {
         out.add(at, "address has to be a valid IP address or a domain name");
     }
-    let port = port.parse().ok().filter(|_| port.bytes().all(|b| b.is_ascii_digit()));
+    let port = port
+        .parse()
+        .ok()
+        .filter(|_| port.bytes().all(|b| b.is_ascii_digit()));
     if port.is_none() {
         out.add(at, "unable to parse port in address");
     }
@@ -147,7 +158,9 @@ fn tls(at: &Path, tls: &Value, out: &mut Violations) {
         out.add(at.field("serverName"), EMPTY);
     }
     for part in ["caCert", "clientCert", "clientKey"] {
-        let Some(Value::Object(source)) = tls.get(part) else { continue };
+        let Some(Value::Object(source)) = tls.get(part) else {
+            continue;
+        };
         if source.values().all(|value| value == "") {
             out.add(at.field(part), "data source cannot be empty");
         }
@@ -160,8 +173,11 @@ mod tests {
     use serde_json::json;
 
     fn errors(networking: Value, tags: Value) -> Vec<String> {
-        let spec =
-            crate::protobuf::canonicalize(crate::protobuf::message::<ExternalService>(), &json!({"networking": networking, "tags": tags})).unwrap();
+        let spec = crate::protobuf::canonicalize(
+            crate::protobuf::message::<ExternalService>(),
+            &json!({"networking": networking, "tags": tags}),
+        )
+        .unwrap();
         let mut out = Violations::new();
         validate(&ValidateContext::default(), &spec, &mut out);
         out.into_iter().map(|v| v.to_string()).collect()
@@ -169,7 +185,9 @@ mod tests {
 
     #[test]
     fn addresses() {
-        let with = |address: &str| errors(json!({"address": address}), json!({"kuma.io/service": "s"})).len();
+        let with = |address: &str| {
+            errors(json!({"address": address}), json!({"kuma.io/service": "s"})).len()
+        };
         for (address, faults) in [
             ("a.b:1", 0),
             ("[::1]:65535", 0),
@@ -190,15 +208,28 @@ mod tests {
 
     #[test]
     fn tags() {
-        let with = |tags: Value| errors(json!({"address": "h:1", "tls": {"caCert": {"secret": "s"}, "clientCert": null}}), tags);
+        let with = |tags: Value| {
+            errors(
+                json!({"address": "h:1", "tls": {"caCert": {"secret": "s"}, "clientCert": null}}),
+                tags,
+            )
+        };
         assert!(with(json!({"kuma.io/service": "s", "kuma.io/protocol": "mysql"})).is_empty());
-        assert_eq!(with(json!({})), ["tags: mandatory tag \"kuma.io/service\" is missing"]);
-        assert_eq!(with(json!({"kuma.io/service": "h"})), ["tags[\"kuma.io/service\"]: cannot be the same as networking.address"]);
+        assert_eq!(
+            with(json!({})),
+            ["tags: mandatory tag \"kuma.io/service\" is missing"]
+        );
+        assert_eq!(
+            with(json!({"kuma.io/service": "h"})),
+            ["tags[\"kuma.io/service\"]: cannot be the same as networking.address"]
+        );
         assert_eq!(
             with(json!({"kuma.io/service": "*", "kuma.io/protocol": "smtp"})),
             [
-                "tags[\"kuma.io/protocol\"]: tag \"kuma.io/protocol\" has an invalid value \"smtp\". Allowed values: grpc, http, http2, kafka, tcp",
-                "tags[\"kuma.io/service\"]: tag value must consist of alphanumeric characters, dots, dashes and underscores",
+                "tags[\"kuma.io/protocol\"]: tag \"kuma.io/protocol\" has an invalid value \
+                 \"smtp\". Allowed values: grpc, http, http2, kafka, tcp",
+                "tags[\"kuma.io/service\"]: tag value must consist of alphanumeric characters, \
+                 dots, dashes and underscores",
             ]
         );
     }
@@ -206,9 +237,15 @@ mod tests {
     #[test]
     fn sources_without_a_type() {
         assert_eq!(
-            errors(json!({"address": "h:1", "tls": {"clientKey": {}}}), json!({"kuma.io/service": "s"})),
+            errors(
+                json!({"address": "h:1", "tls": {"clientKey": {}}}),
+                json!({"kuma.io/service": "s"})
+            ),
             ["networking.tls.clientKey: data source cannot be empty"]
         );
-        assert_eq!(errors(Value::Null, json!({"kuma.io/service": "s"})), ["networking: should have networking"]);
+        assert_eq!(
+            errors(Value::Null, json!({"kuma.io/service": "s"})),
+            ["networking: should have networking"]
+        );
     }
 }

@@ -1,6 +1,9 @@
 //! HealthCheck: how clients find out which instances of a service are well.
 
-use super::{KindSpec, mesh_gateway::Selector, mesh_health_check as successor, mesh_http_route::HeaderModifier, selectors};
+use super::{
+    KindSpec, mesh_gateway::Selector, mesh_health_check as successor,
+    mesh_http_route::HeaderModifier, selectors,
+};
 use crate::{
     checks::{self, EMPTY, UNDEFINED, list, number, text},
     duration::GoDuration,
@@ -151,13 +154,20 @@ impl Tcp {
 impl Http {
     /// The name and value of each header, and whether it is appended.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str, bool)> {
-        self.request_headers_to_add.iter().map(|h| (h.header.key.as_str(), h.header.value.as_str(), h.append.unwrap_or(true)))
+        self.request_headers_to_add.iter().map(|h| {
+            (
+                h.header.key.as_str(),
+                h.header.value.as_str(),
+                h.append.unwrap_or(true),
+            )
+        })
     }
 }
 
 impl Conf {
-    /// The conf of a MeshHealthCheck with the same effect, as far as there is one. The successor sends only text, and it probes a gRPC service
-    /// over TCP where this policy sends an HTTP request.
+    /// The conf of a MeshHealthCheck with the same effect, as far as there is one. The successor
+    /// sends only text, and it probes a gRPC service over TCP where this policy sends an HTTP
+    /// request.
     pub fn successor(&self) -> successor::Conf {
         let count = |n: u32| Some(i32::try_from(n).unwrap_or(i32::MAX));
         let as_text = |payload: &String| String::from_utf8_lossy(&Tcp::bytes(payload)).into_owned();
@@ -165,8 +175,13 @@ impl Conf {
         let http = self.http.as_ref().map(|http| successor::Http {
             path: Some(http.path.clone()),
             request_headers_to_add: HeaderModifier::adding(http.headers()),
-            expected_statuses: Some(http.expected_statuses.iter().filter_map(|status| count(*status)).collect::<Vec<_>>())
-                .filter(|all| !all.is_empty()),
+            expected_statuses: Some(
+                http.expected_statuses
+                    .iter()
+                    .filter_map(|status| count(*status))
+                    .collect::<Vec<_>>(),
+            )
+            .filter(|all| !all.is_empty()),
             ..Default::default()
         });
         successor::Conf {
@@ -176,19 +191,29 @@ impl Conf {
             healthy_threshold: count(self.healthy_threshold),
             initial_jitter: self.initial_jitter,
             interval_jitter: self.interval_jitter,
-            interval_jitter_percent: count(self.interval_jitter_percent).filter(|percent| *percent > 0),
-            healthy_panic_threshold: self.healthy_panic_threshold.map(|percent| IntOrString::of_decimal(percent.into())),
+            interval_jitter_percent: count(self.interval_jitter_percent)
+                .filter(|percent| *percent > 0),
+            healthy_panic_threshold: self
+                .healthy_panic_threshold
+                .map(|percent| IntOrString::of_decimal(percent.into())),
             fail_traffic_on_panic: self.fail_traffic_on_panic,
             event_log_path: Some(self.event_log_path.clone()).filter(|path| !path.is_empty()),
             always_log_health_check_failures: self.always_log_health_check_failures,
             no_traffic_interval: self.no_traffic_interval,
             tcp: Some(successor::Tcp {
                 send: tcp.send.as_ref().map(as_text),
-                receive: Some(tcp.receive.iter().map(as_text).collect::<Vec<_>>()).filter(|all| !all.is_empty()),
+                receive: Some(tcp.receive.iter().map(as_text).collect::<Vec<_>>())
+                    .filter(|all| !all.is_empty()),
                 ..Default::default()
             }),
-            http: http.or(Some(successor::Http { disabled: Some(true), ..Default::default() })),
-            grpc: Some(successor::Grpc { disabled: Some(true), ..Default::default() }),
+            http: http.or(Some(successor::Http {
+                disabled: Some(true),
+                ..Default::default()
+            })),
+            grpc: Some(successor::Grpc {
+                disabled: Some(true),
+                ..Default::default()
+            }),
             reuse_connection: self.reuse_connection,
         }
     }
@@ -213,11 +238,20 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
     for name in ["unhealthyThreshold", "healthyThreshold"] {
         checks::threshold(&at.field(name), number(conf, name), out);
     }
-    for name in ["initialJitter", "intervalJitter", "noTrafficInterval"].into_iter().filter(|name| conf.get(name).is_some()) {
+    for name in ["initialJitter", "intervalJitter", "noTrafficInterval"]
+        .into_iter()
+        .filter(|name| conf.get(name).is_some())
+    {
         checks::positive_duration(&at.field(name), conf.get(name), out);
     }
-    if conf.get("healthyPanicThreshold").is_some_and(|percent| !checks::is_percentage(percent)) {
-        out.add(at.field("healthyPanicThreshold"), "must be in range [0.0 - 100.0]");
+    if conf
+        .get("healthyPanicThreshold")
+        .is_some_and(|percent| !checks::is_percentage(percent))
+    {
+        out.add(
+            at.field("healthyPanicThreshold"),
+            "must be in range [0.0 - 100.0]",
+        );
     }
     let Some(http) = conf.get("http") else { return };
     self::http(&at.field("http"), http, out);
@@ -231,8 +265,14 @@ fn http(at: &Path, http: &Value, out: &mut Violations) {
         out.add(at.field("path"), "has to be defined and cannot be empty");
     }
     for (i, status) in list(http, "expectedStatuses").iter().enumerate() {
-        if !status.as_u64().is_some_and(|status| (100..600).contains(&status)) {
-            out.add(at.field("expectedStatuses").index(i), "must be in range [100, 600)");
+        if !status
+            .as_u64()
+            .is_some_and(|status| (100..600).contains(&status))
+        {
+            out.add(
+                at.field("expectedStatuses").index(i),
+                "must be in range [100, 600)",
+            );
         }
     }
     for (i, header) in list(http, "requestHeadersToAdd").iter().enumerate() {
@@ -254,14 +294,38 @@ mod tests {
     #[test]
     fn conf_rules() {
         let errors = |more: Value| {
-            let mut conf = json!({"interval": "1s", "timeout": "1s", "unhealthyThreshold": 1, "healthyThreshold": 1});
-            conf.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            let mut conf = json!({
+                "interval": "1s",
+                "timeout": "1s",
+                "unhealthyThreshold": 1,
+                "healthyThreshold": 1,
+            });
+            conf.as_object_mut()
+                .unwrap()
+                .extend(more.as_object().unwrap().clone());
             conf_errors(&KIND, conf)
         };
         assert!(errors(json!({})).is_empty());
-        assert!(errors(json!({"tcp": {"send": "YQ==", "receive": ["Yg=="]}, "healthyPanicThreshold": 0})).is_empty());
-        assert!(errors(json!({"http": {"path": "/", "expectedStatuses": [100, 599]}, "healthyPanicThreshold": 100})).is_empty());
-        assert_eq!(errors(json!({"healthyPanicThreshold": -0.1})), ["conf.healthyPanicThreshold: must be in range [0.0 - 100.0]"]);
-        assert_eq!(errors(json!({"timeout": null, "noTrafficInterval": "-1s"})).len(), 2);
+        assert!(
+            errors(
+                json!({"tcp": {"send": "YQ==", "receive": ["Yg=="]}, "healthyPanicThreshold": 0})
+            )
+            .is_empty()
+        );
+        assert!(
+            errors(json!({
+                "http": {"path": "/", "expectedStatuses": [100, 599]},
+                "healthyPanicThreshold": 100,
+            }))
+            .is_empty()
+        );
+        assert_eq!(
+            errors(json!({"healthyPanicThreshold": -0.1})),
+            ["conf.healthyPanicThreshold: must be in range [0.0 - 100.0]"]
+        );
+        assert_eq!(
+            errors(json!({"timeout": null, "noTrafficInterval": "-1s"})).len(),
+            2
+        );
     }
 }

@@ -53,14 +53,32 @@ pub struct Selector {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(HostnameGenerator::schema);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, later: &["extension"], ..KindSpec::spec(Kind::HostnameGenerator, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    later: &["extension"],
+    ..KindSpec::spec(Kind::HostnameGenerator, || &SCHEMA)
+};
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<HostnameGenerator>(spec, out) else { return };
+    let Some(spec) = common::read::<HostnameGenerator>(spec, out) else {
+        return;
+    };
     let at = Path::of("spec");
-    let Selector { mesh_service, mesh_external_service, mesh_multi_zone_service } = &spec.selector;
-    if [mesh_service, mesh_external_service, mesh_multi_zone_service].into_iter().flatten().count() != 1 {
-        out.add(at.field("selector"), "exact one selector (meshService, meshExternalService) must be defined");
+    let Selector {
+        mesh_service,
+        mesh_external_service,
+        mesh_multi_zone_service,
+    } = &spec.selector;
+    if [mesh_service, mesh_external_service, mesh_multi_zone_service]
+        .into_iter()
+        .flatten()
+        .count()
+        != 1
+    {
+        out.add(
+            at.field("selector"),
+            "exact one selector (meshService, meshExternalService) must be defined",
+        );
     }
     if let Err(e) = check_template(&spec.template) {
         out.add(at.field("template"), e);
@@ -75,7 +93,9 @@ struct Stub;
 
 impl Data for Stub {
     fn field(&self, name: &str) -> Option<String> {
-        ["Name", "DisplayName", "Namespace", "Mesh", "Zone"].contains(&name).then(|| name.to_ascii_lowercase())
+        ["Name", "DisplayName", "Namespace", "Mesh", "Zone"]
+            .contains(&name)
+            .then(|| name.to_ascii_lowercase())
     }
     fn call(&self, function: &str, arguments: &[String]) -> Result<String, String> {
         label_key(arguments).map(|_| function.to_owned())
@@ -87,9 +107,17 @@ fn check_template(template: &str) -> Result<(), String> {
     if template.is_empty() {
         return Err("must not be empty".to_owned());
     }
-    let template = Template::parse(template, FUNCTIONS).map_err(|e| format!("couldn't parse template: {e}"))?;
-    let name = template.render(&Stub).map_err(|e| format!("couldn't render template with stub values: {e}"))?;
-    crate::ident::dns1123_subdomain(&name).map_err(|e| format!("template renders to {} which is not a valid DNS name: {e}", go::quote(&name)))
+    let template = Template::parse(template, FUNCTIONS)
+        .map_err(|e| format!("couldn't parse template: {e}"))?;
+    let name = template
+        .render(&Stub)
+        .map_err(|e| format!("couldn't render template with stub values: {e}"))?;
+    crate::ident::dns1123_subdomain(&name).map_err(|e| {
+        format!(
+            "template renders to {} which is not a valid DNS name: {e}",
+            go::quote(&name)
+        )
+    })
 }
 
 #[cfg(test)]
@@ -99,19 +127,30 @@ mod tests {
 
     fn found(spec: Value) -> Vec<String> {
         let mut out = Violations::new();
-        validate(&ValidateContext::default(), &KIND.canonical(&spec).unwrap(), &mut out);
+        validate(
+            &ValidateContext::default(),
+            &KIND.canonical(&spec).unwrap(),
+            &mut out,
+        );
         out.into_iter().map(|v| v.to_string()).collect()
     }
 
     #[test]
     fn templates_give_names() {
-        let with = |template: &str| found(json!({"selector": {"meshService": {}}, "template": template}));
-        for good in ["{{ label \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local", "one"] {
+        let with =
+            |template: &str| found(json!({"selector": {"meshService": {}}, "template": template}));
+        for good in [
+            "{{ label \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local",
+            "one",
+        ] {
             assert_eq!(with(good), Vec::<String>::new(), "{good}");
         }
         assert_eq!(
             with("{{ .Nope }}.x"),
-            ["spec.template: couldn't render template with stub values: template: :1:3: executing \"\" at <.Nope>: can't evaluate field Nope"]
+            [
+                "spec.template: couldn't render template with stub values: template: :1:3: \
+                 executing \"\" at <.Nope>: can't evaluate field Nope"
+            ]
         );
         assert!(with(&"a".repeat(254))[0].ends_with("must be no more than 253 characters"));
     }
@@ -121,7 +160,8 @@ mod tests {
         assert_eq!(
             found(json!({"extension": {"type": ""}})),
             [
-                "spec.selector: exact one selector (meshService, meshExternalService) must be defined",
+                "spec.selector: exact one selector (meshService, meshExternalService) must be \
+                 defined",
                 "spec.template: must not be empty",
                 "spec.extension.type: must not be empty",
             ]

@@ -15,6 +15,8 @@ pub struct LabelSelector {
 impl LabelSelector {
     /// Whether something with these labels is selected.
     pub fn selects(&self, labels: &Labels) -> bool {
-        self.match_labels.iter().all(|(k, v)| labels.get(k) == Some(v))
+        self.match_labels
+            .iter()
+            .all(|(k, v)| labels.get(k) == Some(v))
     }
 }

@@ -47,7 +47,8 @@ pub struct ConnectionLimits {
     /// The maximum number of concurrent requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_requests: Option<u32>,
-    /// Limits concurrent retries to a share of the active requests, in place of `maxRetries`. Only Ikada has this field.
+    /// Limits concurrent retries to a share of the active requests, in place of `maxRetries`. Only
+    /// Ikada has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_budget: Option<RetryBudget>,
 }
@@ -157,41 +158,80 @@ pub struct FailurePercentage {
 #[serde(transparent)]
 pub struct MeshCircuitBreaker(pub PolicySpec<Conf>);
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<Conf, Conf>().without("rules.matches"));
+static SCHEMA: LazyLock<Schema> =
+    LazyLock::new(|| common::lists::<Conf, Conf>().without("rules.matches"));
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshCircuitBreaker, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshCircuitBreaker, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::MeshGateway, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::MeshGateway,
+        K::Dataplane,
+    ],
     system: &[],
     gateway_tags: true,
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(MeshCircuitBreaker(spec)) = common::read(spec, out) else { return };
+    let Some(MeshCircuitBreaker(spec)) = common::read(spec, out) else {
+        return;
+    };
     let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     common::to_from_rules(to.len(), from.len(), rules.len(), out);
-    for (name, items, kinds) in
-        [("from", from, &[K::Mesh] as &[K]), ("to", to, &[K::Mesh, K::MeshService, K::MeshExternalService, K::MeshMultiZoneService])]
-    {
+    for (name, items, kinds) in [
+        ("from", from, &[K::Mesh] as &[K]),
+        (
+            "to",
+            to,
+            &[
+                K::Mesh,
+                K::MeshService,
+                K::MeshExternalService,
+                K::MeshMultiZoneService,
+            ],
+        ),
+    ] {
         for (i, item) in items.iter().enumerate() {
             let at = root.field(name).index(i);
-            target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds, ..Allowed::default() }, out);
+            target_ref::validate(
+                &item.target_ref,
+                &at.field("targetRef"),
+                &Allowed {
+                    kinds,
+                    ..Allowed::default()
+                },
+                out,
+            );
             validate_conf(&item.default, &at.field("default"), out);
         }
     }
     for (i, rule) in rules.iter().enumerate() {
         // Reported under `from`; clients see that path.
-        validate_conf(&rule.default, &root.field("from").index(i).field("default"), out);
+        validate_conf(
+            &rule.default,
+            &root.field("from").index(i).field("default"),
+            out,
+        );
     }
 }
 
 fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
     if conf.connection_limits.is_none() && conf.outlier_detection.is_none() {
-        out.add(at, "at least one of: 'connectionLimits' or 'outlierDetection' should be configured");
+        out.add(
+            at,
+            "at least one of: 'connectionLimits' or 'outlierDetection' should be configured",
+        );
     }
     if let Some(l) = &conf.connection_limits {
         let at = at.field("connectionLimits");
@@ -214,7 +254,11 @@ fn validate_outlier_detection(o: &OutlierDetection, at: &Path, out: &mut Violati
     common::duration_positive(o.interval, &at.field("interval"), out);
     common::duration_positive(o.base_ejection_time, &at.field("baseEjectionTime"), out);
     common::percentage_int(o.max_ejection_percent, &at.field("maxEjectionPercent"), out);
-    common::percentage(o.healthy_panic_threshold.as_ref(), &at.field("healthyPanicThreshold"), out);
+    common::percentage(
+        o.healthy_panic_threshold.as_ref(),
+        &at.field("healthyPanicThreshold"),
+        out,
+    );
     let at = at.field("detectors");
     let Some(d) = &o.detectors else {
         out.add(&at, "must be defined");
@@ -231,17 +275,27 @@ fn validate_outlier_detection(o: &OutlierDetection, at: &Path, out: &mut Violati
         &at,
         out,
     );
-    for (detector, name) in
-        [(&d.total_failures, "totalFailures"), (&d.gateway_failures, "gatewayFailures"), (&d.local_origin_failures, "localOriginFailures")]
-    {
-        common::uint_positive(detector.as_ref().and_then(|c| c.consecutive), &at.field(name).field("consecutive"), out);
+    for (detector, name) in [
+        (&d.total_failures, "totalFailures"),
+        (&d.gateway_failures, "gatewayFailures"),
+        (&d.local_origin_failures, "localOriginFailures"),
+    ] {
+        common::uint_positive(
+            detector.as_ref().and_then(|c| c.consecutive),
+            &at.field(name).field("consecutive"),
+            out,
+        );
     }
     if let Some(s) = &d.success_rate {
         let at = at.field("successRate");
         common::uint_positive(s.minimum_hosts, &at.field("minimumHosts"), out);
         common::uint_positive(s.request_volume, &at.field("requestVolume"), out);
         let at = at.field("standardDeviationFactor");
-        match s.standard_deviation_factor.as_ref().map(IntOrString::as_f64) {
+        match s
+            .standard_deviation_factor
+            .as_ref()
+            .map(IntOrString::as_f64)
+        {
             Some(None) => out.add(&at, "invalid number"),
             Some(Some(f)) if f <= 0.0 => out.add(&at, "must be greater than 0"),
             _ => {}
@@ -256,7 +310,11 @@ fn validate_outlier_detection(o: &OutlierDetection, at: &Path, out: &mut Violati
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshCircuitBreaker(spec)) = common::read(spec, &mut Violations::new()) else { return Vec::new() };
+    let Some(MeshCircuitBreaker(spec)) = common::read(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
     let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
-    from.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+    from.into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
 }

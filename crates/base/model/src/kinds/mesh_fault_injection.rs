@@ -69,16 +69,32 @@ pub struct ResponseBandwidth {
     pub percentage: IntOrString,
 }
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<Conf, Conf>().at("rules.default", Property::required));
+static SCHEMA: LazyLock<Schema> =
+    LazyLock::new(|| common::lists::<Conf, Conf>().at("rules.default", Property::required));
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshFaultInjection, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshFaultInjection, || &SCHEMA)
+};
 
-const TOP: TopLevel<'_> =
-    TopLevel { always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane], system: &[K::MeshGateway], gateway_tags: true };
+const TOP: TopLevel<'_> = TopLevel {
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
+    system: &[K::MeshGateway],
+    gateway_tags: true,
+};
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
+        return;
+    };
     let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
@@ -94,17 +110,30 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
     let gateways = target_ref::selects_gateways(spec.target_ref.as_ref());
     if gateways && !from.is_empty() {
-        let why = "must not be defined when the scope includes a Gateway, select only proxyType Sidecar or select only gateways and use spec.to";
+        let why = "must not be defined when the scope includes a Gateway, select only proxyType \
+                   Sidecar or select only gateways and use spec.to";
         out.add(root.field("from"), why);
     }
     if !gateways && !to.is_empty() {
         out.add(root.field("to"), "must not be defined");
     }
     let clients: &[K] = &[K::Mesh, K::MeshSubset, K::MeshServiceSubset, K::MeshService];
-    let (name, items, kinds) = if gateways { ("to", to, &clients[..1]) } else { ("from", from, clients) };
+    let (name, items, kinds) = if gateways {
+        ("to", to, &clients[..1])
+    } else {
+        ("from", from, clients)
+    };
     for (i, item) in items.iter().enumerate() {
         let at = root.field(name).index(i);
-        target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds, ..Allowed::default() }, out);
+        target_ref::validate(
+            &item.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds,
+                ..Allowed::default()
+            },
+            out,
+        );
         validate_conf(&item.default, &at.field("default"), out);
     }
 }
@@ -116,7 +145,10 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
         if let Some(abort) = &fault.abort {
             let at = at.field("abort").index(i);
             if !(100..=599).contains(&abort.http_status) {
-                out.add(at.field("httpStatus"), "must be in inclusive range [100, 599]");
+                out.add(
+                    at.field("httpStatus"),
+                    "must be in inclusive range [100, 599]",
+                );
             }
             common::percentage(Some(&abort.percentage), &at.field("percentage"), out);
         }
@@ -140,11 +172,21 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
 /// Digits, a blank if one likes, and a unit.
 fn is_bandwidth(text: &str) -> bool {
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    matches!(unit.strip_prefix(|c: char| c.is_ascii_whitespace()).unwrap_or(unit), "kbps" | "Mbps" | "Gbps")
+    matches!(
+        unit.strip_prefix(|c: char| c.is_ascii_whitespace())
+            .unwrap_or(unit),
+        "kbps" | "Mbps" | "Gbps"
+    )
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
-    let from = (!spec.from().is_empty()).then(|| "'from' field is deprecated, use 'rules' with SPIFFE-based 'matches' instead".to_owned());
-    from.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    let from = (!spec.from().is_empty()).then(|| {
+        "'from' field is deprecated, use 'rules' with SPIFFE-based 'matches' instead".to_owned()
+    });
+    from.into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
 }

@@ -41,7 +41,8 @@ pub struct Conf {
     /// A random percentage of the interval, up to this, is added to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interval_jitter_percent: Option<i32>,
-    /// The percentage of healthy endpoints below which traffic goes to all. It is deprecated in favor of MeshCircuitBreaker.
+    /// The percentage of healthy endpoints below which traffic goes to all. It is deprecated in
+    /// favor of MeshCircuitBreaker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy_panic_threshold: Option<IntOrString>,
     /// Fails requests below the panic threshold.
@@ -119,27 +120,58 @@ pub struct Grpc {
     pub authority: Option<String>,
 }
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<Conf, Conf>().without("from").without("rules"));
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    common::lists::<Conf, Conf>()
+        .without("from")
+        .without("rules")
+});
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshHealthCheck, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshHealthCheck, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshGateway, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshGateway,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[],
     gateway_tags: true,
 };
 
-const PANIC_DEPRECATED: &str = "healthyPanicThreshold for 'to[].default' is deprecated. The setting has been moved to MeshCircuitBreaker policy, \
-    please use MeshCircuitBreaker policy instead.";
+const PANIC_DEPRECATED: &str = "healthyPanicThreshold for 'to[].default' is deprecated. The \
+                                setting has been moved to MeshCircuitBreaker policy, please use \
+                                MeshCircuitBreaker policy instead.";
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
+        return;
+    };
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
-    let kinds = &[K::Mesh, K::MeshService, K::MeshExternalService, K::MeshMultiZoneService];
+    let kinds = &[
+        K::Mesh,
+        K::MeshService,
+        K::MeshExternalService,
+        K::MeshMultiZoneService,
+    ];
     for (i, item) in spec.to().iter().enumerate() {
         let at = Path::of("spec").field("to").index(i);
-        target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds, ..Allowed::default() }, out);
+        target_ref::validate(
+            &item.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds,
+                ..Allowed::default()
+            },
+            out,
+        );
         validate_conf(&item.default, &at.field("default"), out);
     }
 }
@@ -156,13 +188,34 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
     positive(conf.healthy_threshold, "healthyThreshold", out);
     common::duration_positive(conf.initial_jitter, &at.field("initialJitter"), out);
     common::duration_positive(conf.interval_jitter, &at.field("intervalJitter"), out);
-    if conf.interval_jitter_percent.is_some_and(|p| !(0..=100).contains(&p)) {
-        out.add(at.field("intervalJitterPercent"), "must be in inclusive range [0, 100]");
+    if conf
+        .interval_jitter_percent
+        .is_some_and(|p| !(0..=100).contains(&p))
+    {
+        out.add(
+            at.field("intervalJitterPercent"),
+            "must be in inclusive range [0, 100]",
+        );
     }
-    common::percentage(conf.healthy_panic_threshold.as_ref(), &at.field("healthyPanicThreshold"), out);
-    common::duration_positive(conf.no_traffic_interval, &at.field("noTrafficInterval"), out);
-    if conf.event_log_path.as_deref().is_some_and(|p| !common::is_file_path(p)) {
-        out.add(at.field("eventLogPath"), "must be a valid path when defined");
+    common::percentage(
+        conf.healthy_panic_threshold.as_ref(),
+        &at.field("healthyPanicThreshold"),
+        out,
+    );
+    common::duration_positive(
+        conf.no_traffic_interval,
+        &at.field("noTrafficInterval"),
+        out,
+    );
+    if conf
+        .event_log_path
+        .as_deref()
+        .is_some_and(|p| !common::is_file_path(p))
+    {
+        out.add(
+            at.field("eventLogPath"),
+            "must be a valid path when defined",
+        );
     }
     if let Some(http) = &conf.http {
         let at = at.field("http");
@@ -170,20 +223,45 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
             Some("") => out.add(at.field("path"), "must be defined"),
             path => header_value(path, &at.field("path"), out),
         }
-        let headers = http.request_headers_to_add.iter().flat_map(|h| [("set", &h.set), ("add", &h.add)]);
+        let headers = http
+            .request_headers_to_add
+            .iter()
+            .flat_map(|h| [("set", &h.set), ("add", &h.add)]);
         for (list, headers) in headers {
             for (i, h) in headers.iter().flatten().enumerate() {
-                header_value(Some(&h.value), &at.field("requestHeadersToAdd").field(list).index(i).field("value"), out);
+                header_value(
+                    Some(&h.value),
+                    &at.field("requestHeadersToAdd")
+                        .field(list)
+                        .index(i)
+                        .field("value"),
+                    out,
+                );
             }
         }
         for (i, status) in http.expected_statuses.iter().flatten().enumerate() {
             if !(100..=599).contains(status) {
-                out.add(at.field("expectedStatuses").index(i), "must be in inclusive range [100, 599]");
+                out.add(
+                    at.field("expectedStatuses").index(i),
+                    "must be in inclusive range [100, 599]",
+                );
             }
         }
     }
-    header_value(conf.grpc.as_ref().and_then(|g| g.authority.as_deref()), &at.field("grpc").field("authority"), out);
-    common::at_least_one(&[("http", conf.http.is_some()), ("tcp", conf.tcp.is_some()), ("grpc", conf.grpc.is_some())], at, out);
+    header_value(
+        conf.grpc.as_ref().and_then(|g| g.authority.as_deref()),
+        &at.field("grpc").field("authority"),
+        out,
+    );
+    common::at_least_one(
+        &[
+            ("http", conf.http.is_some()),
+            ("tcp", conf.tcp.is_some()),
+            ("grpc", conf.grpc.is_some()),
+        ],
+        at,
+        out,
+    );
 }
 
 /// Envoy refuses the cluster, and all others with it, when one has a line break.
@@ -194,7 +272,16 @@ fn header_value(text: Option<&str>, at: &Path, out: &mut Violations) {
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
-    let panic = spec.to().iter().any(|i| i.default.healthy_panic_threshold.is_some()).then(|| PANIC_DEPRECATED.to_owned());
-    target_ref::top_level_warning(spec.target_ref.as_ref()).into_iter().chain(panic).collect()
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    let panic = spec
+        .to()
+        .iter()
+        .any(|i| i.default.healthy_panic_threshold.is_some())
+        .then(|| PANIC_DEPRECATED.to_owned());
+    target_ref::top_level_warning(spec.target_ref.as_ref())
+        .into_iter()
+        .chain(panic)
+        .collect()
 }

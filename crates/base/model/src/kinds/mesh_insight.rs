@@ -1,4 +1,5 @@
-//! MeshInsight: its shape. It is counted when somebody asks for it, so that only what others have written is ever stored.
+//! MeshInsight: its shape. It is counted when somebody asks for it, so that only what others have
+//! written is ever stored.
 
 use super::KindSpec;
 use crate::{kind::Kind, protobuf::Proto};

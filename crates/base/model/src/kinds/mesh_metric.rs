@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::LazyLock;
 
-/// Bytes that the regular expressions of `include` and `exclude` may take together once a sidecar has compiled them.
+/// Bytes that the regular expressions of `include` and `exclude` may take together once a sidecar
+/// has compiled them.
 pub const MAX_PATTERN_MEMORY: usize = 32 << 20;
 /// Applications that a sidecar scrapes.
 pub const MAX_APPLICATIONS: usize = 256;
@@ -72,14 +73,28 @@ pub struct Profiles {
 impl Profiles {
     /// Checks [`MAX_PATTERN_MEMORY`] without compiling anything.
     pub fn check_pattern_memory(&self) -> Result<(), String> {
-        // A stored pattern that is not in Go's syntax is charged as if it consisted of Unicode classes.
+        // A stored pattern that is not in Go's syntax is charged as if it consisted of Unicode
+        // classes.
         const PER_UNKNOWN_BYTE: usize = 4 << 10;
-        let size = |pattern: &str| go_regex::translate_with_size(pattern).map_or(pattern.len().saturating_mul(PER_UNKNOWN_BYTE), |(_, size)| size);
-        let mut patterns = self.exclude.iter().chain(&self.include).flatten().filter(|selector| selector.selector_type == SelectorType::Regex);
-        match patterns.try_fold(MAX_PATTERN_MEMORY, |left, selector| left.checked_sub(size(&selector.pattern))) {
+        let size = |pattern: &str| {
+            go_regex::translate_with_size(pattern).map_or(
+                pattern.len().saturating_mul(PER_UNKNOWN_BYTE),
+                |(_, size)| size,
+            )
+        };
+        let mut patterns = self
+            .exclude
+            .iter()
+            .chain(&self.include)
+            .flatten()
+            .filter(|selector| selector.selector_type == SelectorType::Regex);
+        match patterns.try_fold(MAX_PATTERN_MEMORY, |left, selector| {
+            left.checked_sub(size(&selector.pattern))
+        }) {
             Some(_) => Ok(()),
             None => Err(format!(
-                "the regular expressions together need more than {} MiB in each sidecar; use fewer or simpler ones, or Prefix, Exact and Contains",
+                "the regular expressions together need more than {} MiB in each sidecar; use \
+                 fewer or simpler ones, or Prefix, Exact and Contains",
                 MAX_PATTERN_MEMORY >> 20
             )),
         }
@@ -216,35 +231,83 @@ pub struct OpenTelemetry {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::single::<Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshMetric, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshMetric, || &SCHEMA)
+};
 
-const TOP: TopLevel<'_> =
-    TopLevel { always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane], system: &[K::MeshGateway], gateway_tags: true };
+const TOP: TopLevel<'_> = TopLevel {
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
+    system: &[K::MeshGateway],
+    gateway_tags: true,
+};
 
 /// Some paths have a segment too many: clients know them so.
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(SingleSpec { target_ref, default: conf }) = common::read::<SingleSpec<Conf>>(spec, out) else { return };
+    let Some(SingleSpec {
+        target_ref,
+        default: conf,
+    }) = common::read::<SingleSpec<Conf>>(spec, out)
+    else {
+        return;
+    };
     target_ref::validate_top(ctx, target_ref.as_ref(), &TOP, false, out);
     let root = Path::of("spec.default");
     let profiles = conf.sidecar.and_then(|s| s.profiles).unwrap_or_default();
     if let Err(reason) = profiles.check_pattern_memory() {
         out.add(root.field("sidecar.profiles"), reason);
     }
-    if conf.applications.as_ref().is_some_and(|all| all.len() > MAX_APPLICATIONS) {
-        out.add(root.field("applications"), format!("must have at most {MAX_APPLICATIONS} items"));
+    if conf
+        .applications
+        .as_ref()
+        .is_some_and(|all| all.len() > MAX_APPLICATIONS)
+    {
+        out.add(
+            root.field("applications"),
+            format!("must have at most {MAX_APPLICATIONS} items"),
+        );
     }
-    if conf.backends.iter().flatten().filter(|backend| backend.backend_type == BackendType::OpenTelemetry).count() > MAX_COLLECTORS {
-        out.add(root.field("backends"), format!("must have at most {MAX_COLLECTORS} items of type OpenTelemetry"));
+    if conf
+        .backends
+        .iter()
+        .flatten()
+        .filter(|backend| backend.backend_type == BackendType::OpenTelemetry)
+        .count()
+        > MAX_COLLECTORS
+    {
+        out.add(
+            root.field("backends"),
+            format!("must have at most {MAX_COLLECTORS} items of type OpenTelemetry"),
+        );
     }
     for (name, selectors) in [("exclude", profiles.exclude), ("include", profiles.include)] {
         for (i, selector) in selectors.iter().flatten().enumerate() {
-            if selector.selector_type == SelectorType::Regex && regular_expression(&selector.pattern).is_err() {
-                out.add(root.field("sidecar.profiles").field(name).index(i).field("match"), "invalid regex");
+            if selector.selector_type == SelectorType::Regex
+                && regular_expression(&selector.pattern).is_err()
+            {
+                out.add(
+                    root.field("sidecar.profiles")
+                        .field(name)
+                        .index(i)
+                        .field("match"),
+                    "invalid regex",
+                );
             }
         }
     }
     for (i, application) in conf.applications.iter().flatten().enumerate() {
-        common::port(application.port, &root.field("applications.application").index(i), out);
+        common::port(
+            application.port,
+            &root.field("applications.application").index(i),
+            out,
+        );
     }
     for (i, backend) in conf.backends.iter().flatten().enumerate() {
         validate_backend(backend, &root.field("backends.backend").index(i), out);
@@ -260,10 +323,16 @@ fn validate_backend(backend: &Backend, at: &Path, out: &mut Violations) {
         },
         BackendType::OpenTelemetry => {
             let at = at.field("openTelemetry");
-            let Some(OpenTelemetry { collector, .. }) = &backend.open_telemetry else { return out.add(&at, UNDEFINED) };
+            let Some(OpenTelemetry { collector, .. }) = &backend.open_telemetry else {
+                return out.add(&at, UNDEFINED);
+            };
             collector.validate(&at, out);
             // Other kinds take a host alone.
-            if collector.backend_ref.is_none() && collector.endpoint().is_some_and(|e| !otel::is_url(e) && !is_host_port(e)) {
+            if collector.backend_ref.is_none()
+                && collector
+                    .endpoint()
+                    .is_some_and(|e| !otel::is_url(e) && !is_host_port(e))
+            {
                 out.add(at.field("endpoint"), "must be in host:port format");
             }
         }
@@ -271,10 +340,22 @@ fn validate_backend(backend: &Backend, at: &Path, out: &mut Violations) {
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
-    let mut collectors = spec.default.backends.iter().flatten().filter_map(|b| Some(&b.open_telemetry.as_ref()?.collector));
-    let endpoint = collectors.any(|c| c.endpoint().is_some()).then(|| ENDPOINT_DEPRECATED.to_owned());
-    endpoint.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    let mut collectors = spec
+        .default
+        .backends
+        .iter()
+        .flatten()
+        .filter_map(|b| Some(&b.open_telemetry.as_ref()?.collector));
+    let endpoint = collectors
+        .any(|c| c.endpoint().is_some())
+        .then(|| ENDPOINT_DEPRECATED.to_owned());
+    endpoint
+        .into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -285,17 +366,32 @@ mod tests {
     fn violations(conf: Value) -> String {
         let written = json!({"default": conf});
         let spec = decode::default_spec(Kind::MeshMetric, &written);
-        decode::validate(Kind::MeshMetric, "default", "m", &Labels::new(), &spec).iter().map(ToString::to_string).collect()
+        decode::validate(Kind::MeshMetric, "default", "m", &Labels::new(), &spec)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
     fn totals_that_a_sidecar_cannot_hold_are_rejected() {
         let patterns = |count: usize| vec![json!({"type": "Regex", "match": "[a-z]{1000}"}); count];
-        assert_eq!(violations(json!({"sidecar": {"profiles": {"include": patterns(30)}}})), "");
-        let both = violations(json!({"sidecar": {"profiles": {"include": patterns(200), "exclude": patterns(200)}}}));
-        assert!(both.starts_with("spec.default.sidecar.profiles: the regular expressions together"), "{both}");
-        assert!(violations(json!({"applications": vec![json!({"port": 80}); 257]})).contains("at most 256"));
-        let collector = json!({"type": "OpenTelemetry", "openTelemetry": {"endpoint": "collector:4317"}});
+        assert_eq!(
+            violations(json!({"sidecar": {"profiles": {"include": patterns(30)}}})),
+            ""
+        );
+        let both = violations(
+            json!({"sidecar": {"profiles": {"include": patterns(200), "exclude": patterns(200)}}}),
+        );
+        assert!(
+            both.starts_with("spec.default.sidecar.profiles: the regular expressions together"),
+            "{both}"
+        );
+        assert!(
+            violations(json!({"applications": vec![json!({"port": 80}); 257]}))
+                .contains("at most 256")
+        );
+        let collector =
+            json!({"type": "OpenTelemetry", "openTelemetry": {"endpoint": "collector:4317"}});
         assert!(violations(json!({"backends": vec![collector; 17]})).contains("at most 16"));
     }
 }

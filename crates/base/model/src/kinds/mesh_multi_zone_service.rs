@@ -97,8 +97,12 @@ pub const PROTOCOLS: [&str; 5] = ["grpc", "http", "http2", "kafka", "tcp"];
 static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshMultiZoneService::schema);
 
 /// What is known of the kind.
-pub static KIND: KindSpec =
-    KindSpec { validate, warnings, status: Some(MeshMultiZoneServiceStatus::schema), ..KindSpec::spec(Kind::MeshMultiZoneService, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    status: Some(MeshMultiZoneServiceStatus::schema),
+    ..KindSpec::spec(Kind::MeshMultiZoneService, || &SCHEMA)
+};
 
 impl View for MeshMultiZoneService {
     const KIND: Kind = Kind::MeshMultiZoneService;
@@ -114,15 +118,25 @@ impl MeshMultiZoneService {
 impl Port {
     /// The port's name, else its number.
     pub fn section(&self) -> String {
-        self.name.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| self.port.to_string())
+        self.name
+            .clone()
+            .filter(|n| !n.is_empty())
+            .unwrap_or_else(|| self.port.to_string())
     }
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<MeshMultiZoneService>(spec, out) else { return };
+    let Some(spec) = common::read::<MeshMultiZoneService>(spec, out) else {
+        return;
+    };
     let at = Path::of("spec");
     if spec.selector.mesh_service.match_labels.is_empty() {
-        out.add(at.field("selector").field("meshService").field("matchLabels"), "cannot be empty");
+        out.add(
+            at.field("selector")
+                .field("meshService")
+                .field("matchLabels"),
+            "cannot be empty",
+        );
     }
     let at = at.field("ports");
     if spec.ports.as_ref().is_none_or(Vec::is_empty) {
@@ -135,14 +149,22 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         }
         common::port(port.port, &at.field("port"), out);
         if !PROTOCOLS.contains(&port.app_protocol.as_str()) {
-            out.add(at.field("appProtocol"), format!("appProtocol must be one of: {}", PROTOCOLS.join(", ")));
+            out.add(
+                at.field("appProtocol"),
+                format!("appProtocol must be one of: {}", PROTOCOLS.join(", ")),
+            );
         }
     }
 }
 
 fn warnings(ctx: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let spec = common::read::<MeshMultiZoneService>(spec, &mut Violations::new()).unwrap_or_default();
-    ident::service_warnings(Kind::MeshMultiZoneService, ctx, spec.ports().iter().map(Port::section))
+    let spec =
+        common::read::<MeshMultiZoneService>(spec, &mut Violations::new()).unwrap_or_default();
+    ident::service_warnings(
+        Kind::MeshMultiZoneService,
+        ctx,
+        spec.ports().iter().map(Port::section),
+    )
 }
 
 #[cfg(test)]
@@ -154,11 +176,24 @@ mod tests {
     fn what_is_missing() {
         let found = |spec: Value| {
             let mut out = Violations::new();
-            validate(&ValidateContext::default(), &KIND.canonical(&spec).unwrap(), &mut out);
+            validate(
+                &ValidateContext::default(),
+                &KIND.canonical(&spec).unwrap(),
+                &mut out,
+            );
             out.into_iter().map(|v| v.to_string()).collect::<Vec<_>>()
         };
         let no_labels = "spec.selector.meshService.matchLabels: cannot be empty";
-        assert_eq!(found(json!({"selector": {"meshService": {"matchLabels": {}}}})), [no_labels, "spec.ports: cannot be empty"]);
-        assert_eq!(found(json!({"ports": [{"port": 70000}]})), [no_labels, "spec.ports[0].port: port must be a valid (1-65535)"]);
+        assert_eq!(
+            found(json!({"selector": {"meshService": {"matchLabels": {}}}})),
+            [no_labels, "spec.ports: cannot be empty"]
+        );
+        assert_eq!(
+            found(json!({"ports": [{"port": 70000}]})),
+            [
+                no_labels,
+                "spec.ports[0].port: port must be a valid (1-65535)"
+            ]
+        );
     }
 }

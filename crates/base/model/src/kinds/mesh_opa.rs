@@ -151,19 +151,31 @@ impl Conf {
 
     /// Whether it can deny a request. A conf without modules denies all, as OPA does.
     pub fn enforces(&self) -> bool {
-        self.items().is_empty() || self.items().iter().any(|item| item.decides() && !item.is_shadow())
+        self.items().is_empty()
+            || self
+                .items()
+                .iter()
+                .any(|item| item.decides() && !item.is_shadow())
     }
 
     /// The names of the Secrets that it reads.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
-        self.items().iter().map(|item| &item.rego).chain(&self.agent_config).filter_map(Source::secret)
+        self.items()
+            .iter()
+            .map(|item| &item.rego)
+            .chain(&self.agent_config)
+            .filter_map(Source::secret)
     }
 
     /// The conf of a MeshOPA or an OPAPolicy with this canonical spec.
     pub fn of(kind: Kind, spec: &Value) -> Option<Conf> {
         match kind {
-            Kind::MeshOPA => SingleSpec::<Conf>::deserialize(spec).ok().map(|spec| spec.default),
-            Kind::OPAPolicy => super::opa_policy::OpaPolicy::deserialize(spec).ok().map(|spec| spec.conf.successor()),
+            Kind::MeshOPA => SingleSpec::<Conf>::deserialize(spec)
+                .ok()
+                .map(|spec| spec.default),
+            Kind::OPAPolicy => super::opa_policy::OpaPolicy::deserialize(spec)
+                .ok()
+                .map(|spec| spec.conf.successor()),
             _ => None,
         }
     }
@@ -184,38 +196,68 @@ impl Item {
 impl Source {
     /// The name of the Secret that has the text.
     pub fn secret(&self) -> Option<&str> {
-        self.secret.as_deref().or(self.secret_ref.as_ref().map(|secret| secret.name.as_str()))
+        self.secret
+            .as_deref()
+            .or(self.secret_ref.as_ref().map(|secret| secret.name.as_str()))
     }
 
     /// The text. `find` looks up a Secret of the mesh.
     ///
     /// # Errors
     /// A sentence that says why there is none.
-    pub fn read<'w>(&self, find: impl FnOnce(&str) -> Option<&'w Resource>) -> Result<String, String> {
+    pub fn read<'w>(
+        &self,
+        find: impl FnOnce(&str) -> Option<&'w Resource>,
+    ) -> Result<String, String> {
         let too_large = |what: &str| format!("{what} has more than {MAX_MODULE_BYTES} bytes");
         let decoded = |what: &str, data: &str| match data.len() / 4 * 3 > MAX_MODULE_BYTES + 3 {
             true => Err(too_large(what)),
-            false => BASE64.decode(data).ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| format!("{what} is not text in base64")),
+            false => BASE64
+                .decode(data)
+                .ok()
+                .and_then(|bytes| String::from_utf8(bytes).ok())
+                .ok_or_else(|| format!("{what} is not text in base64")),
         };
         let text = if let Some(name) = self.secret() {
             let what = format!("the Secret {name:?}");
             let secret = find(name).ok_or_else(|| format!("{what} does not exist"))?;
-            decoded(&what, secret.spec.value()["data"].as_str().unwrap_or_default())?
+            decoded(
+                &what,
+                secret.spec.value()["data"].as_str().unwrap_or_default(),
+            )?
         } else if let Some(data) = &self.inline {
             decoded("the value", data)?
         } else {
-            self.inline_string.clone().or_else(|| Some(self.insecure_inline.as_ref()?.value.clone())).ok_or("the source is empty")?
+            self.inline_string
+                .clone()
+                .or_else(|| Some(self.insecure_inline.as_ref()?.value.clone()))
+                .ok_or("the source is empty")?
         };
-        if text.len() > MAX_MODULE_BYTES { Err(too_large("the text")) } else { Ok(text) }
+        if text.len() > MAX_MODULE_BYTES {
+            Err(too_large("the text"))
+        } else {
+            Ok(text)
+        }
     }
 
     pub(super) fn validate(&self, at: &Path, out: &mut Violations) {
-        let plain = [&self.secret, &self.inline, &self.inline_string].into_iter().flatten().count();
-        match (self.source_type, plain, self.secret_ref.is_some(), self.insecure_inline.is_some()) {
-            (None, 1, false, false) | (Some(SourceType::Secret), 0, true, false) | (Some(SourceType::InsecureInline), 0, false, true) => {}
+        let plain = [&self.secret, &self.inline, &self.inline_string]
+            .into_iter()
+            .flatten()
+            .count();
+        match (
+            self.source_type,
+            plain,
+            self.secret_ref.is_some(),
+            self.insecure_inline.is_some(),
+        ) {
+            (None, 1, false, false)
+            | (Some(SourceType::Secret), 0, true, false)
+            | (Some(SourceType::InsecureInline), 0, false, true) => {}
             _ => out.add(
                 at,
-                "must have exactly one of secret, inline, inlineString, type Secret with secretRef, or type InsecureInline with insecureInline",
+                "must have exactly one of secret, inline, inlineString, type Secret with \
+                 secretRef, or type InsecureInline with insecureInline",
             ),
         }
     }
@@ -228,11 +270,25 @@ impl AuthConfig {
     }
 
     pub(super) fn validate(&self, at: &Path, out: &mut Violations) {
-        if self.status_on_error.is_some_and(|status| !is_known_status(status)) {
-            out.add(at.field("statusOnError"), "must be an HTTP status from 200 to 511 that Envoy knows");
+        if self
+            .status_on_error
+            .is_some_and(|status| !is_known_status(status))
+        {
+            out.add(
+                at.field("statusOnError"),
+                "must be an HTTP status from 200 to 511 that Envoy knows",
+            );
         }
-        if self.request_body.as_ref().and_then(|body| body.max_size).is_some_and(|size| size > MAX_BODY_BYTES) {
-            out.add(at.field("requestBody").field("maxSize"), format!("must be at most {MAX_BODY_BYTES}"));
+        if self
+            .request_body
+            .as_ref()
+            .and_then(|body| body.max_size)
+            .is_some_and(|size| size > MAX_BODY_BYTES)
+        {
+            out.add(
+                at.field("requestBody").field("maxSize"),
+                format!("must be at most {MAX_BODY_BYTES}"),
+            );
         }
         common::duration_positive(self.timeout, &at.field("timeout"), out);
     }
@@ -240,38 +296,66 @@ impl AuthConfig {
 
 /// Whether Envoy's `StatusCode` has this final status.
 pub fn is_known_status(status: u32) -> bool {
-    matches!(status, 200..=208 | 226 | 300..=305 | 307 | 308 | 400..=417 | 421..=424 | 426 | 428 | 429 | 431 | 500..=508 | 510 | 511)
+    matches!(
+        status,
+        200..=208 | 226 | 300..=305 | 307 | 308 | 400..=417 | 421..=424 | 426 | 428 | 429 | 431 | 500..=508 | 510 | 511
+    )
 }
 
 /// The package that a module declares in its first statement. Other texts have none.
 pub fn package_of(module: &str) -> Option<&str> {
-    let first = module.lines().map(|line| line.split('#').next().unwrap_or_default().trim()).find(|line| !line.is_empty())?;
+    let first = module
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim())
+        .find(|line| !line.is_empty())?;
     let mut words = first.split_whitespace();
-    words.next().filter(|word| *word == "package").and(words.next())
+    words
+        .next()
+        .filter(|word| *word == "package")
+        .and(words.next())
 }
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::single::<Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, validate_write, ..KindSpec::spec(Kind::MeshOPA, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    validate_write,
+    ..KindSpec::spec(Kind::MeshOPA, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[K::MeshGateway],
     gateway_tags: false,
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, out) else {
+        return;
+    };
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
 }
 
 fn validate_write(spec: &Value, out: &mut Violations) {
-    let Some(conf) = Conf::of(Kind::MeshOPA, spec) else { return };
+    let Some(conf) = Conf::of(Kind::MeshOPA, spec) else {
+        return;
+    };
     let at = Path::of("spec.default");
-    conf.agent_config.iter().for_each(|source| source.validate(&at.field("agentConfig"), out));
-    conf.auth_config.iter().for_each(|auth| auth.validate(&at.field("authConfig"), out));
+    conf.agent_config
+        .iter()
+        .for_each(|source| source.validate(&at.field("agentConfig"), out));
+    conf.auth_config
+        .iter()
+        .for_each(|auth| auth.validate(&at.field("authConfig"), out));
     for (i, item) in conf.items().iter().enumerate() {
-        item.rego.validate(&at.field("appendPolicies").index(i).field("rego"), out);
+        item.rego
+            .validate(&at.field("appendPolicies").index(i).field("rego"), out);
     }
 }

@@ -54,7 +54,11 @@ pub struct Endpoint {
 
 impl Default for Endpoint {
     fn default() -> Self {
-        Endpoint { address: None, port: DEFAULT_PORT, path: None }
+        Endpoint {
+            address: None,
+            port: DEFAULT_PORT,
+            path: None,
+        }
     }
 }
 
@@ -94,7 +98,11 @@ pub struct EnvPolicy {
 
 impl Default for EnvPolicy {
     fn default() -> Self {
-        EnvPolicy { mode: EnvMode::default(), precedence: EnvPrecedence::default(), allow_signal_overrides: true }
+        EnvPolicy {
+            mode: EnvMode::default(),
+            precedence: EnvPrecedence::default(),
+            allow_signal_overrides: true,
+        }
     }
 }
 
@@ -112,15 +120,20 @@ const DEFAULT_PORT: u32 = 4317;
 static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshOpenTelemetryBackend::schema);
 
 /// What is known of the kind.
-pub static KIND: KindSpec =
-    KindSpec { validate, status: Some(MeshOpenTelemetryBackendStatus::schema), ..KindSpec::spec(Kind::MeshOpenTelemetryBackend, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    status: Some(MeshOpenTelemetryBackendStatus::schema),
+    ..KindSpec::spec(Kind::MeshOpenTelemetryBackend, || &SCHEMA)
+};
 
 impl View for MeshOpenTelemetryBackend {
     const KIND: Kind = Kind::MeshOpenTelemetryBackend;
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<MeshOpenTelemetryBackend>(spec, out) else { return };
+    let Some(spec) = common::read::<MeshOpenTelemetryBackend>(spec, out) else {
+        return;
+    };
     let Some(e) = &spec.endpoint else { return };
     let at = Path::of("spec").field("endpoint");
     match e.address.as_deref() {
@@ -149,20 +162,30 @@ mod tests {
 
     #[test]
     fn defaults_apply_but_are_not_stored() {
-        let env = json!({"mode": "Optional", "precedence": "EnvFirst", "allowSignalOverrides": true});
+        let env =
+            json!({"mode": "Optional", "precedence": "EnvFirst", "allowSignalOverrides": true});
         for (written, effective) in [
             (json!({}), json!({"protocol": "grpc"})),
-            (json!({"endpoint": {}, "env": {}}), json!({"endpoint": {"port": 4317}, "protocol": "grpc", "env": env})),
+            (
+                json!({"endpoint": {}, "env": {}}),
+                json!({"endpoint": {"port": 4317}, "protocol": "grpc", "env": env}),
+            ),
         ] {
             assert_eq!(KIND.canonical(&written).unwrap(), written);
-            assert_eq!(json!(MeshOpenTelemetryBackend::deserialize(&written).unwrap()), effective);
+            assert_eq!(
+                json!(MeshOpenTelemetryBackend::deserialize(&written).unwrap()),
+                effective
+            );
         }
     }
 
     #[test]
     fn env_is_not_said_to_be_without_effect() {
         let spec = json!({"env": {"mode": "Required"}});
-        assert_eq!(KIND.unknown(&json!({"spec": spec})).into_texts(), Vec::<String>::new());
+        assert_eq!(
+            KIND.unknown(&json!({"spec": spec})).into_texts(),
+            Vec::<String>::new()
+        );
         assert_eq!(KIND.only_stored(&spec).next(), None);
     }
 
@@ -170,15 +193,38 @@ mod tests {
     fn endpoints() {
         let found = |endpoint: Value, protocol: &str| {
             let mut out = Violations::new();
-            validate(&ValidateContext::default(), &KIND.canonical(&json!({"endpoint": endpoint, "protocol": protocol})).unwrap(), &mut out);
-            out.into_iter().map(|v| v.to_string().replace("spec.endpoint.", "")).collect::<Vec<_>>()
+            validate(
+                &ValidateContext::default(),
+                &KIND
+                    .canonical(&json!({"endpoint": endpoint, "protocol": protocol}))
+                    .unwrap(),
+                &mut out,
+            );
+            out.into_iter()
+                .map(|v| v.to_string().replace("spec.endpoint.", ""))
+                .collect::<Vec<_>>()
         };
-        assert_eq!(found(json!({"path": "/otlp"}), "grpc"), ["path: must not be set when protocol is grpc"]);
-        assert_eq!(found(json!({"path": "/otlp"}), "http"), Vec::<String>::new());
-        assert_eq!(found(json!({"path": "otlp#x"}), "http"), ["path: must start with /", "path: must not contain query or fragment"]);
+        assert_eq!(
+            found(json!({"path": "/otlp"}), "grpc"),
+            ["path: must not be set when protocol is grpc"]
+        );
+        assert_eq!(
+            found(json!({"path": "/otlp"}), "http"),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            found(json!({"path": "otlp#x"}), "http"),
+            [
+                "path: must start with /",
+                "path: must not contain query or fragment"
+            ]
+        );
         assert_eq!(
             found(json!({"address": "http://collector", "port": 0}), "http"),
-            ["address: address has to be a valid IP or hostname", "port: port must be a valid (1-65535)"]
+            [
+                "address: address has to be a valid IP or hostname",
+                "port: port must be a valid (1-65535)"
+            ]
         );
     }
 }

@@ -83,7 +83,8 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Envoy tells these from others by their first bytes, and not from each other: there can be one of them on a port.
+    /// Envoy tells these from others by their first bytes, and not from each other: there can be
+    /// one of them on a port.
     pub fn is_http(self) -> bool {
         matches!(self, Protocol::Grpc | Protocol::Http | Protocol::Http2)
     }
@@ -92,12 +93,21 @@ impl Protocol {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::single::<Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::spec(Kind::MeshPassthrough, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    ..KindSpec::spec(Kind::MeshPassthrough, || &SCHEMA)
+};
 
-const TOP: TopLevel<'_> = TopLevel { always: &[K::Mesh, K::MeshSubset, K::Dataplane], system: &[], gateway_tags: false };
+const TOP: TopLevel<'_> = TopLevel {
+    always: &[K::Mesh, K::MeshSubset, K::Dataplane],
+    system: &[],
+    gateway_tags: false,
+};
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, out) else {
+        return;
+    };
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
     let mut spoken: HashMap<u32, Protocol> = HashMap::new();
     let mut seen = HashSet::new();
@@ -106,23 +116,38 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         match m.port {
             Some(port) => {
                 common::port(port, &at.field("port"), out);
-                if m.protocol.is_http() && spoken.get(&port).is_some_and(|other| *other != m.protocol) {
-                    let why = "using the same port in multiple matches requires the same protocol for the following protocols: [grpc http http2]";
+                if m.protocol.is_http()
+                    && spoken.get(&port).is_some_and(|other| *other != m.protocol)
+                {
+                    let why = "using the same port in multiple matches requires the same protocol \
+                               for the following protocols: [grpc http http2]";
                     out.add(at.field("port"), why);
                 } else {
                     spoken.insert(port, m.protocol);
                 }
                 if !seen.insert((port, m.protocol, &m.value)) {
                     // The typo is Kuma's, and clients compare messages.
-                    out.add(at.field("value"), format!("value {} is already defiend for this port and protocol", m.value));
+                    out.add(
+                        at.field("value"),
+                        format!(
+                            "value {} is already defiend for this port and protocol",
+                            m.value
+                        ),
+                    );
                 }
             }
-            None if m.protocol == Protocol::Mysql => out.add(at.field("port"), "port must be defined for Mysql protocol"),
+            None if m.protocol == Protocol::Mysql => {
+                out.add(at.field("port"), "port must be defined for Mysql protocol")
+            }
             None => {}
         }
         match m.match_type {
-            MatchType::Cidr if !checks::is_cidr(&m.value) => out.add(at.field("value"), "provided CIDR has incorrect value"),
-            MatchType::Ip if checks::ip(&m.value).is_none() => out.add(at.field("value"), "provided IP has incorrect value"),
+            MatchType::Cidr if !checks::is_cidr(&m.value) => {
+                out.add(at.field("value"), "provided CIDR has incorrect value")
+            }
+            MatchType::Ip if checks::ip(&m.value).is_none() => {
+                out.add(at.field("value"), "provided IP has incorrect value")
+            }
             MatchType::Domain => validate_domain(m, &at, out),
             MatchType::Cidr | MatchType::Ip => {}
         }
@@ -131,8 +156,15 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 fn validate_domain(m: &Match, at: &Path, out: &mut Violations) {
     if matches!(m.protocol, Protocol::Tcp | Protocol::Mysql) {
-        let name = if m.protocol == Protocol::Tcp { "tcp" } else { "mysql" };
-        out.add(at.field("protocol"), format!("protocol {name} is not supported for a domain"));
+        let name = if m.protocol == Protocol::Tcp {
+            "tcp"
+        } else {
+            "mysql"
+        };
+        out.add(
+            at.field("protocol"),
+            format!("protocol {name} is not supported for a domain"),
+        );
     }
     let Some(rest) = m.value.strip_prefix('*') else {
         if !is_domain(&m.value) {
@@ -141,12 +173,20 @@ fn validate_domain(m: &Match, at: &Path, out: &mut Violations) {
         return;
     };
     if m.port.is_none() && m.protocol.is_http() {
-        out.add(at.field("port"), "wildcard domains doesn't work for all ports and layer 7 protocol");
+        out.add(
+            at.field("port"),
+            "wildcard domains doesn't work for all ports and layer 7 protocol",
+        );
     }
     match rest.strip_prefix('.') {
-        Some(name) if !is_domain(name) => out.add(at.field("value"), "provided DNS has incorrect value"),
+        Some(name) if !is_domain(name) => {
+            out.add(at.field("value"), "provided DNS has incorrect value")
+        }
         None if !rest.is_empty() => {
-            out.add(at.field("value"), "provided DNS has incorrect value, partial wildcard is currently not supported");
+            out.add(
+                at.field("value"),
+                "provided DNS has incorrect value, partial wildcard is currently not supported",
+            );
         }
         _ => {}
     }

@@ -103,10 +103,20 @@ pub struct Headers {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::lists::<Conf, Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshRateLimit, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshRateLimit, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[K::MeshGateway, K::MeshHTTPRoute],
     gateway_tags: true,
 };
@@ -123,19 +133,25 @@ fn is_known(status: u32) -> bool {
 }
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
+        return;
+    };
     let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     if !rules.is_empty() && to.len() + from.len() > 0 {
-        out.add(&root, "fields 'to' and 'from' must be empty when 'rules' is defined");
+        out.add(
+            &root,
+            "fields 'to' and 'from' must be empty when 'rules' is defined",
+        );
     }
     let gateways = target_ref::selects_gateways(spec.target_ref.as_ref());
     if gateways && !rules.is_empty() {
         out.add(root.field("rules"), "must not be defined");
     }
     if gateways && !from.is_empty() {
-        let why = "must not be defined when the scope includes a Gateway, select only proxyType Sidecar or select only gateways and use spec.to";
+        let why = "must not be defined when the scope includes a Gateway, select only proxyType \
+                   Sidecar or select only gateways and use spec.to";
         out.add(root.field("from"), why);
     }
     if !gateways && !to.is_empty() {
@@ -144,7 +160,15 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let (name, items) = if gateways { ("to", to) } else { ("from", from) };
     for (i, item) in items.iter().enumerate() {
         let at = root.field(name).index(i);
-        target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds: &[K::Mesh], ..Allowed::default() }, out);
+        target_ref::validate(
+            &item.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds: &[K::Mesh],
+                ..Allowed::default()
+            },
+            out,
+        );
         validate_conf(&item.default, &at.field("default"), false, out);
     }
     for (i, rule) in rules.iter().enumerate().filter(|_| !gateways) {
@@ -157,27 +181,61 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             }
             matches::validate(m, &at, out);
         }
-        validate_conf(&rule.default, &at.field("default"), all.iter().any(|m| m.spiffe_id.is_some()), out);
+        validate_conf(
+            &rule.default,
+            &at.field("default"),
+            all.iter().any(|m| m.spiffe_id.is_some()),
+            out,
+        );
     }
 }
 
 /// `by_client`: only traffic of some clients is meant.
 fn validate_conf(conf: &Conf, at: &Path, by_client: bool, out: &mut Violations) {
     let at = at.field("local");
-    let Some(local) = &conf.local else { return out.add(&at, "must be defined") };
-    common::at_least_one(&[("tcp", local.tcp.is_some()), ("http", local.http.is_some())], &at, out);
+    let Some(local) = &conf.local else {
+        return out.add(&at, "must be defined");
+    };
+    common::at_least_one(
+        &[("tcp", local.tcp.is_some()), ("http", local.http.is_some())],
+        &at,
+        out,
+    );
     if let Some(tcp) = &local.tcp {
         let at = at.field("tcp");
-        common::at_least_one(&[("disabled", tcp.disabled.is_some()), ("connectionRate", tcp.connection_rate.is_some())], &at, out);
-        validate_rate(tcp.connection_rate.as_ref(), &at.field("connectionRate"), out);
+        common::at_least_one(
+            &[
+                ("disabled", tcp.disabled.is_some()),
+                ("connectionRate", tcp.connection_rate.is_some()),
+            ],
+            &at,
+            out,
+        );
+        validate_rate(
+            tcp.connection_rate.as_ref(),
+            &at.field("connectionRate"),
+            out,
+        );
         if by_client {
-            out.add(&at, "can't be specified when matches contain spiffeID because this field cannot be conditioned on source identity");
+            out.add(
+                &at,
+                "can't be specified when matches contain spiffeID because this field cannot be \
+                 conditioned on source identity",
+            );
         }
     }
     if let Some(http) = &local.http {
         let at = at.field("http");
         let (rate, answer) = (http.request_rate.as_ref(), http.on_rate_limit.as_ref());
-        common::at_least_one(&[("disabled", http.disabled.is_some()), ("requestRate", rate.is_some()), ("onRateLimit", answer.is_some())], &at, out);
+        common::at_least_one(
+            &[
+                ("disabled", http.disabled.is_some()),
+                ("requestRate", rate.is_some()),
+                ("onRateLimit", answer.is_some()),
+            ],
+            &at,
+            out,
+        );
         validate_rate(rate, &at.field("requestRate"), out);
         validate_answer(answer, &at.field("onRateLimit"), out);
     }
@@ -186,10 +244,21 @@ fn validate_conf(conf: &Conf, at: &Path, by_client: bool, out: &mut Violations) 
 pub(super) fn validate_answer(answer: Option<&OnRateLimit>, at: &Path, out: &mut Violations) {
     common::uint_positive(answer.and_then(|a| a.status), &at.field("status"), out);
     let headers = answer.and_then(|a| a.headers.as_ref());
-    for (name, list) in [("set", headers.and_then(|h| h.set.as_ref())), ("add", headers.and_then(|h| h.add.as_ref()))] {
+    for (name, list) in [
+        ("set", headers.and_then(|h| h.set.as_ref())),
+        ("add", headers.and_then(|h| h.add.as_ref())),
+    ] {
         let mut seen = BTreeSet::new();
-        for (i, _) in list.into_iter().flatten().enumerate().filter(|(_, h)| !seen.insert(&h.name)) {
-            out.add(at.field("headers").field(name).index(i).field("name"), "duplicate header name");
+        for (i, _) in list
+            .into_iter()
+            .flatten()
+            .enumerate()
+            .filter(|(_, h)| !seen.insert(&h.name))
+        {
+            out.add(
+                at.field("headers").field(name).index(i).field("name"),
+                "duplicate header name",
+            );
         }
     }
 }
@@ -198,46 +267,82 @@ pub(super) fn validate_rate(rate: Option<&Rate>, at: &Path, out: &mut Violations
     let Some(rate) = rate else { return };
     common::uint_positive(Some(rate.num), &at.field("num"), out);
     if GoDuration::parse(LEAST).is_ok_and(|least| rate.interval <= least) {
-        out.add(at.field("interval"), format!("must be greater than: {LEAST}"));
+        out.add(
+            at.field("interval"),
+            format!("must be greater than: {LEAST}"),
+        );
     }
 }
 
 /// What Envoy does not do as `onRateLimit` says.
 pub(super) fn answer_warnings(answer: &OnRateLimit, at: &str) -> Vec<String> {
-    let mut all = Vec::from_iter(answer.status.filter(|s| !is_known(*s)).map(|s| format!("{at}.status: Envoy does not know {s} and answers 429")));
+    let mut all = Vec::from_iter(
+        answer
+            .status
+            .filter(|s| !is_known(*s))
+            .map(|s| format!("{at}.status: Envoy does not know {s} and answers 429")),
+    );
     let headers = answer.headers.as_ref();
-    let set = headers.and_then(|h| h.set.as_ref()).into_iter().flatten().map(|h| h.value.split(',').count()).sum::<usize>();
+    let set = headers
+        .and_then(|h| h.set.as_ref())
+        .into_iter()
+        .flatten()
+        .map(|h| h.value.split(',').count())
+        .sum::<usize>();
     if set + headers.and_then(|h| h.add.as_ref()).map_or(0, Vec::len) > MAX_HEADERS {
-        all.push(format!("{at}.headers: Envoy takes {MAX_HEADERS}, the rest is left out"));
+        all.push(format!(
+            "{at}.headers: Envoy takes {MAX_HEADERS}, the rest is left out"
+        ));
     }
     all
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
     let mut all = Vec::new();
     if !spec.from().is_empty() {
         all.push(FROM_DEPRECATED.to_owned());
     }
     let confs = [
-        ("from", spec.from().iter().map(|i| &i.default).collect::<Vec<_>>()),
+        (
+            "from",
+            spec.from().iter().map(|i| &i.default).collect::<Vec<_>>(),
+        ),
         ("rules", spec.rules().iter().map(|i| &i.default).collect()),
         ("to", spec.to().iter().map(|i| &i.default).collect()),
     ];
     for (name, confs) in &confs {
         for (i, conf) in confs.iter().enumerate() {
-            let Some(answer) = conf.local.as_ref().and_then(|l| l.http.as_ref()?.on_rate_limit.as_ref()) else { continue };
+            let Some(answer) = conf
+                .local
+                .as_ref()
+                .and_then(|l| l.http.as_ref()?.on_rate_limit.as_ref())
+            else {
+                continue;
+            };
             if answer.status.is_some_and(|s| s < 400) {
                 all.push(format!(
-                    "'spec.{name}[{i}].default.local.http.requestRate.status' must be 400 or higher. Please update your configuration."
+                    "'spec.{name}[{i}].default.local.http.requestRate.status' must be 400 or \
+                     higher. Please update your configuration."
                 ));
             }
-            let answer = OnRateLimit { status: answer.status.filter(|s| *s >= 400), ..answer.clone() };
-            all.extend(answer_warnings(&answer, &format!("spec.{name}[{i}].default.local.http.onRateLimit")));
+            let answer = OnRateLimit {
+                status: answer.status.filter(|s| *s >= 400),
+                ..answer.clone()
+            };
+            all.extend(answer_warnings(
+                &answer,
+                &format!("spec.{name}[{i}].default.local.http.onRateLimit"),
+            ));
         }
     }
     if !spec.to().is_empty() {
-        all.push("spec.to: stored, but this control plane does not configure builtin gateways yet".to_owned());
+        all.push(
+            "spec.to: stored, but this control plane does not configure builtin gateways yet"
+                .to_owned(),
+        );
     }
     all.extend(target_ref::top_level_warning(spec.target_ref.as_ref()));
     all

@@ -189,16 +189,36 @@ pub const HTTP_RETRY_ON: [&str; 17] = [
 ];
 
 /// Words of `grpc.retryOn`.
-pub const GRPC_RETRY_ON: [&str; 5] = ["Canceled", "DeadlineExceeded", "Internal", "ResourceExhausted", "Unavailable"];
+pub const GRPC_RETRY_ON: [&str; 5] = [
+    "Canceled",
+    "DeadlineExceeded",
+    "Internal",
+    "ResourceExhausted",
+    "Unavailable",
+];
 
 /// The status code that a word of `http.retryOn` stands for: one that HTTP knows.
 pub fn status_code(word: &str) -> Option<u32> {
-    const KNOWN: &[std::ops::RangeInclusive<u32>] =
-        &[100..=103, 200..=208, 226..=226, 300..=305, 307..=308, 400..=418, 421..=426, 428..=429, 431..=431, 451..=451, 500..=508, 510..=511];
+    const KNOWN: &[std::ops::RangeInclusive<u32>] = &[
+        100..=103,
+        200..=208,
+        226..=226,
+        300..=305,
+        307..=308,
+        400..=418,
+        421..=426,
+        428..=429,
+        431..=431,
+        451..=451,
+        500..=508,
+        510..=511,
+    ];
     if word.len() != 3 || !word.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    word.parse().ok().filter(|code| KNOWN.iter().any(|r| r.contains(code)))
+    word.parse()
+        .ok()
+        .filter(|code| KNOWN.iter().any(|r| r.contains(code)))
 }
 
 /// Bare numbers are read as texts, as YAML authors write status codes.
@@ -219,27 +239,57 @@ fn texts<'de, D: Deserializer<'de>>(d: D) -> Result<Option<Vec<String>>, D::Erro
     }))
 }
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<Conf, Conf>().without("from").without("rules"));
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    common::lists::<Conf, Conf>()
+        .without("from")
+        .without("rules")
+});
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshRetry, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshRetry, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[K::MeshGateway, K::MeshHTTPRoute],
     gateway_tags: true,
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(MeshRetry(spec)) = common::read(spec, out) else { return };
+    let Some(MeshRetry(spec)) = common::read(spec, out) else {
+        return;
+    };
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
     let kinds: &[K] = match spec.target_ref.as_ref().map(|r| r.kind) {
         Some(K::MeshHTTPRoute | K::MeshGateway) => &[K::Mesh, K::MeshExternalService],
-        _ => &[K::Mesh, K::MeshService, K::MeshExternalService, K::MeshMultiZoneService, K::MeshHTTPRoute],
+        _ => &[
+            K::Mesh,
+            K::MeshService,
+            K::MeshExternalService,
+            K::MeshMultiZoneService,
+            K::MeshHTTPRoute,
+        ],
     };
     for (i, item) in spec.to().iter().enumerate() {
         let at = Path::of("spec.to").index(i);
-        target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds, ..Allowed::default() }, out);
+        target_ref::validate(
+            &item.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds,
+                ..Allowed::default()
+            },
+            out,
+        );
         // The extra segment `conf` is in the paths that clients see.
         validate_conf(&item.default, &at.field("default").field("conf"), out);
     }
@@ -247,7 +297,10 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
     if *conf == Conf::default() {
-        out.add(at, "at least one of the 'tcp', 'http', 'grpc' must be specified");
+        out.add(
+            at,
+            "at least one of the 'tcp', 'http', 'grpc' must be specified",
+        );
     }
     if let Some(tcp) = &conf.tcp {
         let at = at.field("tcp");
@@ -264,10 +317,19 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
         if *grpc == Grpc::default() {
             out.add(&at, "must not be empty");
         }
-        validate_times(grpc.per_try_timeout, grpc.back_off.as_ref(), grpc.rate_limited_back_off.as_ref(), &at, out);
+        validate_times(
+            grpc.per_try_timeout,
+            grpc.back_off.as_ref(),
+            grpc.rate_limited_back_off.as_ref(),
+            &at,
+            out,
+        );
         for (i, word) in grpc.retry_on.iter().flatten().enumerate() {
             if !GRPC_RETRY_ON.contains(&word.as_str()) {
-                out.add(at.field("retryOn").index(i), format!("unknown item '{word}'"));
+                out.add(
+                    at.field("retryOn").index(i),
+                    format!("unknown item '{word}'"),
+                );
             }
         }
     }
@@ -275,13 +337,26 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
 
 fn validate_http(http: &Http, at: &Path, out: &mut Violations) {
     // hostSelectionMaxAttempts alone does not count.
-    if (Http { host_selection_max_attempts: None, ..http.clone() }) == Http::default() {
+    if (Http {
+        host_selection_max_attempts: None,
+        ..http.clone()
+    }) == Http::default()
+    {
         out.add(at, "must not be empty");
     }
-    validate_times(http.per_try_timeout, http.back_off.as_ref(), http.rate_limited_back_off.as_ref(), at, out);
+    validate_times(
+        http.per_try_timeout,
+        http.back_off.as_ref(),
+        http.rate_limited_back_off.as_ref(),
+        at,
+        out,
+    );
     for (i, word) in http.retry_on.iter().flatten().enumerate() {
         if !HTTP_RETRY_ON.contains(&word.as_str()) && status_code(word).is_none() {
-            out.add(at.field("retryOn").index(i), format!("unknown item '{word}'"));
+            out.add(
+                at.field("retryOn").index(i),
+                format!("unknown item '{word}'"),
+            );
         }
     }
     let mut priorities = false;
@@ -296,11 +371,17 @@ fn validate_http(http: &Http, at: &Path, out: &mut Violations) {
             }
             PredicateType::OmitPreviousPriorities => {
                 if priorities {
-                    out.add(at.field("predicate"), "OmitPreviousPriorities must only be specified once");
+                    out.add(
+                        at.field("predicate"),
+                        "OmitPreviousPriorities must only be specified once",
+                    );
                 }
                 priorities = true;
                 if p.update_frequency.is_none_or(|f| f <= 0) {
-                    out.add(at.field("updateFrequency"), "must be defined and greater than zero");
+                    out.add(
+                        at.field("updateFrequency"),
+                        "must be defined and greater than zero",
+                    );
                 }
             }
         }
@@ -332,18 +413,28 @@ fn validate_times(
         }
         for (i, h) in headers.iter().enumerate() {
             if h.name.is_empty() {
-                out.add(at.field("resetHeaders").index(i).field("name"), "must be defined");
+                out.add(
+                    at.field("resetHeaders").index(i).field("name"),
+                    "must be defined",
+                );
             }
         }
         if r.max_interval.is_some_and(|d| d <= GoDuration::ZERO) {
-            out.add(at.field("maxInterval"), "must be defined and greater than zero");
+            out.add(
+                at.field("maxInterval"),
+                "must be defined and greater than zero",
+            );
         }
     }
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshRetry(spec)) = common::read(spec, &mut Violations::new()) else { return Vec::new() };
-    target_ref::top_level_warning(spec.target_ref.as_ref()).into_iter().collect()
+    let Some(MeshRetry(spec)) = common::read(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    target_ref::top_level_warning(spec.target_ref.as_ref())
+        .into_iter()
+        .collect()
 }
 
 #[cfg(test)]
@@ -352,7 +443,10 @@ mod tests {
 
     #[test]
     fn status_codes() {
-        assert_eq!((status_code("503"), status_code("409")), (Some(503), Some(409)));
+        assert_eq!(
+            (status_code("503"), status_code("409")),
+            (Some(503), Some(409))
+        );
         for bad in ["123", "952", "5xx", "99", "0503", "+50", "419", "306"] {
             assert_eq!(status_code(bad), None, "{bad}");
         }

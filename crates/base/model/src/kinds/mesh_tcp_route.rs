@@ -61,32 +61,84 @@ pub struct RuleConf {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshTCPRoute::schema);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshTCPRoute, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshTCPRoute, || &SCHEMA)
+};
 
-const TOP: TopLevel<'_> =
-    TopLevel { always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane], system: &[K::MeshGateway], gateway_tags: true };
+const TOP: TopLevel<'_> = TopLevel {
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
+    system: &[K::MeshGateway],
+    gateway_tags: true,
+};
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<MeshTCPRoute>(spec, out) else { return };
+    let Some(spec) = common::read::<MeshTCPRoute>(spec, out) else {
+        return;
+    };
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
-    let gateway = spec.target_ref.as_ref().is_some_and(|r| r.kind == K::MeshGateway);
-    let kinds: &[K] = if gateway { &[K::Mesh] } else { &[K::MeshService, K::MeshExternalService, K::MeshMultiZoneService] };
-    let backends = Allowed { kinds: &[K::MeshService, K::MeshServiceSubset, K::MeshExternalService, K::MeshMultiZoneService], ..Allowed::default() };
+    let gateway = spec
+        .target_ref
+        .as_ref()
+        .is_some_and(|r| r.kind == K::MeshGateway);
+    let kinds: &[K] = if gateway {
+        &[K::Mesh]
+    } else {
+        &[
+            K::MeshService,
+            K::MeshExternalService,
+            K::MeshMultiZoneService,
+        ]
+    };
+    let backends = Allowed {
+        kinds: &[
+            K::MeshService,
+            K::MeshServiceSubset,
+            K::MeshExternalService,
+            K::MeshMultiZoneService,
+        ],
+        ..Allowed::default()
+    };
     for (i, to) in spec.to.iter().flatten().enumerate() {
         let at = Path::of("spec.to").index(i);
-        target_ref::validate(&to.target_ref, &at.field("targetRef"), &Allowed { kinds, ..Allowed::default() }, out);
+        target_ref::validate(
+            &to.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds,
+                ..Allowed::default()
+            },
+            out,
+        );
         for (j, rule) in to.rules.iter().enumerate() {
-            let at = at.field("rules").index(j).field("default").field("backendRefs");
+            let at = at
+                .field("rules")
+                .index(j)
+                .field("default")
+                .field("backendRefs");
             let refs = rule.default.backend_refs.as_deref().unwrap_or_default();
             if refs.is_empty() {
                 out.add(&at, "must be defined");
             }
-            refs.iter().enumerate().for_each(|(i, backend)| target_ref::validate_backend(backend, &at.index(i), &backends, out));
+            refs.iter().enumerate().for_each(|(i, backend)| {
+                target_ref::validate_backend(backend, &at.index(i), &backends, out)
+            });
         }
     }
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<MeshTCPRoute>(spec, &mut Violations::new()) else { return Vec::new() };
-    target_ref::top_level_warning(spec.target_ref.as_ref()).into_iter().collect()
+    let Some(spec) = common::read::<MeshTCPRoute>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    target_ref::top_level_warning(spec.target_ref.as_ref())
+        .into_iter()
+        .collect()
 }

@@ -61,16 +61,28 @@ pub struct MeshTimeout(pub PolicySpec<Conf>);
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::lists::<Conf, Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshTimeout, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshTimeout, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[K::MeshGateway, K::MeshHTTPRoute],
     gateway_tags: true,
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(MeshTimeout(spec)) = common::read(spec, out) else { return };
+    let Some(MeshTimeout(spec)) = common::read(spec, out) else {
+        return;
+    };
     let top = spec.target_ref.as_ref().map_or(K::Mesh, |r| r.kind);
     let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
     let root = Path::of("spec");
@@ -81,18 +93,35 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     } else {
         for (i, item) in from.iter().enumerate() {
             let at = root.field("from").index(i);
-            let allowed = Allowed { kinds: &[K::Mesh], ..Allowed::default() };
+            let allowed = Allowed {
+                kinds: &[K::Mesh],
+                ..Allowed::default()
+            };
             target_ref::validate(&item.target_ref, &at.field("targetRef"), &allowed, out);
             validate_conf(&item.default, &at.field("default"), top, false, out);
         }
     }
     let kinds: &[K] = match top {
         K::MeshHTTPRoute | K::MeshGateway => &[K::Mesh, K::MeshExternalService],
-        _ => &[K::Mesh, K::MeshService, K::MeshExternalService, K::MeshMultiZoneService, K::MeshHTTPRoute],
+        _ => &[
+            K::Mesh,
+            K::MeshService,
+            K::MeshExternalService,
+            K::MeshMultiZoneService,
+            K::MeshHTTPRoute,
+        ],
     };
     for (i, item) in to.iter().enumerate() {
         let at = root.field("to").index(i);
-        target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds, ..Allowed::default() }, out);
+        target_ref::validate(
+            &item.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds,
+                ..Allowed::default()
+            },
+            out,
+        );
         validate_conf(&item.default, &at.field("default"), top, false, out);
     }
     for (i, rule) in rules.iter().enumerate() {
@@ -105,7 +134,13 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             }
             matches::validate(m, &at, out);
         }
-        validate_conf(&rule.default, &at.field("default"), top, all.iter().any(|m| m.spiffe_id.is_some()), out);
+        validate_conf(
+            &rule.default,
+            &at.field("default"),
+            top,
+            all.iter().any(|m| m.spiffe_id.is_some()),
+            out,
+        );
     }
 }
 
@@ -122,37 +157,72 @@ fn validate_conf(conf: &Conf, at: &Path, top: K, by_client: bool, out: &mut Viol
         (http.request_timeout, http_at.field("requestTimeout")),
         (http.stream_idle_timeout, http_at.field("streamIdleTimeout")),
         (http.max_stream_duration, http_at.field("maxStreamDuration")),
-        (http.max_connection_duration, http_at.field("maxConnectionDuration")),
-        (http.request_headers_timeout, http_at.field("requestHeadersTimeout")),
+        (
+            http.max_connection_duration,
+            http_at.field("maxConnectionDuration"),
+        ),
+        (
+            http.request_headers_timeout,
+            http_at.field("requestHeadersTimeout"),
+        ),
     ] {
         common::duration_not_negative(value, &path, out);
     }
     // requestHeadersTimeout alone is not enough; clients see that rule, so it stays.
-    let counted = [http.request_timeout, http.stream_idle_timeout, http.max_stream_duration, http.max_connection_duration];
+    let counted = [
+        http.request_timeout,
+        http.stream_idle_timeout,
+        http.max_stream_duration,
+        http.max_connection_duration,
+    ];
     if conf.http.is_some() && counted.iter().all(Option::is_none) {
-        out.add(&http_at, "at least one timeout in this section should be configured");
+        out.add(
+            &http_at,
+            "at least one timeout in this section should be configured",
+        );
     }
     let connection_wide = [
         (conf.connection_timeout, at.field("connectionTimeout")),
         (conf.idle_timeout, at.field("idleTimeout")),
         (http.max_stream_duration, http_at.field("maxStreamDuration")),
-        (http.max_connection_duration, http_at.field("maxConnectionDuration")),
+        (
+            http.max_connection_duration,
+            http_at.field("maxConnectionDuration"),
+        ),
     ];
     if top == K::MeshHTTPRoute {
         for (_, path) in connection_wide.iter().filter(|(v, _)| v.is_some()) {
-            out.add(path, "can't be specified when top-level TargetRef is referencing MeshHTTPRoute");
+            out.add(
+                path,
+                "can't be specified when top-level TargetRef is referencing MeshHTTPRoute",
+            );
         }
     }
     if by_client {
-        let headers = (http.request_headers_timeout, http_at.field("requestHeadersTimeout"));
-        for (_, path) in connection_wide.iter().chain([&headers]).filter(|(v, _)| v.is_some()) {
-            out.add(path, "can't be specified when matches contain spiffeID because this field cannot be conditioned on source identity");
+        let headers = (
+            http.request_headers_timeout,
+            http_at.field("requestHeadersTimeout"),
+        );
+        for (_, path) in connection_wide
+            .iter()
+            .chain([&headers])
+            .filter(|(v, _)| v.is_some())
+        {
+            out.add(
+                path,
+                "can't be specified when matches contain spiffeID because this field cannot be \
+                 conditioned on source identity",
+            );
         }
     }
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshTimeout(spec)) = common::read(spec, &mut Violations::new()) else { return Vec::new() };
+    let Some(MeshTimeout(spec)) = common::read(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
     let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
-    from.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+    from.into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
 }

@@ -52,7 +52,9 @@ pub struct VersionRange {
 }
 
 /// Versions in their order, after the one that leaves the choice to Envoy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Describe,
+)]
 #[allow(missing_docs)]
 pub enum Version {
     #[default]
@@ -86,15 +88,29 @@ pub enum Cipher {
     RsaChacha20,
 }
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<Conf, Conf>().without("to").without("rules.matches"));
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    common::lists::<Conf, Conf>()
+        .without("to")
+        .without("rules.matches")
+});
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshTLS, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshTLS, || &SCHEMA)
+};
 
-const TOP: TopLevel<'_> = TopLevel { always: &[K::Mesh, K::MeshSubset, K::Dataplane], system: &[], gateway_tags: false };
+const TOP: TopLevel<'_> = TopLevel {
+    always: &[K::Mesh, K::MeshSubset, K::Dataplane],
+    system: &[],
+    gateway_tags: false,
+};
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
+        return;
+    };
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     if !spec.rules().is_empty() && !spec.from().is_empty() {
@@ -102,31 +118,60 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
     let whole_mesh = spec.target_ref.as_ref().is_none_or(|r| r.kind == K::Mesh);
     for (i, rule) in spec.rules().iter().enumerate() {
-        validate_conf(&rule.default, whole_mesh, &root.field("rules").index(i).field("default"), out);
+        validate_conf(
+            &rule.default,
+            whole_mesh,
+            &root.field("rules").index(i).field("default"),
+            out,
+        );
     }
     for (i, item) in spec.from().iter().enumerate() {
         let at = root.field("from").index(i);
-        target_ref::validate(&item.target_ref, &at.field("targetRef"), &Allowed { kinds: &[K::Mesh], ..Allowed::default() }, out);
+        target_ref::validate(
+            &item.target_ref,
+            &at.field("targetRef"),
+            &Allowed {
+                kinds: &[K::Mesh],
+                ..Allowed::default()
+            },
+            out,
+        );
         validate_conf(&item.default, whole_mesh, &at.field("default"), out);
     }
 }
 
 fn validate_conf(conf: &Conf, whole_mesh: bool, at: &Path, out: &mut Violations) {
     let ciphers = conf.tls_ciphers.as_ref().is_some_and(|c| !c.is_empty());
-    for (name, _) in [("tlsCiphers", ciphers), ("tlsVersion", conf.tls_version.is_some())].iter().filter(|(_, given)| *given && !whole_mesh) {
-        out.add(at.field(name), format!("{name} can only be defined with top level targetRef kind: Mesh"));
+    for (name, _) in [
+        ("tlsCiphers", ciphers),
+        ("tlsVersion", conf.tls_version.is_some()),
+    ]
+    .iter()
+    .filter(|(_, given)| *given && !whole_mesh)
+    {
+        out.add(
+            at.field(name),
+            format!("{name} can only be defined with top level targetRef kind: Mesh"),
+        );
     }
     if let Some(VersionRange { min, max }) = conf.tls_version
         && whole_mesh
         && max != Version::Auto
         && min > max
     {
-        out.add(at.field("tlsVersion").field("min"), "min version must be lower than max");
+        out.add(
+            at.field("tlsVersion").field("min"),
+            "min version must be lower than max",
+        );
     }
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
     let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
-    from.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+    from.into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
 }

@@ -68,7 +68,11 @@ pub struct Zipkin {
     /// The URL that receives the spans.
     pub url: String,
     /// Generates trace IDs of 128 bits instead of 64.
-    #[serde(default, rename = "traceId128bit", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        rename = "traceId128bit",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(or(false))]
     pub trace_id_128bit: Option<bool>,
     /// The encoding of spans.
@@ -143,10 +147,20 @@ pub struct HeaderTag {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::single::<Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshTrace, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshTrace, || &SCHEMA)
+};
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[K::MeshGateway],
     gateway_tags: false,
 };
@@ -155,7 +169,13 @@ const EMPTY: &str = "must not be empty";
 const UNDEFINED: &str = "must be defined";
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(SingleSpec { target_ref, default: conf }) = common::read::<SingleSpec<Conf>>(spec, out) else { return };
+    let Some(SingleSpec {
+        target_ref,
+        default: conf,
+    }) = common::read::<SingleSpec<Conf>>(spec, out)
+    else {
+        return;
+    };
     target_ref::validate_top(ctx, target_ref.as_ref(), &TOP, false, out);
     let root = Path::of("spec.default");
     let backends = root.field("backends");
@@ -175,11 +195,17 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         }
     }
     let sampling = conf.sampling.unwrap_or_default();
-    for (name, percent) in [("client", sampling.client), ("random", sampling.random), ("overall", sampling.overall)] {
+    for (name, percent) in [
+        ("client", sampling.client),
+        ("random", sampling.random),
+        ("overall", sampling.overall),
+    ] {
         let at = root.field("sampling").field(name);
         match percent.map(|p| p.as_f64()) {
             Some(None) => out.add(at, "string is not a number"),
-            Some(Some(p)) if !(0.0..=100.0).contains(&p) => out.add(at, "must be between 0 and 100"),
+            Some(Some(p)) if !(0.0..=100.0).contains(&p) => {
+                out.add(at, "must be between 0 and 100")
+            }
             _ => {}
         }
     }
@@ -189,7 +215,9 @@ fn validate_backend(backend: &Backend, at: &Path, out: &mut Violations) {
     match backend.backend_type {
         BackendType::Zipkin => {
             let at = at.field("zipkin");
-            let Some(zipkin) = &backend.zipkin else { return out.add(&at, UNDEFINED) };
+            let Some(zipkin) = &backend.zipkin else {
+                return out.add(&at, UNDEFINED);
+            };
             if zipkin.url.is_empty() {
                 out.add(at.field("url"), EMPTY);
             } else if !url::is_collector(&zipkin.url) {
@@ -198,12 +226,16 @@ fn validate_backend(backend: &Backend, at: &Path, out: &mut Violations) {
         }
         BackendType::Datadog => {
             let at = at.field("datadog");
-            let Some(datadog) = &backend.datadog else { return out.add(&at, UNDEFINED) };
+            let Some(datadog) = &backend.datadog else {
+                return out.add(&at, UNDEFINED);
+            };
             validate_agent(&datadog.url, &at.field("url"), out);
         }
         BackendType::OpenTelemetry => {
             let at = at.field("openTelemetry");
-            let Some(collector) = &backend.open_telemetry else { return out.add(&at, UNDEFINED) };
+            let Some(collector) = &backend.open_telemetry else {
+                return out.add(&at, UNDEFINED);
+            };
             collector.validate(&at, out);
         }
     }
@@ -211,7 +243,9 @@ fn validate_backend(backend: &Backend, at: &Path, out: &mut Violations) {
 
 /// The URL of Datadog's agent: scheme, host and port, and nothing else.
 fn validate_agent(url: &str, at: &Path, out: &mut Violations) {
-    let Some(uri) = RequestUri::parse(url) else { return out.add(at, "must be a valid url") };
+    let Some(uri) = RequestUri::parse(url) else {
+        return out.add(at, "must be a valid url");
+    };
     if !uri.scheme.eq_ignore_ascii_case("http") {
         out.add(at, "scheme must be http");
     }
@@ -220,15 +254,32 @@ fn validate_agent(url: &str, at: &Path, out: &mut Violations) {
     } else {
         common::port(uri.port.parse().unwrap_or(0), at, out);
     }
-    let others = [("opaque", !uri.opaque.is_empty()), ("user", uri.user.is_some()), ("path", !uri.path.is_empty()), ("query", !uri.query.is_empty())];
+    let others = [
+        ("opaque", !uri.opaque.is_empty()),
+        ("user", uri.user.is_some()),
+        ("path", !uri.path.is_empty()),
+        ("query", !uri.query.is_empty()),
+    ];
     for (name, _) in others.iter().filter(|(_, given)| *given) {
         out.add(at, format!("{name} must not be defined"));
     }
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
-    let mut collectors = spec.default.backends.iter().flatten().filter_map(|b| b.open_telemetry.as_ref());
-    let endpoint = collectors.any(|c| c.endpoint().is_some()).then(|| ENDPOINT_DEPRECATED.to_owned());
-    endpoint.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+    let Some(spec) = common::read::<SingleSpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    let mut collectors = spec
+        .default
+        .backends
+        .iter()
+        .flatten()
+        .filter_map(|b| b.open_telemetry.as_ref());
+    let endpoint = collectors
+        .any(|c| c.endpoint().is_some())
+        .then(|| ENDPOINT_DEPRECATED.to_owned());
+    endpoint
+        .into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
 }

@@ -31,7 +31,8 @@ pub enum Action {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, Describe)]
 #[serde(default)]
 pub struct FromConf {
-    /// Whether the clients are allowed. `AllowWithShadowDeny` allows them but counts them as denied.
+    /// Whether the clients are allowed. `AllowWithShadowDeny` allows them but counts them as
+    /// denied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<Action>,
 }
@@ -49,16 +50,21 @@ pub struct RuleConf {
     /// The clients that are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<Vec<RequestMatch>>,
-    /// What an inbound with conditions on paths does about `%2F` and `//` in a request's path. The default is `Normalize`. `Reject` in any rule
-    /// applies to the whole inbound. Only Ikada has this field.
+    /// What an inbound with conditions on paths does about `%2F` and `//` in a request's path. The
+    /// default is `Normalize`. `Reject` in any rule applies to the whole inbound. Only Ikada has
+    /// this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ambiguous_slashes: Option<AmbiguousSlashes>,
 }
 
 impl RuleConf {
     fn lists(&self) -> [(&'static str, &[RequestMatch]); 3] {
-        [("allow", &self.allow), ("allowWithShadowDeny", &self.allow_with_shadow_deny), ("deny", &self.deny)]
-            .map(|(name, list)| (name, list.as_deref().unwrap_or_default()))
+        [
+            ("allow", &self.allow),
+            ("allowWithShadowDeny", &self.allow_with_shadow_deny),
+            ("deny", &self.deny),
+        ]
+        .map(|(name, list)| (name, list.as_deref().unwrap_or_default()))
     }
 }
 
@@ -67,7 +73,8 @@ impl RuleConf {
 pub enum AmbiguousSlashes {
     /// For every client, `%2F` is redirected to `/`, and `//` is merged.
     Normalize,
-    /// They are left as they are. Such a request matches every `deny` with a path, and no `allow` with a path.
+    /// They are left as they are. Such a request matches every `deny` with a path, and no `allow`
+    /// with a path.
     Reject,
 }
 
@@ -82,7 +89,8 @@ pub struct RequestMatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(one_of(&METHODS))]
     pub method: Option<String>,
-    /// Several methods, of which the request must have one. It excludes `method`. Only Ikada has this field.
+    /// Several methods, of which the request must have one. It excludes `method`. Only Ikada has
+    /// this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(is(method_list()))]
     pub methods: Option<Vec<String>>,
@@ -101,7 +109,8 @@ pub struct PathMatch {
     /// Whether the path must be equal, or begin with these whole segments.
     #[serde(rename = "type")]
     pub kind: PathMatchType,
-    /// The path, which begins with a slash. `{name}` stands for any text within a segment, and `{**}` for any text.
+    /// The path, which begins with a slash. `{name}` stands for any text within a segment, and
+    /// `{**}` for any text.
     #[schema(at_most(1024))]
     pub value: String,
 }
@@ -120,16 +129,36 @@ pub enum PathMatchType {
 #[serde(transparent)]
 pub struct MeshTrafficPermission(pub PolicySpec<FromConf, RuleConf>);
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<FromConf, RuleConf>().without("to").without("rules.matches"));
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    common::lists::<FromConf, RuleConf>()
+        .without("to")
+        .without("rules.matches")
+});
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, validate_write, warnings, ..KindSpec::spec(Kind::MeshTrafficPermission, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    validate_write,
+    warnings,
+    ..KindSpec::spec(Kind::MeshTrafficPermission, || &SCHEMA)
+};
 
-const TOP: TopLevel<'_> =
-    TopLevel { always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane], system: &[], gateway_tags: false };
+const TOP: TopLevel<'_> = TopLevel {
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
+    system: &[],
+    gateway_tags: false,
+};
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(MeshTrafficPermission(spec)) = common::read(spec, out) else { return };
+    let Some(MeshTrafficPermission(spec)) = common::read(spec, out) else {
+        return;
+    };
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     let (from, rules) = (spec.from(), spec.rules());
@@ -139,7 +168,10 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     if rules.is_empty() && from.is_empty() {
         out.add(&root, "at least one of 'from' or 'rules' has to be defined");
     }
-    let allowed = Allowed { kinds: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset], ..Allowed::default() };
+    let allowed = Allowed {
+        kinds: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset],
+        ..Allowed::default()
+    };
     for (i, item) in from.iter().enumerate() {
         let at = root.field("from").index(i);
         target_ref::validate(&item.target_ref, &at.field("targetRef"), &allowed, out);
@@ -152,7 +184,10 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         let at = root.field("rules").index(i);
         let lists = rule.default.lists();
         if lists.iter().all(|(_, list)| list.is_empty()) {
-            out.add(&at, "at least one of 'allow', 'allowWithShadowDeny', 'deny' has to be defined");
+            out.add(
+                &at,
+                "at least one of 'allow', 'allowWithShadowDeny', 'deny' has to be defined",
+            );
         }
         for (name, list) in lists {
             for (j, m) in list.iter().enumerate() {
@@ -164,32 +199,69 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 fn validate_match(m: &RequestMatch, at: &Path, out: &mut Violations) {
     matches::validate(&m.client, at, out);
-    if (m.path.is_some() || m.method.is_some() || m.methods.is_some()) && m.client.spiffe_id.is_none() {
-        out.add(at.field("spiffeID"), "must be defined with path or method; the Prefix spiffe://MESH matches every client of a mesh");
+    if (m.path.is_some() || m.method.is_some() || m.methods.is_some())
+        && m.client.spiffe_id.is_none()
+    {
+        out.add(
+            at.field("spiffeID"),
+            "must be defined with path or method; the Prefix spiffe://MESH matches every client \
+             of a mesh",
+        );
     }
     if m.method.is_some() && m.methods.is_some() {
-        out.add(at.field("methods"), "must not be defined together with method");
+        out.add(
+            at.field("methods"),
+            "must not be defined together with method",
+        );
     }
     let Some(path) = &m.path else { return };
     let without_wildcards = path.value.replace("{*}", "x").replace("{**}", "x");
     // Requests are normalized first, so other paths could never match.
-    let is_plain = without_wildcards.bytes().all(|b| b.is_ascii_graphic() && !b"?#\\*".contains(&b));
-    if !path.value.starts_with('/') || !is_plain || path.value.contains("//") || path.value.split('/').any(|part| matches!(part, "." | "..")) {
-        out.add(at.field("path").field("value"), "must begin with '/', and have no query, wildcard, space, '//', '.' or '..' segment");
+    let is_plain = without_wildcards
+        .bytes()
+        .all(|b| b.is_ascii_graphic() && !b"?#\\*".contains(&b));
+    if !path.value.starts_with('/')
+        || !is_plain
+        || path.value.contains("//")
+        || path.value.split('/').any(|part| matches!(part, "." | ".."))
+    {
+        out.add(
+            at.field("path").field("value"),
+            "must begin with '/', and have no query, wildcard, space, '//', '.' or '..' segment",
+        );
     }
 }
 
 /// The path of each item that has one, with the place of its value.
 fn paths(spec: &PolicySpec<FromConf, RuleConf>) -> impl Iterator<Item = (Path, &str)> {
-    let lists = spec.rules().iter().enumerate().flat_map(|(i, rule)| rule.default.lists().map(|(name, list)| (i, name, list)));
+    let lists = spec
+        .rules()
+        .iter()
+        .enumerate()
+        .flat_map(|(i, rule)| rule.default.lists().map(|(name, list)| (i, name, list)));
     lists.flat_map(|(i, name, list)| {
-        let paths = list.iter().enumerate().filter_map(|(j, item)| Some((j, item.path.as_ref()?.value.as_str())));
-        paths.map(move |(j, value)| (Path::of("spec.rules").index(i).field(name).index(j).field("path").field("value"), value))
+        let paths = list
+            .iter()
+            .enumerate()
+            .filter_map(|(j, item)| Some((j, item.path.as_ref()?.value.as_str())));
+        paths.map(move |(j, value)| {
+            (
+                Path::of("spec.rules")
+                    .index(i)
+                    .field(name)
+                    .index(j)
+                    .field("path")
+                    .field("value"),
+                value,
+            )
+        })
     })
 }
 
 fn validate_write(spec: &Value, out: &mut Violations) {
-    let Some(MeshTrafficPermission(spec)) = common::read(spec, out) else { return };
+    let Some(MeshTrafficPermission(spec)) = common::read(spec, out) else {
+        return;
+    };
     for (at, value) in paths(&spec) {
         if let Some(mistake) = request_path::mistake(value) {
             out.add(at, mistake);
@@ -198,22 +270,46 @@ fn validate_write(spec: &Value, out: &mut Violations) {
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshTrafficPermission(spec)) = common::read(spec, &mut Violations::new()) else { return Vec::new() };
+    let Some(MeshTrafficPermission(spec)) = common::read(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
     let mut all = Vec::new();
     if !spec.from().is_empty() {
-        all.push("'from' field is deprecated and will be removed in 3.0, use 'rules' with MeshIdentity (spiffeId) instead".into());
+        all.push(
+            "'from' field is deprecated and will be removed in 3.0, use 'rules' with MeshIdentity \
+             (spiffeId) instead"
+                .into(),
+        );
     }
-    if spec.from().iter().any(|f| f.target_ref.kind == K::MeshService) {
-        all.push("MeshService value for 'from[].targetRef.kind' is deprecated, use MeshSubset with 'kuma.io/service' instead".into());
+    if spec
+        .from()
+        .iter()
+        .any(|f| f.target_ref.kind == K::MeshService)
+    {
+        all.push(
+            "MeshService value for 'from[].targetRef.kind' is deprecated, use MeshSubset with \
+             'kuma.io/service' instead"
+                .into(),
+        );
     }
     all.extend(target_ref::top_level_warning(spec.target_ref.as_ref()));
-    if let Some((at, segment)) = paths(&spec).find_map(|(at, value)| Some((at, request_path::doubtful_segment(value)?))) {
-        all.push(format!("{at}: {segment:?} is compared literally; write {{name}} for a variable part"));
+    if let Some((at, segment)) =
+        paths(&spec).find_map(|(at, value)| Some((at, request_path::doubtful_segment(value)?)))
+    {
+        all.push(format!(
+            "{at}: {segment:?} is compared literally; write {{name}} for a variable part"
+        ));
     }
-    if paths(&spec).next().is_some() && spec.rules().iter().all(|rule| rule.default.ambiguous_slashes.is_none()) {
+    if paths(&spec).next().is_some()
+        && spec
+            .rules()
+            .iter()
+            .all(|rule| rule.default.ambiguous_slashes.is_none())
+    {
         all.push(
-            "a condition on a path makes the inbound redirect '%2F' and merge '//' for every client, which changes paths such as object keys; \
-             set 'ambiguousSlashes' of the rule to Reject to leave them as they are, or to Normalize to accept this"
+            "a condition on a path makes the inbound redirect '%2F' and merge '//' for every \
+             client, which changes paths such as object keys; set 'ambiguousSlashes' of the rule \
+             to Reject to leave them as they are, or to Normalize to accept this"
                 .into(),
         );
     }

@@ -32,7 +32,8 @@ pub struct MeshTrust {
     authorities: Authorities,
 }
 
-/// What [`MeshTrust::authorities`] has found: no part of the resource, and not of its copies, which may be changed.
+/// What [`MeshTrust::authorities`] has found: no part of the resource, and not of its copies, which
+/// may be changed.
 #[derive(Debug, Default)]
 struct Authorities(OnceLock<String>);
 
@@ -104,8 +105,13 @@ const MAX_TRUST_DOMAIN: u32 = 253;
 static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshTrust::schema);
 
 /// What is known of the kind.
-pub static KIND: KindSpec =
-    KindSpec { validate, warnings, unused, status: Some(MeshTrustStatus::schema), ..KindSpec::spec(Kind::MeshTrust, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    warnings,
+    unused,
+    status: Some(MeshTrustStatus::schema),
+    ..KindSpec::spec(Kind::MeshTrust, || &SCHEMA)
+};
 
 impl View for MeshTrust {
     const KIND: Kind = Kind::MeshTrust;
@@ -114,16 +120,25 @@ impl View for MeshTrust {
 impl MeshTrust {
     /// PEM texts of its CAs.
     pub fn pems(&self) -> impl Iterator<Item = &str> {
-        self.ca_bundles.iter().flatten().filter_map(|b| b.pem.as_ref()).map(|p| p.value.as_str())
+        self.ca_bundles
+            .iter()
+            .flatten()
+            .filter_map(|b| b.pem.as_ref())
+            .map(|p| p.value.as_str())
     }
-    /// Certificates of its CAs, as proxies get them. One that cannot be read would have Envoy refuse all, and what else was stored is for nobody.
+    /// Certificates of its CAs, as proxies get them. One that cannot be read would have Envoy
+    /// refuse all, and what else was stored is for nobody.
     pub fn authorities(&self) -> &str {
-        self.authorities.0.get_or_init(|| self.pems().map(pem::certificates).collect())
+        self.authorities
+            .0
+            .get_or_init(|| self.pems().map(pem::certificates).collect())
     }
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<MeshTrust>(spec, out) else { return };
+    let Some(spec) = common::read::<MeshTrust>(spec, out) else {
+        return;
+    };
     let at = Path::of("spec");
     if spec.trust_domain.is_empty() {
         out.add(at.field("trustDomain"), "trustDomain needs to be defined");
@@ -148,16 +163,27 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 /// Certificates that proxies do not get.
 fn unused(spec: &Value) -> Vec<String> {
     let at = Path::of("spec").field("caBundles");
-    let pems = spec.get("caBundles").and_then(Value::as_array).into_iter().flatten().map(|b| b.pointer("/pem/value").and_then(Value::as_str));
+    let pems = spec
+        .get("caBundles")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .map(|b| b.pointer("/pem/value").and_then(Value::as_str));
     let flaw = |(i, pem): (usize, Option<&str>)| match pem.map(pem::check_certificates) {
-        Some(Err(Flaw::Unreadable(why))) => Some(format!("{}: {why}", at.index(i).field("pem").field("value"))),
+        Some(Err(Flaw::Unreadable(why))) => Some(format!(
+            "{}: {why}",
+            at.index(i).field("pem").field("value")
+        )),
         _ => None,
     };
     pems.enumerate().filter_map(flaw).collect()
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    spec.get("origin").map(|_| "setting spec.origin field is deprecated".to_owned()).into_iter().collect()
+    spec.get("origin")
+        .map(|_| "setting spec.origin field is deprecated".to_owned())
+        .into_iter()
+        .collect()
 }
 
 #[cfg(test)]
@@ -168,33 +194,64 @@ mod tests {
 
     fn found(spec: Value) -> Vec<String> {
         let mut out = Violations::new();
-        validate(&ValidateContext::default(), &KIND.canonical(&spec).unwrap(), &mut out);
+        validate(
+            &ValidateContext::default(),
+            &KIND.canonical(&spec).unwrap(),
+            &mut out,
+        );
         out.into_iter().map(|v| v.to_string()).collect()
     }
 
     #[test]
     fn certificates_alone() {
-        let spec = |value: String| json!({"trustDomain": "a", "caBundles": [{"type": "Pem", "pem": {"value": value}}]});
+        let spec = |value: String| {
+            json!({
+                "trustDomain": "a",
+                "caBundles": [{"type": "Pem", "pem": {"value": value}}],
+            })
+        };
         let with = |value: String| found(spec(value));
         assert_eq!(with(format!("# two\n{CA}{CA}")), Vec::<String>::new());
         let format = "spec.caBundles[0].pem.value: provided certificate has incorrect format";
         assert_eq!(with("x".to_owned()), [format]);
-        for (bad, why) in [("EC PRIVATE KEY", "block 2 (EC PRIVATE KEY)"), ("CERTIFICATE", "block 2 does not begin")] {
+        for (bad, why) in [
+            ("EC PRIVATE KEY", "block 2 (EC PRIVATE KEY)"),
+            ("CERTIFICATE", "block 2 does not begin"),
+        ] {
             let found = with(format!("{CA}{}", block(bad)));
-            assert!(found.len() == 1 && found[0].starts_with(&format!("{format}: {why}")), "{found:?}");
+            assert!(
+                found.len() == 1 && found[0].starts_with(&format!("{format}: {why}")),
+                "{found:?}"
+            );
             // Stored before it was refused.
-            let stored: MeshTrust = serde_json::from_value(spec(format!("{}{CA}", block(bad)))).unwrap();
+            let stored: MeshTrust =
+                serde_json::from_value(spec(format!("{}{CA}", block(bad)))).unwrap();
             assert_eq!(stored.authorities(), CA);
         }
-        let cut = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", CA.lines().nth(1).unwrap());
+        let cut = format!(
+            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+            CA.lines().nth(1).unwrap()
+        );
         assert_eq!(with(cut.clone()), Vec::<String>::new(), "as Kuma");
-        assert!(unused(&spec(cut))[0].starts_with("spec.caBundles[0].pem.value: certificate 1 cannot be read"));
+        assert!(
+            unused(&spec(cut))[0]
+                .starts_with("spec.caBundles[0].pem.value: certificate 1 cannot be read")
+        );
         assert!(unused(&spec(CA.to_owned())).is_empty());
     }
 
     #[test]
     fn what_is_missing() {
-        assert_eq!(found(json!({})), ["spec.trustDomain: trustDomain needs to be defined", "spec.caBundles: must not be empty"]);
-        assert_eq!(found(json!({"trustDomain": "a", "caBundles": [{"type": "Pem"}]})), ["spec.caBundles[0].pem: must be defined"]);
+        assert_eq!(
+            found(json!({})),
+            [
+                "spec.trustDomain: trustDomain needs to be defined",
+                "spec.caBundles: must not be empty"
+            ]
+        );
+        assert_eq!(
+            found(json!({"trustDomain": "a", "caBundles": [{"type": "Pem"}]})),
+            ["spec.caBundles[0].pem: must be defined"]
+        );
     }
 }

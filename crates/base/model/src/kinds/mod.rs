@@ -1,8 +1,9 @@
-//! Everything that is known of a kind has one home here: the shape of its body, its rules, defaults and warnings, and the typed reading of its
-//! spec.
+//! Everything that is known of a kind has one home here: the shape of its body, its rules, defaults
+//! and warnings, and the typed reading of its spec.
 //!
-//! To add a kind, write a module with its structs and its [`KindSpec`], and a row in [`crate::kind`]. The structs derive `Describe` or `Proto`,
-//! from which validation, the wire format and the JSON Schema follow.
+//! To add a kind, write a module with its structs and its [`KindSpec`], and a row in
+//! [`crate::kind`]. The structs derive `Describe` or `Proto`, from which validation, the wire
+//! format and the JSON Schema follow.
 //!
 //! What many kinds share is in [`crate::policy`] (references, matches,
 //! confs), [`crate::checks`] (rules of flat kinds) and `selectors` (of the older policies).
@@ -94,11 +95,14 @@ pub struct KindSpec {
     pub about: &'static str,
     /// The schema of its `status`, if that has a typed form.
     pub status: Option<fn() -> Schema>,
-    /// The kind's own rules, on a canonical spec. One that was just read from a flat body still has its empty maps.
+    /// The kind's own rules, on a canonical spec. One that was just read from a flat body still has
+    /// its empty maps.
     pub validate: fn(&ValidateContext<'_>, &Value, &mut Violations),
-    /// Further rules for a new write. A stored or synced spec may break them: it was accepted once, and dropping it could remove a denial.
+    /// Further rules for a new write. A stored or synced spec may break them: it was accepted once,
+    /// and dropping it could remove a denial.
     pub validate_write: fn(&Value, &mut Violations),
-    /// Fills in what is stored with a canonical spec though nobody wrote it. Defaults of a schema are there already.
+    /// Fills in what is stored with a canonical spec though nobody wrote it. Defaults of a schema
+    /// are there already.
     pub defaults: Option<fn(Value) -> Value>,
     /// Deprecation warnings of a canonical spec.
     pub warnings: fn(&ValidateContext<'_>, &Value) -> Vec<String>,
@@ -106,7 +110,8 @@ pub struct KindSpec {
     pub later: &'static [&'static str],
     /// What of a canonical spec has no effect as it is written: a text for each.
     pub unused: fn(&Value) -> Vec<String>,
-    /// What becomes of one that this version stores and does not act upon. Writers are told beside the answer, which is as it will be later.
+    /// What becomes of one that this version stores and does not act upon. Writers are told beside
+    /// the answer, which is as it will be later.
     pub inert: Option<&'static str>,
 }
 
@@ -123,7 +128,10 @@ impl KindSpec {
     }
     /// A flat kind that the struct `T` describes.
     const fn message<T: Proto>(kind: Kind) -> KindSpec {
-        KindSpec { about: T::ABOUT, ..KindSpec::flat(kind, protobuf::message::<T>()) }
+        KindSpec {
+            about: T::ABOUT,
+            ..KindSpec::flat(kind, protobuf::message::<T>())
+        }
     }
     /// A kind with a `spec`, and nothing special.
     const fn spec(kind: Kind, schema: fn() -> &'static Schema) -> KindSpec {

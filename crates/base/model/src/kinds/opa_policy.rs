@@ -19,7 +19,8 @@ use serde_json::Value;
 /// The package whose rule `allow` decides.
 pub const PACKAGE: &str = "envoy.authz";
 
-/// Lets Rego modules decide which HTTP requests a proxy accepts. Only the closest match of a proxy applies. MeshOPA is its successor.
+/// Lets Rego modules decide which HTTP requests a proxy accepts. Only the closest match of a proxy
+/// applies. MeshOPA is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.OPAPolicy")]
@@ -85,7 +86,8 @@ pub struct RequestBody {
 }
 
 impl Conf {
-    /// The conf of a MeshOPA with the same modules. It does not mark those of other packages than [`PACKAGE`] as libraries.
+    /// The conf of a MeshOPA with the same modules. It does not mark those of other packages than
+    /// [`PACKAGE`] as libraries.
     pub fn successor(&self) -> successor::Conf {
         let source = |given: &DataSource| Source {
             secret: given.secret.clone(),
@@ -99,11 +101,25 @@ impl Conf {
             request_body: auth
                 .request_body
                 .as_ref()
-                .map(|body| successor::RequestBody { max_size: body.max_size, send_raw_body: body.send_raw_body }),
+                .map(|body| successor::RequestBody {
+                    max_size: body.max_size,
+                    send_raw_body: body.send_raw_body,
+                }),
             timeout: auth.timeout,
         });
-        let items = self.policies.iter().map(|module| Item { rego: source(module), ..Item::default() }).collect();
-        successor::Conf { agent_config: self.agent_config.as_ref().map(source), auth_config, append_policies: Some(items) }
+        let items = self
+            .policies
+            .iter()
+            .map(|module| Item {
+                rego: source(module),
+                ..Item::default()
+            })
+            .collect();
+        successor::Conf {
+            agent_config: self.agent_config.as_ref().map(source),
+            auth_config,
+            append_policies: Some(items),
+        }
     }
 }
 
@@ -115,16 +131,33 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 fn validate_write(spec: &Value, out: &mut Violations) {
-    let Ok(OpaPolicy { conf, .. }) = OpaPolicy::deserialize(spec) else { return };
+    let Ok(OpaPolicy { conf, .. }) = OpaPolicy::deserialize(spec) else {
+        return;
+    };
     let at = Path::of("conf");
-    let modules = conf.policies.iter().enumerate().map(|(i, source)| (at.field("policies").index(i), source));
-    for (at, source) in modules.chain(conf.agent_config.iter().map(|source| (at.field("agentConfig"), source))) {
+    let modules = conf
+        .policies
+        .iter()
+        .enumerate()
+        .map(|(i, source)| (at.field("policies").index(i), source));
+    for (at, source) in modules.chain(
+        conf.agent_config
+            .iter()
+            .map(|source| (at.field("agentConfig"), source)),
+    ) {
         if source.secret.is_none() && source.inline.is_none() && source.inline_string.is_none() {
             out.add(at, "must have one of secret, inline and inlineString");
         }
     }
-    if conf.auth_config.as_ref().is_some_and(|auth| !matches!(auth.on_agent_failure.as_str(), "" | "allow" | "deny")) {
+    if conf
+        .auth_config
+        .as_ref()
+        .is_some_and(|auth| !matches!(auth.on_agent_failure.as_str(), "" | "allow" | "deny"))
+    {
         out.add("conf.authConfig.onAgentFailure", "must be allow or deny");
     }
-    conf.successor().auth_config.iter().for_each(|auth| auth.validate(&at.field("authConfig"), out));
+    conf.successor()
+        .auth_config
+        .iter()
+        .for_each(|auth| auth.validate(&at.field("authConfig"), out));
 }

@@ -20,7 +20,8 @@ use crate::{
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Changes or replaces a proxy's Envoy configuration. Only the closest match of a proxy applies. MeshProxyPatch is its successor.
+/// Changes or replaces a proxy's Envoy configuration. Only the closest match of a proxy applies.
+/// MeshProxyPatch is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.ProxyTemplate")]
@@ -42,7 +43,8 @@ impl View for ProxyTemplate {
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.ProxyTemplate.Conf")]
 pub struct Conf {
-    /// `default-proxy` keeps what is generated for a sidecar, and `gateway-proxy` for a builtin gateway. Without them it is dropped.
+    /// `default-proxy` keeps what is generated for a sidecar, and `gateway-proxy` for a builtin
+    /// gateway. Without them it is dropped.
     #[proto(1)]
     pub imports: Vec<String>,
     /// Envoy resources to add.
@@ -262,35 +264,58 @@ pub struct VirtualHostMatch {
 impl Modification {
     /// The same in a MeshProxyPatch. It is empty if the operation is unknown.
     pub fn successor(&self) -> successor::Modification {
-        fn change<O, M>(operation: Option<O>, matching: Option<M>, value: &str) -> Option<Change<O, M>> {
-            Some(Change { operation: operation?, matching, value: given(value), json_patches: None })
+        fn change<O, M>(
+            operation: Option<O>,
+            matching: Option<M>,
+            value: &str,
+        ) -> Option<Change<O, M>> {
+            Some(Change {
+                operation: operation?,
+                matching,
+                value: given(value),
+                json_patches: None,
+            })
         }
         fn given(text: &str) -> Option<String> {
             (!text.is_empty()).then(|| text.to_owned())
         }
         let tags = |tags: &Tags| (!tags.is_empty()).then(|| tags.clone());
-        let filter = |origin: &str, name: &str, listener: &str, listener_tags: &Tags| successor::FilterMatch {
-            origin: given(origin),
-            name: given(name),
-            listener_name: given(listener),
-            listener_tags: tags(listener_tags),
+        let filter = |origin: &str, name: &str, listener: &str, listener_tags: &Tags| {
+            successor::FilterMatch {
+                origin: given(origin),
+                name: given(name),
+                listener_name: given(listener),
+                listener_tags: tags(listener_tags),
+            }
         };
         successor::Modification {
             cluster: self.cluster.as_ref().and_then(|c| {
-                let matching = c.matching.as_ref().map(|m| successor::ClusterMatch { origin: given(&m.origin), name: given(&m.name) });
+                let matching = c.matching.as_ref().map(|m| successor::ClusterMatch {
+                    origin: given(&m.origin),
+                    name: given(&m.name),
+                });
                 change(operation(&c.operation), matching, &c.value)
             }),
             listener: self.listener.as_ref().and_then(|c| {
-                let matching =
-                    c.matching.as_ref().map(|m| successor::ListenerMatch { origin: given(&m.origin), name: given(&m.name), tags: tags(&m.tags) });
+                let matching = c.matching.as_ref().map(|m| successor::ListenerMatch {
+                    origin: given(&m.origin),
+                    name: given(&m.name),
+                    tags: tags(&m.tags),
+                });
                 change(operation(&c.operation), matching, &c.value)
             }),
             network_filter: self.network_filter.as_ref().and_then(|c| {
-                let matching = c.matching.as_ref().map(|m| filter(&m.origin, &m.name, &m.listener_name, &m.listener_tags));
+                let matching = c
+                    .matching
+                    .as_ref()
+                    .map(|m| filter(&m.origin, &m.name, &m.listener_name, &m.listener_tags));
                 change(filter_operation(&c.operation), matching, &c.value)
             }),
             http_filter: self.http_filter.as_ref().and_then(|c| {
-                let matching = c.matching.as_ref().map(|m| filter(&m.origin, &m.name, &m.listener_name, &m.listener_tags));
+                let matching = c
+                    .matching
+                    .as_ref()
+                    .map(|m| filter(&m.origin, &m.name, &m.listener_name, &m.listener_tags));
                 change(filter_operation(&c.operation), matching, &c.value)
             }),
             virtual_host: self.virtual_host.as_ref().and_then(|c| {
@@ -328,10 +353,18 @@ fn filter_operation(name: &str) -> Option<FilterOperation> {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::message::<ProxyTemplate>(Kind::ProxyTemplate) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    ..KindSpec::message::<ProxyTemplate>(Kind::ProxyTemplate)
+};
 
 /// What a template can import: all that is generated for a type of proxy.
-const PROFILES: [&str; 4] = ["default-proxy", "egress-proxy", "gateway-proxy", "ingress-proxy"];
+const PROFILES: [&str; 4] = [
+    "default-proxy",
+    "egress-proxy",
+    "gateway-proxy",
+    "ingress-proxy",
+];
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     selectors::check_each(spec, "selectors", Needs::Service, out);
@@ -341,12 +374,21 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         match import.as_str().unwrap_or_default() {
             "" => out.add(at.field("imports").index(i), EMPTY),
             profile if PROFILES.contains(&profile) => {}
-            _ => out.add(at.field("imports").index(i), format!("profile not found. Available profiles: {}", PROFILES.join(","))),
+            _ => out.add(
+                at.field("imports").index(i),
+                format!(
+                    "profile not found. Available profiles: {}",
+                    PROFILES.join(",")
+                ),
+            ),
         }
     }
     for (i, resource) in list(conf, "resources").iter().enumerate() {
         let at = at.field("resources").index(i);
-        for part in ["name", "version", "resource"].into_iter().filter(|part| text(resource, part).is_empty()) {
+        for part in ["name", "version", "resource"]
+            .into_iter()
+            .filter(|part| text(resource, part).is_empty())
+        {
             out.add(at.field(part), EMPTY);
         }
         let raw = text(resource, "resource");
@@ -356,7 +398,12 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
     for (i, item) in list(conf, "modifications").iter().enumerate() {
         for (part, modification) in item.as_object().into_iter().flatten() {
-            modify(&at.field("modifications").index(i).field(part), part, modification, out);
+            modify(
+                &at.field("modifications").index(i).field(part),
+                part,
+                modification,
+                out,
+            );
         }
     }
 }
@@ -370,7 +417,14 @@ fn native(at: &Path, checked: Result<(), String>, out: &mut Violations) {
 /// One modification of a `part`, which is a field of `Modifications`.
 fn modify(at: &Path, part: &str, modification: &Value, out: &mut Violations) {
     const OPERATIONS: [&str; 3] = ["add", "patch", "remove"];
-    const FILTER_OPERATIONS: [&str; 6] = ["addFirst", "addLast", "addBefore", "addAfter", "patch", "remove"];
+    const FILTER_OPERATIONS: [&str; 6] = [
+        "addFirst",
+        "addLast",
+        "addBefore",
+        "addAfter",
+        "patch",
+        "remove",
+    ];
     let (message, operations) = match part {
         "cluster" => (&native::CLUSTER, &OPERATIONS[..]),
         "listener" => (&native::LISTENER, &OPERATIONS[..]),
@@ -381,18 +435,36 @@ fn modify(at: &Path, part: &str, modification: &Value, out: &mut Violations) {
     let operation = text(modification, "operation");
     if !operations.contains(&operation) {
         let known: Vec<String> = operations.iter().map(|o| go::quote(o)).collect();
-        return out.add(at.field("operation"), format!("invalid operation. Available operations: {}", known.join(", ")));
+        return out.add(
+            at.field("operation"),
+            format!(
+                "invalid operation. Available operations: {}",
+                known.join(", ")
+            ),
+        );
     }
     let at_match = at.field("match");
     let matches = modification.get("match");
     let named = matches.is_some_and(|m| !text(m, "name").is_empty());
     match operation {
         // A new virtual host is added to the route configurations that match.
-        "add" if part == "virtualHost" && named => out.add(at_match.field("name"), "cannot be defined"),
-        "add" if part != "virtualHost" && matches.is_some() => out.add(at_match, "cannot be defined"),
-        "addBefore" if !named => out.add(at_match.field("name"), format!("{EMPTY}. You need to pick a filter before which this one will be added")),
-        "addAfter" if !named => out.add(at_match.field("name"), format!("{EMPTY}. You need to pick a filter after which this one will be added")),
-        "patch" if !named && operations == FILTER_OPERATIONS => out.add(at_match.field("name"), EMPTY),
+        "add" if part == "virtualHost" && named => {
+            out.add(at_match.field("name"), "cannot be defined")
+        }
+        "add" if part != "virtualHost" && matches.is_some() => {
+            out.add(at_match, "cannot be defined")
+        }
+        "addBefore" if !named => out.add(
+            at_match.field("name"),
+            format!("{EMPTY}. You need to pick a filter before which this one will be added"),
+        ),
+        "addAfter" if !named => out.add(
+            at_match.field("name"),
+            format!("{EMPTY}. You need to pick a filter after which this one will be added"),
+        ),
+        "patch" if !named && operations == FILTER_OPERATIONS => {
+            out.add(at_match.field("name"), EMPTY)
+        }
         _ => {}
     }
     let value = text(modification, "value");
@@ -411,24 +483,59 @@ mod tests {
 
     fn errors(part: &str, modification: Value) -> Vec<String> {
         let found = conf_errors(&KIND, json!({"modifications": [{part: modification}]}));
-        found.into_iter().map(|e| e.strip_prefix(&format!("conf.modifications[0].{part}.")).unwrap().to_owned()).collect()
+        found
+            .into_iter()
+            .map(|e| {
+                e.strip_prefix(&format!("conf.modifications[0].{part}."))
+                    .unwrap()
+                    .to_owned()
+            })
+            .collect()
     }
 
     #[test]
     fn modifications() {
-        let nameless =
-            |message: &str| [format!("value: native Envoy resource is not valid: invalid {message}.Name: value length must be at least 1 runes")];
-        assert_eq!(errors("cluster", json!({"operation": "add"})), nameless("Cluster"));
-        assert_eq!(errors("networkFilter", json!({"operation": "addLast", "value": "typedConfig: {}"})), nameless("Filter"));
-        assert_eq!(errors("listener", json!({"operation": "add", "match": {}})), ["match: cannot be defined"]);
+        let nameless = |message: &str| {
+            [format!(
+                "value: native Envoy resource is not valid: invalid {message}.Name: value length \
+                 must be at least 1 runes"
+            )]
+        };
+        assert_eq!(
+            errors("cluster", json!({"operation": "add"})),
+            nameless("Cluster")
+        );
+        assert_eq!(
+            errors(
+                "networkFilter",
+                json!({"operation": "addLast", "value": "typedConfig: {}"})
+            ),
+            nameless("Filter")
+        );
+        assert_eq!(
+            errors("listener", json!({"operation": "add", "match": {}})),
+            ["match: cannot be defined"]
+        );
         for part in ["cluster", "listener", "virtualHost"] {
-            assert!(errors(part, json!({"operation": "patch"})).is_empty() && errors(part, json!({"operation": "remove", "value": "{"})).is_empty());
+            assert!(
+                errors(part, json!({"operation": "patch"})).is_empty()
+                    && errors(part, json!({"operation": "remove", "value": "{"})).is_empty()
+            );
         }
         for part in ["networkFilter", "httpFilter"] {
-            assert_eq!(errors(part, json!({"operation": "patch", "match": {"origin": "inbound"}})), ["match.name: cannot be empty"]);
+            assert_eq!(
+                errors(
+                    part,
+                    json!({"operation": "patch", "match": {"origin": "inbound"}})
+                ),
+                ["match.name: cannot be empty"]
+            );
             assert_eq!(
                 errors(part, json!({})),
-                ["operation: invalid operation. Available operations: \"addFirst\", \"addLast\", \"addBefore\", \"addAfter\", \"patch\", \"remove\""]
+                [
+                    "operation: invalid operation. Available operations: \"addFirst\", \
+                     \"addLast\", \"addBefore\", \"addAfter\", \"patch\", \"remove\""
+                ]
             );
         }
     }

@@ -18,7 +18,8 @@ use crate::{
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Limits the HTTP requests that each instance of a service accepts from some clients. MeshRateLimit is its successor.
+/// Limits the HTTP requests that each instance of a service accepts from some clients.
+/// MeshRateLimit is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.RateLimit")]
@@ -96,21 +97,42 @@ pub struct Header {
 impl Conf {
     /// The name and value of each header of the response, and whether it is appended.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str, bool)> {
-        let all = self.http.iter().flat_map(|http| &http.on_rate_limit).flat_map(|response| &response.headers);
-        all.map(|header| (header.key.as_str(), header.value.as_str(), header.append.unwrap_or(false)))
+        let all = self
+            .http
+            .iter()
+            .flat_map(|http| &http.on_rate_limit)
+            .flat_map(|response| &response.headers);
+        all.map(|header| {
+            (
+                header.key.as_str(),
+                header.value.as_str(),
+                header.append.unwrap_or(false),
+            )
+        })
     }
 
     /// The conf of a MeshRateLimit with the same limit.
     pub fn successor(&self) -> successor::Conf {
         let http = self.http.as_ref().map(|http| successor::Http {
-            request_rate: Some(successor::Rate { num: http.requests, interval: http.interval.unwrap_or_default() }),
-            on_rate_limit: http.on_rate_limit.as_ref().map(|response| successor::OnRateLimit {
-                status: response.status,
-                headers: HeaderModifier::adding(self.headers()).map(|all| successor::Headers { set: all.set, add: all.add }),
+            request_rate: Some(successor::Rate {
+                num: http.requests,
+                interval: http.interval.unwrap_or_default(),
             }),
+            on_rate_limit: http
+                .on_rate_limit
+                .as_ref()
+                .map(|response| successor::OnRateLimit {
+                    status: response.status,
+                    headers: HeaderModifier::adding(self.headers()).map(|all| successor::Headers {
+                        set: all.set,
+                        add: all.add,
+                    }),
+                }),
             ..Default::default()
         });
-        successor::Conf { local: Some(successor::Local { http, tcp: None }) }
+        successor::Conf {
+            local: Some(successor::Local { http, tcp: None }),
+        }
     }
 }
 
@@ -135,11 +157,16 @@ fn http(at: &Path, http: &Value, out: &mut Violations) {
     if http.get("interval").is_none() {
         out.add(at.field("interval"), "interval must be set");
     }
-    let headers = http.get("onRateLimit").map_or(&[][..], |answer| list(answer, "headers"));
+    let headers = http
+        .get("onRateLimit")
+        .map_or(&[][..], |answer| list(answer, "headers"));
     for (i, header) in headers.iter().enumerate() {
         // The field is called `headers`, and its elements have no names; Kuma writes it this way.
         let at = at.field("onRateLimit").field("header").key(&i.to_string());
-        for part in ["key", "value"].into_iter().filter(|part| text(header, part).is_empty()) {
+        for part in ["key", "value"]
+            .into_iter()
+            .filter(|part| text(header, part).is_empty())
+        {
             out.add(&at, format!("{part} must be set"));
         }
     }
@@ -156,7 +183,14 @@ mod tests {
         assert!(conf_errors(&KIND, json!({})).is_empty());
         assert!(conf_errors(&KIND, json!({"http": {"requests": 1, "interval": "0s"}})).is_empty());
         assert_eq!(
-            conf_errors(&KIND, json!({"http": {"onRateLimit": {"headers": [{"key": "a", "value": "b"}, {"key": "a"}, {}]}}})),
+            conf_errors(
+                &KIND,
+                json!({
+                    "http": {
+                        "onRateLimit": {"headers": [{"key": "a", "value": "b"}, {"key": "a"}, {}]},
+                    },
+                })
+            ),
             [
                 "conf.http.requests: requests must be set",
                 "conf.http.interval: interval must be set",

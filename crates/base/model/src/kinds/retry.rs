@@ -70,7 +70,8 @@ pub struct Http {
     /// Only requests with these methods are retried. The default is all.
     #[proto(6)]
     pub retriable_methods: Vec<Method>,
-    /// The failures to retry. The default is `gateway_error`, `connect_failure` and `refused_stream`.
+    /// The failures to retry. The default is `gateway_error`, `connect_failure` and
+    /// `refused_stream`.
     #[proto(7)]
     pub retry_on: Vec<HttpRetryOn>,
 }
@@ -90,7 +91,8 @@ pub struct Tcp {
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.Retry.Conf.Grpc")]
 pub struct Grpc {
-    /// The statuses to retry. The default is `cancelled`, `resource_exhausted`, `unavailable` and connection failures.
+    /// The statuses to retry. The default is `cancelled`, `resource_exhausted`, `unavailable` and
+    /// connection failures.
     #[proto(1)]
     pub retry_on: Vec<GrpcRetryOn>,
     /// The most retries of one request. The default is 1.
@@ -181,7 +183,10 @@ impl HttpRetryOn {
             HttpRetryOn::RefusedStream => ("refused-stream", Some("RefusedStream")),
             HttpRetryOn::RetriableStatusCodes => ("retriable-status-codes", None),
             HttpRetryOn::RetriableHeaders => ("retriable-headers", None),
-            HttpRetryOn::Http3PostConnectFailure => ("http3-post-connect-failure", Some("Http3PostConnectFailure")),
+            HttpRetryOn::Http3PostConnectFailure => (
+                "http3-post-connect-failure",
+                Some("Http3PostConnectFailure"),
+            ),
         }
     }
 }
@@ -200,15 +205,32 @@ impl GrpcRetryOn {
 }
 
 impl Conf {
-    /// The conf of a MeshRetry with the same retries. The successor also applies `http` to services with the protocol `http2`.
+    /// The conf of a MeshRetry with the same retries. The successor also applies `http` to services
+    /// with the protocol `http2`.
     pub fn successor(&self) -> successor::Conf {
-        let back_off =
-            |given: &Option<BackOff>| given.as_ref().map(|b| successor::BackOff { base_interval: b.base_interval, max_interval: b.max_interval });
+        let back_off = |given: &Option<BackOff>| {
+            given.as_ref().map(|b| successor::BackOff {
+                base_interval: b.base_interval,
+                max_interval: b.max_interval,
+            })
+        };
         let unless_empty = |words: Vec<String>| (!words.is_empty()).then_some(words);
         let http = self.http.as_ref().map(|http| {
-            let failures = http.retry_on.iter().filter_map(|failure| failure.names().1).map(str::to_owned);
-            let methods = http.retriable_methods.iter().map(|method| format!("HttpMethod{method:?}"));
-            let retry_on = unless_empty(failures.chain(methods).chain(http.retriable_status_codes.iter().map(u32::to_string)).collect());
+            let failures = http
+                .retry_on
+                .iter()
+                .filter_map(|failure| failure.names().1)
+                .map(str::to_owned);
+            let methods = http
+                .retriable_methods
+                .iter()
+                .map(|method| format!("HttpMethod{method:?}"));
+            let retry_on = unless_empty(
+                failures
+                    .chain(methods)
+                    .chain(http.retriable_status_codes.iter().map(u32::to_string))
+                    .collect(),
+            );
             successor::Http {
                 num_retries: http.num_retries,
                 per_try_timeout: http.per_try_timeout,
@@ -218,7 +240,12 @@ impl Conf {
             }
         });
         let grpc = self.grpc.as_ref().map(|grpc| {
-            let retry_on = unless_empty(grpc.retry_on.iter().map(|status| status.names().1.to_owned()).collect());
+            let retry_on = unless_empty(
+                grpc.retry_on
+                    .iter()
+                    .map(|status| status.names().1.to_owned())
+                    .collect(),
+            );
             successor::Grpc {
                 num_retries: grpc.num_retries,
                 per_try_timeout: grpc.per_try_timeout,
@@ -227,7 +254,13 @@ impl Conf {
                 ..Default::default()
             }
         });
-        successor::Conf { tcp: self.tcp.as_ref().map(|tcp| successor::Tcp { max_connect_attempt: Some(tcp.max_connect_attempts) }), http, grpc }
+        successor::Conf {
+            tcp: self.tcp.as_ref().map(|tcp| successor::Tcp {
+                max_connect_attempt: Some(tcp.max_connect_attempts),
+            }),
+            http,
+            grpc,
+        }
     }
 }
 
@@ -253,12 +286,23 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
     if let Some(http) = http {
         let at = at.field("http");
         requests(&at, http, out);
-        for (i, _) in list(http, "retriableMethods").iter().enumerate().filter(|(_, method)| *method == "NONE") {
+        for (i, _) in list(http, "retriableMethods")
+            .iter()
+            .enumerate()
+            .filter(|(_, method)| *method == "NONE")
+        {
             out.add(at.field("retriableMethods").index(i), EMPTY);
         }
         if list(http, "retriableStatusCodes").is_empty() {
-            for (i, _) in list(http, "retryOn").iter().enumerate().filter(|(_, reason)| *reason == "retriable_status_codes") {
-                out.add(at.field("retryOn").index(i), "retriableStatusCodes cannot be empty when this option is specified");
+            for (i, _) in list(http, "retryOn")
+                .iter()
+                .enumerate()
+                .filter(|(_, reason)| *reason == "retriable_status_codes")
+            {
+                out.add(
+                    at.field("retryOn").index(i),
+                    "retriableStatusCodes cannot be empty when this option is specified",
+                );
             }
         }
     }
@@ -278,10 +322,15 @@ fn requests(at: &Path, conf: &Value, out: &mut Violations) {
         out.add(at, EMPTY);
     }
     if conf.get("numRetries").is_some_and(|n| n == 0) {
-        out.add(at.field("numRetries"), "has to be greater than 0 when defined");
+        out.add(
+            at.field("numRetries"),
+            "has to be greater than 0 when defined",
+        );
     }
     checks::optional_duration(&at.field("perTryTimeout"), conf.get("perTryTimeout"), out);
-    let Some(back_off) = conf.get("backOff") else { return };
+    let Some(back_off) = conf.get("backOff") else {
+        return;
+    };
     let at = at.field("backOff");
     match back_off.get("baseInterval") {
         None => out.add(at.field("baseInterval"), UNDEFINED),
@@ -293,10 +342,16 @@ fn requests(at: &Path, conf: &Value, out: &mut Violations) {
 fn repeated(at: &Path, reasons: &[Value], out: &mut Violations) {
     let mut places: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (i, reason) in reasons.iter().enumerate() {
-        places.entry(reason.as_str().unwrap_or_default()).or_default().push(i);
+        places
+            .entry(reason.as_str().unwrap_or_default())
+            .or_default()
+            .push(i);
     }
     for (reason, places) in places.into_iter().filter(|(_, places)| places.len() > 1) {
-        out.add(at, format!("repeated value {} at indexes {places:?}", go::quote(reason)));
+        out.add(
+            at,
+            format!("repeated value {} at indexes {places:?}", go::quote(reason)),
+        );
     }
 }
 
@@ -309,16 +364,38 @@ mod tests {
     #[test]
     fn conf_rules() {
         let errors = |conf: Value| conf_errors(&KIND, conf);
-        assert!(errors(json!({"http": {"retryOn": ["retriable_status_codes"], "retriableStatusCodes": [503]}})).is_empty());
-        assert!(errors(json!({"http": {"retriableMethods": ["GET"]}, "grpc": {"retryOn": [0, 1]}, "tcp": {"maxConnectAttempts": 1}})).is_empty());
-        // An empty list sets nothing.
-        assert_eq!(errors(json!({"http": {"retryOn": []}})), ["conf.http: field cannot be empty"]);
-        assert_eq!(
-            errors(
-                json!({"http": {"backOff": {"baseInterval": "1s", "maxInterval": "0s"}}, "grpc": {"backOff": {"baseInterval": "0s", "maxInterval": "0s"}}})
-            ),
-            ["conf.http.backOff.maxInterval: has to be greater than 0 when defined", "conf.grpc.backOff.baseInterval: has to be greater than 0",]
+        assert!(
+            errors(json!({
+                "http": {"retryOn": ["retriable_status_codes"], "retriableStatusCodes": [503]},
+            }))
+            .is_empty()
         );
-        assert_eq!(errors(json!({"grpc": {"retryOn": ["internal", 2]}})), ["conf.grpc.retryOn: repeated value \"internal\" at indexes [0, 1]"]);
+        assert!(
+            errors(json!({
+                "http": {"retriableMethods": ["GET"]},
+                "grpc": {"retryOn": [0, 1]},
+                "tcp": {"maxConnectAttempts": 1},
+            }))
+            .is_empty()
+        );
+        // An empty list sets nothing.
+        assert_eq!(
+            errors(json!({"http": {"retryOn": []}})),
+            ["conf.http: field cannot be empty"]
+        );
+        assert_eq!(
+            errors(json!({
+                "http": {"backOff": {"baseInterval": "1s", "maxInterval": "0s"}},
+                "grpc": {"backOff": {"baseInterval": "0s", "maxInterval": "0s"}},
+            })),
+            [
+                "conf.http.backOff.maxInterval: has to be greater than 0 when defined",
+                "conf.grpc.backOff.baseInterval: has to be greater than 0",
+            ]
+        );
+        assert_eq!(
+            errors(json!({"grpc": {"retryOn": ["internal", 2]}})),
+            ["conf.grpc.retryOn: repeated value \"internal\" at indexes [0, 1]"]
+        );
     }
 }

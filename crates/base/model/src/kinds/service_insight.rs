@@ -1,4 +1,5 @@
-//! ServiceInsight: what is known of the services of a mesh that go by tags. There is one for each mesh; REST shows its services one by one.
+//! ServiceInsight: what is known of the services of a mesh that go by tags. There is one for each
+//! mesh; REST shows its services one by one.
 
 use super::KindSpec;
 use crate::{
@@ -104,9 +105,17 @@ impl View for ServiceInsight {
 impl Service {
     /// It has instances, and each of them can terminate mTLS.
     pub fn all_have_certificates(&self) -> bool {
-        let Instances { online, offline, .. } = self.dataplanes;
+        let Instances {
+            online, offline, ..
+        } = self.dataplanes;
         let total = u64::from(online) + u64::from(offline);
-        total > 0 && self.issued_backends.values().map(|n| u64::from(*n)).sum::<u64>() == total
+        total > 0
+            && self
+                .issued_backends
+                .values()
+                .map(|n| u64::from(*n))
+                .sum::<u64>()
+                == total
     }
 }
 
@@ -118,8 +127,11 @@ mod tests {
     #[test]
     fn certificates() {
         let ready = |online: u32, issued: u32| {
-            let service: Service =
-                serde_json::from_value(json!({"dataplanes": {"online": online, "offline": 1}, "issuedBackends": {"a": issued, "b": 1}})).unwrap();
+            let service: Service = serde_json::from_value(json!({
+                "dataplanes": {"online": online, "offline": 1},
+                "issuedBackends": {"a": issued, "b": 1},
+            }))
+            .unwrap();
             service.all_have_certificates()
         };
         assert!(ready(2, 2) && !ready(2, 1) && !ready(2, 3));

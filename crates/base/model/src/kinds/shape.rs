@@ -40,8 +40,9 @@ impl KindSpec {
         ReadError::Malformed(malformed(self.kind, error))
     }
 
-    /// Reads the whole body of a write (`type`, `name`, `spec`, ...) as Kuma does before it looks at the meta data: defaults and checks of the
-    /// shape, canonical form, the kind's rules with empty meta. Returns the canonical spec.
+    /// Reads the whole body of a write (`type`, `name`, `spec`, ...) as Kuma does before it looks
+    /// at the meta data: defaults and checks of the shape, canonical form, the kind's rules with
+    /// empty meta. Returns the canonical spec.
     pub(crate) fn read(&self, body: Value) -> Result<Value, ReadError> {
         match self.shape {
             Shape::Flat(message) => self.read_flat(message, body),
@@ -52,16 +53,24 @@ impl KindSpec {
     fn read_flat(&self, message: &Message, body: Value) -> Result<Value, ReadError> {
         // Meta data come first: so do their errors.
         Meta::read(&body).map_err(|e| self.malformed(&e))?;
-        let mut spec = protobuf::as_given(message, &without_meta(body)).map_err(|e| self.malformed(&e))?;
+        let mut spec =
+            protobuf::as_given(message, &without_meta(body)).map_err(|e| self.malformed(&e))?;
         let mut out = Violations::new();
         (self.validate)(&ValidateContext::default(), &spec, &mut out);
         protobuf::drop_empty_maps(message, &mut spec);
-        if out.is_empty() { Ok(spec) } else { Err(ReadError::Invalid(out.into_vec())) }
+        if out.is_empty() {
+            Ok(spec)
+        } else {
+            Err(ReadError::Invalid(out.into_vec()))
+        }
     }
 
     fn read_spec(&self, schema: &Schema, body: Value) -> Result<Value, ReadError> {
         let Value::Object(mut body) = body else {
-            return Err(self.malformed(&format!("json: cannot unmarshal {} into Go value of type map[string]interface {{}}", go::json_type(&body))));
+            return Err(self.malformed(&format!(
+                "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
+                go::json_type(&body)
+            )));
         };
         let mut errors = Vec::new();
         check_envelope(self.kind, &body, &mut errors);
@@ -75,7 +84,9 @@ impl KindSpec {
             out.extend(errors.iter().map(|e| schema::violation(e)));
             return Err(ReadError::Invalid(out.into_vec()));
         };
-        schema.canonicalize(&mut spec).map_err(|e| self.malformed(&e))?;
+        schema
+            .canonicalize(&mut spec)
+            .map_err(|e| self.malformed(&e))?;
         (self.validate)(&ValidateContext::default(), &spec, &mut out);
         if out.is_empty() {
             return Ok(spec);
@@ -85,8 +96,9 @@ impl KindSpec {
         Err(ReadError::Invalid(found))
     }
 
-    /// The canonical form of a spec without any check: schema defaults filled, unknown fields dropped, durations and numbers as Go writes them.
-    /// For specs that are stored as they are (bundles) and for comparisons. A flat one may have the meta data of its body around it.
+    /// The canonical form of a spec without any check: schema defaults filled, unknown fields
+    /// dropped, durations and numbers as Go writes them. For specs that are stored as they are
+    /// (bundles) and for comparisons. A flat one may have the meta data of its body around it.
     ///
     /// # Errors
     /// Go's text, where the typed decoding would fail.
@@ -107,7 +119,9 @@ impl KindSpec {
         let mut unknown = Unknown::default();
         let root = Path::root();
         match (self.shape, body) {
-            (Shape::Flat(message), _) => protobuf::unknown_fields(message, body, &root, META_KEYS, &mut unknown),
+            (Shape::Flat(message), _) => {
+                protobuf::unknown_fields(message, body, &root, META_KEYS, &mut unknown)
+            }
             (Shape::Spec(schema), Value::Object(map)) => {
                 let own = ["spec", "status"];
                 let beside = |name: &str| META_KEYS.contains(&name) || own.contains(&name);
@@ -126,20 +140,36 @@ impl KindSpec {
     /// One text for each field of a canonical spec that is only stored.
     pub(crate) fn only_stored(&self, spec: &Value) -> impl Iterator<Item = String> {
         let later = self.later.iter().filter(|f| spec.get(**f).is_some());
-        later.map(|f| format!("{f}: stored, but this control plane does not act upon {} yet", go::quote(f)))
+        later.map(|f| {
+            format!(
+                "{f}: stored, but this control plane does not act upon {} yet",
+                go::quote(f)
+            )
+        })
     }
 }
 
 /// The spec in the body of a flat kind.
 fn without_meta(body: Value) -> Value {
-    let mut fields = if let Value::Object(fields) = body { fields } else { serde_json::Map::new() };
+    let mut fields = if let Value::Object(fields) = body {
+        fields
+    } else {
+        serde_json::Map::new()
+    };
     fields.retain(|name, _| !META_KEYS.contains(&name.as_str()));
     Value::Object(fields)
 }
 
 /// The part of a kind's schema that is the same for all: `type`, `mesh`, `name`, `labels`, times.
 fn check_envelope(kind: Kind, body: &serde_json::Map<String, Value>, errors: &mut Vec<String>) {
-    for (name, required) in [("type", true), ("name", true), ("spec", true), ("mesh", false), ("creationTime", false), ("modificationTime", false)] {
+    for (name, required) in [
+        ("type", true),
+        ("name", true),
+        ("spec", true),
+        ("mesh", false),
+        ("creationTime", false),
+        ("modificationTime", false),
+    ] {
         match body.get(name) {
             // The path of the root is empty, its separator is written all the same.
             None if required => errors.push(format!(".{name} in body is required")),

@@ -96,25 +96,48 @@ pub struct Grpc {
 impl Conf {
     /// The timeout of a silent request.
     pub fn stream_idle_timeout(&self, is_grpc: bool) -> Option<GoDuration> {
-        let of_grpc = self.grpc.as_ref().filter(|_| is_grpc).and_then(|grpc| grpc.stream_idle_timeout);
-        self.http.as_ref().and_then(|http| http.stream_idle_timeout).or(of_grpc)
+        let of_grpc = self
+            .grpc
+            .as_ref()
+            .filter(|_| is_grpc)
+            .and_then(|grpc| grpc.stream_idle_timeout);
+        self.http
+            .as_ref()
+            .and_then(|http| http.stream_idle_timeout)
+            .or(of_grpc)
     }
 
     /// The limit of a request's whole duration, if there is one.
     pub fn max_stream_duration(&self, is_grpc: bool) -> Option<GoDuration> {
-        let of_grpc = self.grpc.as_ref().filter(|_| is_grpc).and_then(|grpc| grpc.max_stream_duration);
-        [self.http.as_ref().and_then(|http| http.max_stream_duration), of_grpc].into_iter().flatten().find(|limit| limit.nanos() > 0)
+        let of_grpc = self
+            .grpc
+            .as_ref()
+            .filter(|_| is_grpc)
+            .and_then(|grpc| grpc.max_stream_duration);
+        [
+            self.http.as_ref().and_then(|http| http.max_stream_duration),
+            of_grpc,
+        ]
+        .into_iter()
+        .flatten()
+        .find(|limit| limit.nanos() > 0)
     }
 
-    /// The conf of a MeshTimeout with the effect that this one has on a sidecar. A MeshTimeout has defaults for the timeouts that are off here.
+    /// The conf of a MeshTimeout with the effect that this one has on a sidecar. A MeshTimeout has
+    /// defaults for the timeouts that are off here.
     pub fn successor(&self) -> mesh_timeout::Conf {
-        let or_off = |timeout: Option<GoDuration>| Some(timeout.unwrap_or_default().max(GoDuration::ZERO));
+        let or_off =
+            |timeout: Option<GoDuration>| Some(timeout.unwrap_or_default().max(GoDuration::ZERO));
         let http = mesh_timeout::Http {
             request_timeout: or_off(self.http.as_ref().and_then(|http| http.request_timeout)),
             stream_idle_timeout: or_off(self.stream_idle_timeout(self.http.is_none())),
             ..Default::default()
         };
-        mesh_timeout::Conf { idle_timeout: or_off(self.tcp.as_ref().and_then(|tcp| tcp.idle_timeout)), http: Some(http), ..Default::default() }
+        mesh_timeout::Conf {
+            idle_timeout: or_off(self.tcp.as_ref().and_then(|tcp| tcp.idle_timeout)),
+            http: Some(http),
+            ..Default::default()
+        }
     }
 }
 
@@ -135,13 +158,20 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
     if let Some(tcp) = conf.get("tcp") {
         match tcp.get("idleTimeout") {
             None => out.add(at.field("tcp"), NONE),
-            idle if checks::nanos(idle) <= 0 => out.add(at.field("tcp").field("idleTimeout"), ABOVE_ZERO),
+            idle if checks::nanos(idle) <= 0 => {
+                out.add(at.field("tcp").field("idleTimeout"), ABOVE_ZERO)
+            }
             _ => {}
         }
     }
     // The other two timeouts of HTTP are not looked at.
-    for (name, timeouts) in [("http", ["requestTimeout", "idleTimeout"]), ("grpc", ["streamIdleTimeout", "maxStreamDuration"])] {
-        let Some(section) = conf.get(name) else { continue };
+    for (name, timeouts) in [
+        ("http", ["requestTimeout", "idleTimeout"]),
+        ("grpc", ["streamIdleTimeout", "maxStreamDuration"]),
+    ] {
+        let Some(section) = conf.get(name) else {
+            continue;
+        };
         let at = at.field(name);
         if timeouts.iter().all(|t| section.get(t).is_none()) {
             out.add(&at, NONE);
@@ -161,14 +191,30 @@ mod tests {
     #[test]
     fn sections() {
         let errors = |conf: Value| conf_errors(&KIND, conf);
-        let none = |section: &str| [format!("conf.{section}: at least one timeout in section has to be defined")];
+        let none = |section: &str| {
+            [format!(
+                "conf.{section}: at least one timeout in section has to be defined"
+            )]
+        };
         assert!(errors(json!({"connectTimeout": "0s"})).is_empty());
         assert_eq!(errors(json!({"tcp": {}})), none("tcp"));
-        assert_eq!(errors(json!({"http": {"streamIdleTimeout": "1s", "maxStreamDuration": "1s"}})), none("http"));
-        assert_eq!(errors(json!({"grpc": {}})), none("grpc"));
-        assert!(errors(json!({"http": {"idleTimeout": "1ms", "streamIdleTimeout": "0s"}, "grpc": {"maxStreamDuration": "1h"}})).is_empty());
         assert_eq!(
-            errors(json!({"tcp": {"idleTimeout": "0s"}, "http": {"requestTimeout": "0s", "idleTimeout": "-1s"}})),
+            errors(json!({"http": {"streamIdleTimeout": "1s", "maxStreamDuration": "1s"}})),
+            none("http")
+        );
+        assert_eq!(errors(json!({"grpc": {}})), none("grpc"));
+        assert!(
+            errors(json!({
+                "http": {"idleTimeout": "1ms", "streamIdleTimeout": "0s"},
+                "grpc": {"maxStreamDuration": "1h"},
+            }))
+            .is_empty()
+        );
+        assert_eq!(
+            errors(json!({
+                "tcp": {"idleTimeout": "0s"},
+                "http": {"requestTimeout": "0s", "idleTimeout": "-1s"},
+            })),
             [
                 "conf.tcp.idleTimeout: has to be greater than 0",
                 "conf.http.requestTimeout: has to be greater than 0 when defined",

@@ -44,19 +44,55 @@ impl Conf {
     /// The backend of the mesh as a MeshAccessLog has it. `None` if the mesh has no such backend.
     pub fn successor(&self, mesh: &Mesh) -> Option<Backend> {
         let logging = mesh.logging.as_ref()?;
-        let name = if self.backend.is_empty() { &logging.default_backend } else { &self.backend };
-        let backend = logging.backends.iter().find(|backend| backend.name == *name)?;
+        let name = if self.backend.is_empty() {
+            &logging.default_backend
+        } else {
+            &self.backend
+        };
+        let backend = logging
+            .backends
+            .iter()
+            .find(|backend| backend.name == *name)?;
         let plain = Some(backend.format.clone()).filter(|format| !format.is_empty());
-        let format = plain.is_some().then_some(Format { format_type: FormatType::Plain, plain, json: None, omit_empty_values: None });
-        let field = |name: &str| Some(text(backend.conf.as_ref()?, name).to_owned()).filter(|value| !value.is_empty());
+        let format = plain.is_some().then_some(Format {
+            format_type: FormatType::Plain,
+            plain,
+            json: None,
+            omit_empty_values: None,
+        });
+        let field = |name: &str| {
+            Some(text(backend.conf.as_ref()?, name).to_owned()).filter(|value| !value.is_empty())
+        };
         let (backend_type, file, tcp) = match backend.kind.as_str() {
-            "file" => (BackendType::File, Some(File { path: field("path")?, format }), None),
-            "tcp" => (BackendType::Tcp, None, Some(Tcp { address: field("address")?, format })),
+            "file" => (
+                BackendType::File,
+                Some(File {
+                    path: field("path")?,
+                    format,
+                }),
+                None,
+            ),
+            "tcp" => (
+                BackendType::Tcp,
+                None,
+                Some(Tcp {
+                    address: field("address")?,
+                    format,
+                }),
+            ),
             _ => return None,
         };
-        Some(Backend { backend_type, file, tcp, open_telemetry: None })
+        Some(Backend {
+            backend_type,
+            file,
+            tcp,
+            open_telemetry: None,
+        })
     }
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: |_, spec, out| selectors::outbound(spec, out), ..KindSpec::message::<TrafficLog>(Kind::TrafficLog) };
+pub static KIND: KindSpec = KindSpec {
+    validate: |_, spec, out| selectors::outbound(spec, out),
+    ..KindSpec::message::<TrafficLog>(Kind::TrafficLog)
+};

@@ -8,7 +8,8 @@ use super::{
 use crate::{kind::Kind, protobuf::Proto, resource::View};
 use serde::Deserialize;
 
-/// Allows clients to connect to a service. Only the closest match of an inbound applies. MeshTrafficPermission is its successor.
+/// Allows clients to connect to a service. Only the closest match of an inbound applies.
+/// MeshTrafficPermission is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.TrafficPermission")]

@@ -19,7 +19,8 @@ use crate::{
 };
 use serde::Deserialize;
 
-/// Makes proxies send spans of HTTP requests. Only the closest match of a proxy applies. MeshTrace is its successor.
+/// Makes proxies send spans of HTTP requests. Only the closest match of a proxy applies. MeshTrace
+/// is its successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.TrafficTrace")]
@@ -50,8 +51,15 @@ impl Conf {
     /// The backend of the mesh that it names.
     pub fn backend<'m>(&self, mesh: &'m Mesh) -> Option<&'m TracingBackend> {
         let tracing = mesh.tracing.as_ref()?;
-        let name = if self.backend.is_empty() { &tracing.default_backend } else { &self.backend };
-        tracing.backends.iter().find(|backend| backend.name == *name)
+        let name = if self.backend.is_empty() {
+            &tracing.default_backend
+        } else {
+            &self.backend
+        };
+        tracing
+            .backends
+            .iter()
+            .find(|backend| backend.name == *name)
     }
 
     /// The conf of a MeshTrace with the same backend. `None` if the mesh has no such backend.
@@ -63,7 +71,8 @@ impl Conf {
                 let zipkin = Zipkin {
                     url: text(&conf, "url").to_owned(),
                     trace_id_128bit: flag(&conf, "traceId128bit").then_some(true),
-                    api_version: (text(&conf, "apiVersion") == "httpProto").then_some(ZipkinVersion::HttpProto),
+                    api_version: (text(&conf, "apiVersion") == "httpProto")
+                        .then_some(ZipkinVersion::HttpProto),
                     shared_span_context: conf["sharedSpanContext"].as_bool(),
                 };
                 (BackendType::Zipkin, Some(zipkin), None)
@@ -71,14 +80,34 @@ impl Conf {
             "datadog" => {
                 let conf = canonicalize(&DATADOG_CONF, backend.conf.as_ref()?).ok()?;
                 let (host, port) = (text(&conf, "address"), number(&conf, "port"));
-                let url = if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") };
-                (BackendType::Datadog, None, Some(Datadog { url, split_service: flag(&conf, "splitService").then_some(true) }))
+                let url = if host.contains(':') {
+                    format!("http://[{host}]:{port}")
+                } else {
+                    format!("http://{host}:{port}")
+                };
+                (
+                    BackendType::Datadog,
+                    None,
+                    Some(Datadog {
+                        url,
+                        split_service: flag(&conf, "splitService").then_some(true),
+                    }),
+                )
             }
             _ => return None,
         };
         Some(successor::Conf {
-            backends: Some(vec![successor::Backend { backend_type, zipkin, datadog, open_telemetry: None }]),
-            sampling: backend.sampling.map(|percent| Sampling { overall: Some(IntOrString::of_decimal(percent)), client: None, random: None }),
+            backends: Some(vec![successor::Backend {
+                backend_type,
+                zipkin,
+                datadog,
+                open_telemetry: None,
+            }]),
+            sampling: backend.sampling.map(|percent| Sampling {
+                overall: Some(IntOrString::of_decimal(percent)),
+                client: None,
+                random: None,
+            }),
             tags: None,
         })
     }

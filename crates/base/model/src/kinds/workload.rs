@@ -10,7 +10,8 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::sync::LazyLock;
 
-/// A Workload groups the proxies that run the same program. The control plane creates it from their `kuma.io/workload` label.
+/// A Workload groups the proxies that run the same program. The control plane creates it from their
+/// `kuma.io/workload` label.
 #[derive(Describe)]
 pub struct Workload {}
 

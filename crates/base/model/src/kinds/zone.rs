@@ -15,6 +15,10 @@ pub struct Zone {
 }
 
 pub static KIND: KindSpec = KindSpec {
-    warnings: |ctx, _| ident::dns1035_warning(Kind::Zone, ctx.display_name()).into_iter().collect(),
+    warnings: |ctx, _| {
+        ident::dns1035_warning(Kind::Zone, ctx.display_name())
+            .into_iter()
+            .collect()
+    },
     ..KindSpec::message::<Zone>(Kind::Zone)
 };

@@ -43,21 +43,34 @@ pub struct Networking {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::message::<ZoneEgress>(Kind::ZoneEgress) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    ..KindSpec::message::<ZoneEgress>(Kind::ZoneEgress)
+};
 
 impl View for ZoneEgress {
     const KIND: Kind = Kind::ZoneEgress;
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    networking(spec.get("networking").unwrap_or(&Value::Null), &Path::of("networking"), out);
+    networking(
+        spec.get("networking").unwrap_or(&Value::Null),
+        &Path::of("networking"),
+        out,
+    );
 }
 
-/// What an ingress and an egress have in common: a port, an address that may be missing, and Envoy's admin port on the loopback beside them.
+/// What an ingress and an egress have in common: a port, an address that may be missing, and
+/// Envoy's admin port on the loopback beside them.
 pub(super) fn networking(networking: &Value, at: &Path, out: &mut Violations) {
     let (address, port) = (text(networking, "address"), number(networking, "port"));
-    let on_loopback = checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST);
-    if on_loopback && networking.get("admin").is_some_and(|a| number(a, "port") == port) {
+    let on_loopback =
+        checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST);
+    if on_loopback
+        && networking
+            .get("admin")
+            .is_some_and(|a| number(a, "port") == port)
+    {
         out.add(at.field("admin").field("port"), "must differ from port");
     }
     if !address.is_empty() {

@@ -80,7 +80,10 @@ pub struct AvailableService {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::message::<ZoneIngress>(Kind::ZoneIngress) };
+pub static KIND: KindSpec = KindSpec {
+    validate,
+    ..KindSpec::message::<ZoneIngress>(Kind::ZoneIngress)
+};
 
 impl View for ZoneIngress {
     const KIND: Kind = Kind::ZoneIngress;
@@ -94,7 +97,11 @@ impl ZoneIngress {
 
     /// Its zone, and the address and port that other zones dial; `None` when it names none.
     pub fn advertised(&self) -> Option<(&str, &str, u32)> {
-        let Networking { advertised_address: address, advertised_port: port, .. } = &self.networking;
+        let Networking {
+            advertised_address: address,
+            advertised_port: port,
+            ..
+        } = &self.networking;
         (!address.is_empty() && *port != 0).then_some((&self.zone, address, *port))
     }
 
@@ -103,7 +110,12 @@ impl ZoneIngress {
             let mut places = Places::new();
             for (i, offer) in self.available_services.iter().enumerate() {
                 if let Some(service) = offer.tags.get(TAG_SERVICE) {
-                    places.entry(offer.mesh.clone()).or_default().entry(service.clone()).or_default().push(i);
+                    places
+                        .entry(offer.mesh.clone())
+                        .or_default()
+                        .entry(service.clone())
+                        .or_default()
+                        .push(i);
                 }
             }
             places
@@ -112,24 +124,43 @@ impl ZoneIngress {
 
     /// The services of a mesh behind it, in order.
     pub fn services<'a>(&'a self, mesh: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.places().get(mesh).into_iter().flat_map(BTreeMap::keys).map(String::as_str)
+        self.places()
+            .get(mesh)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .map(String::as_str)
     }
 
     /// What it offers of one service.
-    pub fn offers<'a>(&'a self, mesh: &str, service: &str) -> impl Iterator<Item = &'a AvailableService> + use<'a> {
-        let places = self.places().get(mesh).and_then(|services| services.get(service));
-        places.into_iter().flatten().filter_map(|i| self.available_services.get(*i))
+    pub fn offers<'a>(
+        &'a self,
+        mesh: &str,
+        service: &str,
+    ) -> impl Iterator<Item = &'a AvailableService> + use<'a> {
+        let places = self
+            .places()
+            .get(mesh)
+            .and_then(|services| services.get(service));
+        places
+            .into_iter()
+            .flatten()
+            .filter_map(|i| self.available_services.get(*i))
     }
 
-    /// Mesh and name of the services of which another zone offers something else, or elsewhere, in the two versions of its ingress.
+    /// Mesh and name of the services of which another zone offers something else, or elsewhere, in
+    /// the two versions of its ingress.
     pub fn changed_services(versions: [Option<&ZoneIngress>; 2]) -> BTreeSet<(&str, &str)> {
         let versions = versions.map(|v| v.filter(|ingress| !ingress.zone.is_empty()));
         let all = versions.into_iter().flatten().flat_map(ZoneIngress::places);
-        let all = all.flat_map(|(mesh, services)| services.keys().map(move |service| (mesh.as_str(), service.as_str())));
+        let all = all.flat_map(|(mesh, services)| {
+            services
+                .keys()
+                .map(move |service| (mesh.as_str(), service.as_str()))
+        });
         match versions {
-            [Some(a), Some(b)] if a.zone == b.zone && a.advertised() == b.advertised() => {
-                all.filter(|(mesh, service)| a.offers(mesh, service).ne(b.offers(mesh, service))).collect()
-            }
+            [Some(a), Some(b)] if a.zone == b.zone && a.advertised() == b.advertised() => all
+                .filter(|(mesh, service)| a.offers(mesh, service).ne(b.offers(mesh, service)))
+                .collect(),
             _ => all.collect(),
         }
     }
@@ -139,7 +170,10 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let networking = spec.get("networking").unwrap_or(&Value::Null);
     let at = Path::of("networking");
     zone_egress::networking(networking, &at, out);
-    let (address, port) = (text(networking, "advertisedAddress"), number(networking, "advertisedPort"));
+    let (address, port) = (
+        text(networking, "advertisedAddress"),
+        number(networking, "advertisedPort"),
+    );
     let (at_address, at_port) = (at.field("advertisedAddress"), at.field("advertisedPort"));
     match (address.is_empty(), port) {
         (true, 0) => {}
@@ -174,11 +208,24 @@ mod tests {
         let found = |mut networking: Value| {
             networking["port"] = json!(10001);
             let mut out = Violations::new();
-            validate(&ValidateContext::default(), &json!({ "networking": networking }), &mut out);
+            validate(
+                &ValidateContext::default(),
+                &json!({ "networking": networking }),
+                &mut out,
+            );
             out.into_iter().map(|v| v.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(found(json!({"advertisedPort": 1})), ["networking.advertisedAddress: has to be defined with advertisedPort"]);
-        assert_eq!(found(json!({"advertisedAddress": "a.b"})), ["networking.advertisedPort: has to be defined with advertisedAddress"]);
-        assert_eq!(found(json!({"address": "::"})), ["networking.address.address: must not be 0.0.0.0 or ::"]);
+        assert_eq!(
+            found(json!({"advertisedPort": 1})),
+            ["networking.advertisedAddress: has to be defined with advertisedPort"]
+        );
+        assert_eq!(
+            found(json!({"advertisedAddress": "a.b"})),
+            ["networking.advertisedPort: has to be defined with advertisedAddress"]
+        );
+        assert_eq!(
+            found(json!({"address": "::"})),
+            ["networking.address.address: must not be 0.0.0.0 or ::"]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! ZoneIngressInsight and ZoneEgressInsight: as a DataplaneInsight without a certificate, and like it never written over REST.
+//! ZoneIngressInsight and ZoneEgressInsight: as a DataplaneInsight without a certificate, and like
+//! it never written over REST.
 
 use super::{
     KindSpec,
@@ -41,5 +42,11 @@ impl ZoneProxyInsight {
 pub static INGRESS: KindSpec = KindSpec::message::<ZoneProxyInsight>(Kind::ZoneIngressInsight);
 
 /// The insight of an egress has the same fields under another message name.
-static EGRESS_MESSAGE: Message = Message { name: "kuma.mesh.v1alpha1.ZoneEgressInsight", fields: message::<ZoneProxyInsight>().fields };
-pub static EGRESS: KindSpec = KindSpec { about: ZoneProxyInsight::ABOUT, ..KindSpec::flat(Kind::ZoneEgressInsight, &EGRESS_MESSAGE) };
+static EGRESS_MESSAGE: Message = Message {
+    name: "kuma.mesh.v1alpha1.ZoneEgressInsight",
+    fields: message::<ZoneProxyInsight>().fields,
+};
+pub static EGRESS: KindSpec = KindSpec {
+    about: ZoneProxyInsight::ABOUT,
+    ..KindSpec::flat(Kind::ZoneEgressInsight, &EGRESS_MESSAGE)
+};

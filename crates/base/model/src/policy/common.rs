@@ -108,7 +108,10 @@ pub fn percentage_int(value: Option<u32>, path: &Path, out: &mut Violations) {
 pub fn at_least_one(fields: &[(&str, bool)], path: &Path, out: &mut Violations) {
     if fields.iter().all(|(_, defined)| !defined) {
         let names: Vec<&str> = fields.iter().map(|(n, _)| *n).collect();
-        out.add(path, format!("must have at least one defined: {}", names.join(", ")));
+        out.add(
+            path,
+            format!("must have at least one defined: {}", names.join(", ")),
+        );
     }
 }
 
@@ -116,20 +119,29 @@ pub fn at_least_one(fields: &[(&str, bool)], path: &Path, out: &mut Violations) 
 pub fn to_from_rules(to: usize, from: usize, rules: usize, out: &mut Violations) {
     let spec = Path::of("spec");
     if rules > 0 && to + from > 0 {
-        out.add(&spec, "fields 'to' and 'from' must be empty when 'rules' is defined");
+        out.add(
+            &spec,
+            "fields 'to' and 'from' must be empty when 'rules' is defined",
+        );
     }
     if to + from + rules == 0 {
-        out.add(&spec, "at least one of 'from', 'to' or 'rules' has to be defined");
+        out.add(
+            &spec,
+            "at least one of 'from', 'to' or 'rules' has to be defined",
+        );
     }
 }
 
 /// The standard warning about `from`.
 pub const FROM_DEPRECATED: &str = "'from' field is deprecated, use 'rules' instead";
 
-/// Spec of a policy with `to`, `from` or `rules`; `C` is the conf of `to` and `from` items, `R` that of rules. A kind uses the lists
-/// that its schema has.
+/// Spec of a policy with `to`, `from` or `rules`; `C` is the conf of `to` and `from` items, `R`
+/// that of rules. A kind uses the lists that its schema has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
-#[serde(rename_all = "camelCase", bound(deserialize = "C: Deserialize<'de> + Default, R: Deserialize<'de> + Default"))]
+#[serde(
+    rename_all = "camelCase",
+    bound(deserialize = "C: Deserialize<'de> + Default, R: Deserialize<'de> + Default")
+)]
 pub struct PolicySpec<C, R = C> {
     /// The proxies that the policy applies to. The default is all in the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -166,7 +178,10 @@ impl<C, R> PolicySpec<C, R> {
 
 /// Spec of a policy with one conf for all that a proxy does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
-#[serde(rename_all = "camelCase", bound(deserialize = "C: Deserialize<'de> + Default"))]
+#[serde(
+    rename_all = "camelCase",
+    bound(deserialize = "C: Deserialize<'de> + Default")
+)]
 pub struct SingleSpec<C> {
     /// The proxies that the policy applies to. The default is all in the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -179,7 +194,10 @@ pub struct SingleSpec<C> {
 
 /// An element of `to` or `from`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
-#[serde(rename_all = "camelCase", bound(deserialize = "C: Deserialize<'de> + Default"))]
+#[serde(
+    rename_all = "camelCase",
+    bound(deserialize = "C: Deserialize<'de> + Default")
+)]
 pub struct Item<C> {
     /// The destinations or clients that this item applies to.
     pub target_ref: TargetRef,
@@ -212,7 +230,8 @@ pub fn single<C: Describe>() -> Schema {
     SingleSpec::<C>::schema().about(C::schema().description())
 }
 
-/// The typed form of a canonical spec. A spec that does not parse (one that bypassed the schema) is a violation on `spec`.
+/// The typed form of a canonical spec. A spec that does not parse (one that bypassed the schema) is
+/// a violation on `spec`.
 pub fn read<T: DeserializeOwned>(spec: &Value, out: &mut Violations) -> Option<T> {
     match T::deserialize(spec) {
         Ok(t) => Some(t),
@@ -225,20 +244,42 @@ pub fn read<T: DeserializeOwned>(spec: &Value, out: &mut Violations) -> Option<T
 
 /// Schema of a host name: 1 to 253 characters, DNS labels.
 pub fn hostname() -> Schema {
-    const PATTERN: Pattern = Pattern { text: r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$", matches: is_rfc1123_subdomain };
+    const PATTERN: Pattern = Pattern {
+        text: r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$",
+        matches: is_rfc1123_subdomain,
+    };
     text().at_least(1).at_most(253).matching(PATTERN)
 }
 
 /// Schema of a header name: 1 to 256 characters of an HTTP token, lower case.
 pub fn header_name() -> Schema {
     fn is_token(s: &str) -> bool {
-        !s.is_empty() && s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"!#$%&'*+-.^_`|~".contains(&b))
+        !s.is_empty()
+            && s.bytes().all(|b| {
+                b.is_ascii_lowercase() || b.is_ascii_digit() || b"!#$%&'*+-.^_`|~".contains(&b)
+            })
     }
-    text().at_least(1).at_most(256).matching(Pattern { text: r"^[a-z0-9!#$%&'*+\-.^_\x60|~]+$", matches: is_token })
+    text().at_least(1).at_most(256).matching(Pattern {
+        text: r"^[a-z0-9!#$%&'*+\-.^_\x60|~]+$",
+        matches: is_token,
+    })
 }
 
 /// How a header is compared.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Describe,
+)]
 #[allow(missing_docs)]
 pub enum HeaderMatchType {
     #[default]
@@ -291,13 +332,21 @@ mod tests {
             assert_eq!(check(good.clone()), None, "{good}");
         }
         for bad in [json!(-1), json!(101), json!("100.1")] {
-            assert_eq!(check(bad.clone()).as_deref(), Some("must be in inclusive range [0.0, 100.0]"), "{bad}");
+            assert_eq!(
+                check(bad.clone()).as_deref(),
+                Some("must be in inclusive range [0.0, 100.0]"),
+                "{bad}"
+            );
         }
-        assert_eq!(check(json!("x")).as_deref(), Some("string must be a valid number"));
+        assert_eq!(
+            check(json!("x")).as_deref(),
+            Some("string must be a valid number")
+        );
     }
 
     proptest! {
-        // The patterns of the schemas are functions; the regular expressions that messages quote must mean the same.
+        // The patterns of the schemas are functions; the regular expressions that messages quote
+        // must mean the same.
         #[test]
         fn patterns_mean_their_regex(s in "[a-z0-9.A|`~/_-]{0,6}") {
             let host = Regex::new(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$").unwrap();

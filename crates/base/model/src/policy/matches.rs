@@ -8,7 +8,9 @@ use crate::{
 use serde::{Deserialize, Serialize};
 
 /// How a value is compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe,
+)]
 pub enum MatchType {
     /// Equal.
     Exact,
@@ -27,7 +29,9 @@ pub struct ValueMatch {
 }
 
 /// Both parts must match when both are given. Several matches are alternatives.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe,
+)]
 #[serde(default)]
 pub struct Match {
     /// The SPIFFE ID of the client.
@@ -44,7 +48,10 @@ pub fn validate(m: &Match, path: &Path, out: &mut Violations) {
     if let Some(id) = &m.spiffe_id
         && let Err(error) = spiffe_id(&id.value)
     {
-        out.add(path.field("spiffeID"), format!("must be a valid Spiffe ID: {error}"));
+        out.add(
+            path.field("spiffeID"),
+            format!("must be a valid Spiffe ID: {error}"),
+        );
     }
     if let Some(sni) = &m.sni {
         let at = path.field("sni").field("value");
@@ -61,20 +68,33 @@ pub fn spiffe_id(id: &str) -> Result<(), &'static str> {
     if id.is_empty() {
         return Err("cannot be empty");
     }
-    let rest = id.strip_prefix("spiffe://").ok_or("scheme is missing or invalid")?;
+    let rest = id
+        .strip_prefix("spiffe://")
+        .ok_or("scheme is missing or invalid")?;
     let (domain, path) = rest.find('/').map_or((rest, ""), |i| rest.split_at(i));
     let common = |b: u8| b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'_');
     if !domain.bytes().all(|b| common(b) || b.is_ascii_lowercase()) {
-        return Err("trust domain characters are limited to lowercase letters, numbers, dots, dashes, and underscores");
+        return Err(
+            "trust domain characters are limited to lowercase letters, numbers, dots, dashes, and \
+             underscores",
+        );
     }
     if domain.is_empty() {
         return Err("trust domain is missing");
     }
-    let Some(path) = path.strip_prefix('/') else { return Ok(()) };
+    let Some(path) = path.strip_prefix('/') else {
+        return Ok(());
+    };
     let mut segments = path.split('/').peekable();
     while let Some(segment) = segments.next() {
-        if !segment.bytes().all(|b| common(b) || b.is_ascii_alphabetic()) {
-            return Err("path segment characters are limited to letters, numbers, dots, dashes, and underscores");
+        if !segment
+            .bytes()
+            .all(|b| common(b) || b.is_ascii_alphabetic())
+        {
+            return Err(
+                "path segment characters are limited to letters, numbers, dots, dashes, and \
+                 underscores",
+            );
         }
         match segment {
             "" if segments.peek().is_none() => return Err("path cannot have a trailing slash"),
@@ -92,7 +112,10 @@ mod tests {
 
     #[test]
     fn spiffe_ids() {
-        for good in ["spiffe://trust.domain", "spiffe://default/ns/backend-ns/sa/back_End"] {
+        for good in [
+            "spiffe://trust.domain",
+            "spiffe://default/ns/backend-ns/sa/back_End",
+        ] {
             assert_eq!(spiffe_id(good), Ok(()), "{good}");
         }
         for (bad, error) in [
@@ -100,11 +123,19 @@ mod tests {
             ("wrong", "scheme is missing or invalid"),
             ("spiffe://", "trust domain is missing"),
             ("spiffe:///a", "trust domain is missing"),
-            ("spiffe://A", "trust domain characters are limited to lowercase letters, numbers, dots, dashes, and underscores"),
+            (
+                "spiffe://A",
+                "trust domain characters are limited to lowercase letters, numbers, dots, dashes, \
+                 and underscores",
+            ),
             ("spiffe://a/", "path cannot have a trailing slash"),
             ("spiffe://a//b", "path cannot contain empty segments"),
             ("spiffe://a/./b", "path cannot contain dot segments"),
-            ("spiffe://a/b%", "path segment characters are limited to letters, numbers, dots, dashes, and underscores"),
+            (
+                "spiffe://a/b%",
+                "path segment characters are limited to letters, numbers, dots, dashes, and \
+                 underscores",
+            ),
         ] {
             assert_eq!(spiffe_id(bad), Err(error), "{bad}");
         }

@@ -43,8 +43,9 @@ pub fn stored_when_empty(endpoint: Property) -> Property {
 }
 
 /// Warning about an inline address.
-pub const ENDPOINT_DEPRECATED: &str =
-    "openTelemetry.endpoint is deprecated, use openTelemetry.backendRef with a MeshOpenTelemetryBackend resource instead";
+pub const ENDPOINT_DEPRECATED: &str = "openTelemetry.endpoint is deprecated, use \
+                                       openTelemetry.backendRef with a MeshOpenTelemetryBackend \
+                                       resource instead";
 
 impl Collector {
     /// The inline address, if there is one.
@@ -55,13 +56,25 @@ impl Collector {
     /// Checks what is found at `path`, the `openTelemetry` object.
     pub fn validate(&self, path: &Path, out: &mut Violations) {
         match (self.endpoint(), &self.backend_ref) {
-            (None, None) => out.add(path, "openTelemetry must have exactly one defined: endpoint, backendRef"),
-            (Some(_), Some(_)) => out.add(path, "openTelemetry must have only one type defined: endpoint, backendRef"),
-            (Some(endpoint), None) if is_url(endpoint) => out.add(path.field("endpoint"), "must be in host:port format, not a URL"),
+            (None, None) => out.add(
+                path,
+                "openTelemetry must have exactly one defined: endpoint, backendRef",
+            ),
+            (Some(_), Some(_)) => out.add(
+                path,
+                "openTelemetry must have only one type defined: endpoint, backendRef",
+            ),
+            (Some(endpoint), None) if is_url(endpoint) => out.add(
+                path.field("endpoint"),
+                "must be in host:port format, not a URL",
+            ),
             (Some(_), None) => {}
             (None, Some(reference)) => {
                 if reference.labels.as_ref().is_none_or(BTreeMap::is_empty) {
-                    out.add(path.field("backendRef"), "backendRef must have exactly one defined: labels");
+                    out.add(
+                        path.field("backendRef"),
+                        "backendRef must have exactly one defined: labels",
+                    );
                 }
             }
         }

@@ -12,7 +12,20 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 /// What a targetRef can name. The order is the precedence of top-level kinds, weakest first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Describe,
+)]
 #[allow(missing_docs)]
 pub enum TargetRefKind {
     #[default]
@@ -25,7 +38,8 @@ pub enum TargetRefKind {
     MeshMultiZoneService,
     MeshServiceSubset,
     MeshHTTPRoute,
-    /// A text that is none of them. No schema allows it; where it is stored all the same, the reference selects nothing.
+    /// A text that is none of them. No schema allows it; where it is stored all the same, the
+    /// reference selects nothing.
     #[serde(other)]
     Unknown,
 }
@@ -58,8 +72,8 @@ impl TargetRefKind {
             TargetRefKind::Unknown => "",
         }
     }
-    /// The kind of resource that such a reference in a `to` item names. `None` for those that know a destination by its tags, and for MeshGateway
-    /// and Dataplane, which are never destinations.
+    /// The kind of resource that such a reference in a `to` item names. `None` for those that know
+    /// a destination by its tags, and for MeshGateway and Dataplane, which are never destinations.
     pub fn resource(self) -> Option<Kind> {
         match self {
             TargetRefKind::Mesh => Some(Kind::Mesh),
@@ -87,7 +101,9 @@ pub enum ProxyType {
 pub type Tags = BTreeMap<String, String>;
 
 /// What is null counts as absent.
-pub fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(d: D) -> Result<T, D::Error> {
+pub fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    d: D,
+) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(d)?.unwrap_or_default())
 }
 
@@ -99,32 +115,53 @@ pub struct TargetRef {
     #[schema(required, one_of(&TargetRefKind::ALL.map(TargetRefKind::as_str)))]
     pub kind: TargetRefKind,
     /// The name of the resource or service.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "or_default",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub name: String,
     /// The tags that select a subset.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Tags::is_empty")]
+    #[serde(
+        deserialize_with = "or_default",
+        skip_serializing_if = "Tags::is_empty"
+    )]
     pub tags: Tags,
     /// This field is reserved for references to other meshes.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "or_default",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub mesh: String,
     /// The types of proxy that are selected. The default is all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_types: Option<Vec<ProxyType>>,
     /// The Kubernetes namespace of the resource.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "or_default",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub namespace: String,
     /// The labels that select resources, in place of a name.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Tags::is_empty")]
+    #[serde(
+        deserialize_with = "or_default",
+        skip_serializing_if = "Tags::is_empty"
+    )]
     pub labels: Tags,
     /// The name of one inbound of a Dataplane, or of one port of a service.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "or_default",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub section_name: String,
 }
 
 impl TargetRef {
     /// A targetRef of this kind alone.
     pub fn of(kind: TargetRefKind) -> Self {
-        TargetRef { kind, ..TargetRef::default() }
+        TargetRef {
+            kind,
+            ..TargetRef::default()
+        }
     }
 }
 
@@ -168,10 +205,18 @@ pub struct Allowed<'a> {
 }
 
 /// Checks a backendRef found at `path`.
-pub fn validate_backend(backend: &BackendRef, path: &Path, allowed: &Allowed<'_>, out: &mut Violations) {
+pub fn validate_backend(
+    backend: &BackendRef,
+    path: &Path,
+    allowed: &Allowed<'_>,
+    out: &mut Violations,
+) {
     validate(&backend.target_ref, path, allowed, out);
     if backend.target_ref.kind == TargetRefKind::MeshMultiZoneService && backend.port.is_none() {
-        out.add(path.field("port"), "must be defined with kind MeshMultiZoneService");
+        out.add(
+            path.field("port"),
+            "must be defined with kind MeshMultiZoneService",
+        );
     }
 }
 
@@ -179,7 +224,10 @@ pub fn validate_backend(backend: &BackendRef, path: &Path, allowed: &Allowed<'_>
 pub fn validate(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Violations) {
     use TargetRefKind as K;
     if !allowed.kinds.contains(&r.kind) {
-        out.add(path.field("kind"), format!("value '{}' is not supported", r.kind.as_str()));
+        out.add(
+            path.field("kind"),
+            format!("value '{}' is not supported", r.kind.as_str()),
+        );
         return;
     }
     let has = |field: &str| match field {
@@ -200,7 +248,10 @@ pub fn validate(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Vio
     match r.kind {
         K::Mesh => {
             if has("name") {
-                out.add(path.field("name"), format!("using name with kind {kind} is not yet supported"));
+                out.add(
+                    path.field("name"),
+                    format!("using name with kind {kind} is not yet supported"),
+                );
             }
             forbidden(&["mesh", "labels", "tags", "sectionName", "namespace"], out);
             proxy_types(r, path, out);
@@ -214,10 +265,16 @@ pub fn validate(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Vio
             forbidden(&["mesh", "tags", "proxyTypes"], out);
             well_formed_name(r, path, allowed, out);
             if has("labels") && (has("name") || has("namespace")) {
-                out.add(path.field("labels"), "either labels or name and namespace must be specified");
+                out.add(
+                    path.field("labels"),
+                    "either labels or name and namespace must be specified",
+                );
             }
             if has("sectionName") && !allowed.inbound {
-                out.add(path.field("sectionName"), "can only be used with inbound policies");
+                out.add(
+                    path.field("sectionName"),
+                    "can only be used with inbound policies",
+                );
             }
         }
         K::MeshService | K::MeshHTTPRoute => {
@@ -228,7 +285,10 @@ pub fn validate(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Vio
             well_formed_name(r, path, allowed, out);
             name_or_labels(has("name"), has("labels"), kind, path, out);
             if has("labels") && (has("name") || has("namespace")) {
-                out.add(path.field("labels"), "either labels or name and namespace must be specified");
+                out.add(
+                    path.field("labels"),
+                    "either labels or name and namespace must be specified",
+                );
             }
         }
         K::MeshExternalService => {
@@ -236,17 +296,27 @@ pub fn validate(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Vio
             well_formed_name(r, path, allowed, out);
             name_or_labels(has("name"), has("labels"), kind, path, out);
             if has("labels") && has("name") {
-                out.add(path.field("labels"), "either labels or name must be specified");
+                out.add(
+                    path.field("labels"),
+                    "either labels or name must be specified",
+                );
             }
         }
-        // Kuma checks nothing here, and neither do we: a stricter check would refuse what it accepts.
+        // Kuma checks nothing here, and neither do we: a stricter check would refuse what it
+        // accepts.
         K::MeshMultiZoneService => {}
         K::Unknown => {}
         K::MeshServiceSubset | K::MeshGateway => {
-            forbidden(&["mesh", "labels", "sectionName", "namespace", "proxyTypes"], out);
+            forbidden(
+                &["mesh", "labels", "sectionName", "namespace", "proxyTypes"],
+                out,
+            );
             well_formed_name(r, path, allowed, out);
             if !has("name") {
-                out.add(path.field("name"), format!("must be set when kind is {kind}"));
+                out.add(
+                    path.field("name"),
+                    format!("must be set when kind is {kind}"),
+                );
             }
             if r.kind == K::MeshGateway && !allowed.gateway_tags {
                 forbidden(&["tags"], out);
@@ -257,7 +327,8 @@ pub fn validate(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Vio
     }
 }
 
-/// Kinds that a policy accepts at the top level: `always`, and `system` only for policies with role `system` (on Universal all are).
+/// Kinds that a policy accepts at the top level: `always`, and `system` only for policies with role
+/// `system` (on Universal all are).
 #[derive(Clone, Copy, Debug)]
 pub struct TopLevel<'a> {
     /// Whatever the role.
@@ -269,23 +340,42 @@ pub struct TopLevel<'a> {
 }
 
 /// Checks the optional `spec.targetRef`.
-pub fn validate_top(ctx: &ValidateContext<'_>, r: Option<&TargetRef>, top: &TopLevel<'_>, inbound: bool, out: &mut Violations) {
+pub fn validate_top(
+    ctx: &ValidateContext<'_>,
+    r: Option<&TargetRef>,
+    top: &TopLevel<'_>,
+    inbound: bool,
+    out: &mut Violations,
+) {
     let Some(r) = r else { return };
     let mut kinds = SmallVec::<[TargetRefKind; 16]>::from_slice(top.always);
-    if ctx.labels.and_then(|l| l.get(labels::POLICY_ROLE)).is_none_or(|role| role == "system") {
+    if ctx
+        .labels
+        .and_then(|l| l.get(labels::POLICY_ROLE))
+        .is_none_or(|role| role == "system")
+    {
         kinds.extend_from_slice(top.system);
     }
-    let allowed = Allowed { kinds: &kinds, gateway_tags: top.gateway_tags, inbound, invalid_name: None };
+    let allowed = Allowed {
+        kinds: &kinds,
+        gateway_tags: top.gateway_tags,
+        inbound,
+        invalid_name: None,
+    };
     validate(r, &Path::of("spec.targetRef"), &allowed, out);
 }
 
-/// Whether a top-level targetRef may select builtin gateways, which some kinds configure by `to` alone.
+/// Whether a top-level targetRef may select builtin gateways, which some kinds configure by `to`
+/// alone.
 pub fn selects_gateways(r: Option<&TargetRef>) -> bool {
     use TargetRefKind as K;
     let Some(r) = r else { return true };
     match r.kind {
         K::MeshGateway | K::MeshHTTPRoute => true,
-        K::Mesh | K::MeshSubset => r.proxy_types.as_deref().is_none_or(|all| all.is_empty() || all.contains(&ProxyType::Gateway)),
+        K::Mesh | K::MeshSubset => r
+            .proxy_types
+            .as_deref()
+            .is_none_or(|all| all.is_empty() || all.contains(&ProxyType::Gateway)),
         _ => false,
     }
 }
@@ -294,30 +384,46 @@ pub fn selects_gateways(r: Option<&TargetRef>) -> bool {
 pub fn top_level_warning(r: Option<&TargetRef>) -> Option<String> {
     use TargetRefKind as K;
     match r?.kind {
-        kind @ (K::MeshService | K::MeshServiceSubset | K::MeshSubset) => {
-            Some(format!("{} value for 'targetRef.kind' is deprecated, use Dataplane with labels instead", kind.as_str()))
-        }
-        K::MeshHTTPRoute => Some("MeshHTTPRoute value for 'targetRef.kind' is deprecated, use MeshHTTPRoute in spec.to[].targetRef".to_owned()),
+        kind @ (K::MeshService | K::MeshServiceSubset | K::MeshSubset) => Some(format!(
+            "{} value for 'targetRef.kind' is deprecated, use Dataplane with labels instead",
+            kind.as_str()
+        )),
+        K::MeshHTTPRoute => Some(
+            "MeshHTTPRoute value for 'targetRef.kind' is deprecated, use MeshHTTPRoute in \
+             spec.to[].targetRef"
+                .to_owned(),
+        ),
         _ => None,
     }
 }
 
 fn proxy_types(r: &TargetRef, path: &Path, out: &mut Violations) {
     if r.proxy_types.as_ref().is_some_and(Vec::is_empty) {
-        out.add(path.field("proxyTypes"), "must be undefined or have at least one element");
+        out.add(
+            path.field("proxyTypes"),
+            "must be undefined or have at least one element",
+        );
     }
 }
 
 fn name_or_labels(name: bool, labels: bool, kind: &str, path: &Path, out: &mut Violations) {
     if !name && !labels {
-        out.add(path, format!("name or labels must be set when kind is {kind}"));
+        out.add(
+            path,
+            format!("name or labels must be set when kind is {kind}"),
+        );
     }
 }
 
 fn well_formed_name(r: &TargetRef, path: &Path, allowed: &Allowed<'_>, out: &mut Violations) {
-    let ok = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'_');
+    let ok =
+        |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'_');
     if !r.name.bytes().all(ok) && allowed.invalid_name != Some(&r.name) {
-        out.add(path.field("name"), "invalid characters: must consist of lower case alphanumeric characters, '-', '.' and '_'.");
+        out.add(
+            path.field("name"),
+            "invalid characters: must consist of lower case alphanumeric characters, '-', '.' and \
+             '_'.",
+        );
     }
 }
 
@@ -330,17 +436,28 @@ fn tags(tags: &Tags, path: &Path, selector: bool, out: &mut Violations) {
         }
         let at = path.key(key);
         if !key.bytes().all(|b| common(b) || b == b'/') {
-            out.add(&at, "tag name must consist of alphanumeric characters, dots, dashes, slashes and underscores");
+            out.add(
+                &at,
+                "tag name must consist of alphanumeric characters, dots, dashes, slashes and \
+                 underscores",
+            );
         }
         if value.is_empty() {
             out.add(&at, "tag value must be non-empty");
         }
         if selector {
             if value != "*" && !value.bytes().all(|b| common(b) || b == b'/') {
-                out.add(&at, "tag value must consist of alphanumeric characters, dots, dashes, slashes and underscores or be \"*\"");
+                out.add(
+                    &at,
+                    "tag value must consist of alphanumeric characters, dots, dashes, slashes and \
+                     underscores or be \"*\"",
+                );
             }
         } else if !value.bytes().all(common) {
-            out.add(&at, "tag value must consist of alphanumeric characters, dots, dashes and underscores");
+            out.add(
+                &at,
+                "tag value must consist of alphanumeric characters, dots, dashes and underscores",
+            );
         }
     }
 }
@@ -357,12 +474,18 @@ mod tests {
         out.into_iter().map(|v| (v.field, v.message)).collect()
     }
     fn of(found: &[(&str, &str)]) -> Vec<(String, String)> {
-        found.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect()
+        found
+            .iter()
+            .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()))
+            .collect()
     }
 
     #[test]
     fn rules_per_kind() {
-        let all = Allowed { kinds: &TargetRefKind::ALL, ..Allowed::default() };
+        let all = Allowed {
+            kinds: &TargetRefKind::ALL,
+            ..Allowed::default()
+        };
         for good in [
             json!({"kind": "Mesh"}),
             json!({"kind": "Mesh", "proxyTypes": ["Sidecar"]}),
@@ -379,46 +502,107 @@ mod tests {
             assert_eq!(check(good.clone(), &all), of(&[]), "{good}");
         }
         assert_eq!(
-            check(json!({"kind": "Mesh", "name": "x", "tags": {"a": "b"}, "proxyTypes": []}), &all),
+            check(
+                json!({"kind": "Mesh", "name": "x", "tags": {"a": "b"}, "proxyTypes": []}),
+                &all
+            ),
             of(&[
                 ("t.name", "using name with kind Mesh is not yet supported"),
                 ("t.tags", "must not be set with kind Mesh"),
-                ("t.proxyTypes", "must be undefined or have at least one element"),
+                (
+                    "t.proxyTypes",
+                    "must be undefined or have at least one element"
+                ),
             ])
         );
         assert_eq!(
-            check(json!({"kind": "Dataplane", "name": "X", "labels": {"a": "b"}, "sectionName": "s"}), &all),
+            check(
+                json!({"kind": "Dataplane", "name": "X", "labels": {"a": "b"}, "sectionName": "s"}),
+                &all
+            ),
             of(&[
-                ("t.name", "invalid characters: must consist of lower case alphanumeric characters, '-', '.' and '_'."),
-                ("t.labels", "either labels or name and namespace must be specified"),
+                (
+                    "t.name",
+                    "invalid characters: must consist of lower case alphanumeric characters, '-', \
+                     '.' and '_'."
+                ),
+                (
+                    "t.labels",
+                    "either labels or name and namespace must be specified"
+                ),
                 ("t.sectionName", "can only be used with inbound policies"),
             ])
         );
-        assert_eq!(check(json!({"kind": "MeshService"}), &all), of(&[("t", "name or labels must be set when kind is MeshService")]));
+        assert_eq!(
+            check(json!({"kind": "MeshService"}), &all),
+            of(&[("t", "name or labels must be set when kind is MeshService")])
+        );
         assert_eq!(
             check(json!({"kind": "MeshGateway", "tags": {"a": "b"}}), &all),
-            of(&[("t.name", "must be set when kind is MeshGateway"), ("t.tags", "must not be set with kind MeshGateway")])
+            of(&[
+                ("t.name", "must be set when kind is MeshGateway"),
+                ("t.tags", "must not be set with kind MeshGateway")
+            ])
         );
         assert_eq!(
-            check(json!({"kind": "MeshGateway", "name": "g", "tags": {"a": "?"}}), &Allowed { gateway_tags: true, ..all }),
-            of(&[("t.tags[\"a\"]", "tag value must consist of alphanumeric characters, dots, dashes, slashes and underscores or be \"*\"")])
+            check(
+                json!({"kind": "MeshGateway", "name": "g", "tags": {"a": "?"}}),
+                &Allowed {
+                    gateway_tags: true,
+                    ..all
+                }
+            ),
+            of(&[(
+                "t.tags[\"a\"]",
+                "tag value must consist of alphanumeric characters, dots, dashes, slashes and \
+                 underscores or be \"*\""
+            )])
         );
         assert_eq!(
-            check(json!({"kind": "MeshSubset"}), &Allowed { kinds: &[TargetRefKind::Mesh], ..Allowed::default() }),
+            check(
+                json!({"kind": "MeshSubset"}),
+                &Allowed {
+                    kinds: &[TargetRefKind::Mesh],
+                    ..Allowed::default()
+                }
+            ),
             of(&[("t.kind", "value 'MeshSubset' is not supported")])
         );
     }
 
     #[test]
     fn roles() {
-        let top = TopLevel { always: &[TargetRefKind::Mesh], system: &[TargetRefKind::MeshGateway], gateway_tags: true };
-        let r = TargetRef { name: "g".into(), ..TargetRef::of(TargetRefKind::MeshGateway) };
+        let top = TopLevel {
+            always: &[TargetRefKind::Mesh],
+            system: &[TargetRefKind::MeshGateway],
+            gateway_tags: true,
+        };
+        let r = TargetRef {
+            name: "g".into(),
+            ..TargetRef::of(TargetRefKind::MeshGateway)
+        };
         let count = |role: Option<&str>| {
-            let labels = role.map(|v| [(labels::POLICY_ROLE.to_owned(), v.to_owned())].into_iter().collect());
+            let labels = role.map(|v| {
+                [(labels::POLICY_ROLE.to_owned(), v.to_owned())]
+                    .into_iter()
+                    .collect()
+            });
             let mut out = Violations::new();
-            validate_top(&ValidateContext { labels: labels.as_ref(), ..ValidateContext::default() }, Some(&r), &top, false, &mut out);
+            validate_top(
+                &ValidateContext {
+                    labels: labels.as_ref(),
+                    ..ValidateContext::default()
+                },
+                Some(&r),
+                &top,
+                false,
+                &mut out,
+            );
             out.as_slice().len()
         };
-        assert_eq!((count(None), count(Some("system")), count(Some("producer"))), (0, 0, 1));
+        assert_eq!(
+            (count(None), count(Some("system")), count(Some("producer"))),
+            (0, 0, 1)
+        );
     }
 }

@@ -18,7 +18,8 @@ pub trait Proto {
     const ABOUT: &'static str = "";
 }
 
-/// The message that the struct `T` describes. Use it in constants, so that another type fails to compile.
+/// The message that the struct `T` describes. Use it in constants, so that another type fails to
+/// compile.
 pub const fn message<T: Proto>() -> &'static Message {
     match T::TYPE {
         Type::Message(message) => message,

@@ -1,7 +1,8 @@
 //! The wire form of canonical JSON, for control planes that speak protobuf to each other.
 //!
-//! Encoding is deterministic as Go's is: fields by number, maps by key, defaults left out. Decoding gives canonical JSON; fields that the table
-//! does not have are skipped, as every protobuf reader does.
+//! Encoding is deterministic as Go's is: fields by number, maps by key, defaults left out. Decoding
+//! gives canonical JSON; fields that the table does not have are skipped, as every protobuf reader
+//! does.
 
 use super::{Enum, Field, Message, Type, format_timestamp, is_default, shortest, single};
 use crate::go;
@@ -11,8 +12,8 @@ use serde_json::{Map, Number, Value};
 use thiserror::Error;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// Lists and objects of the JSON form within each other: as many as `serde_json` reads. So whatever REST accepts can be sent, and whatever is
-/// received can be read again once it is stored.
+/// Lists and objects of the JSON form within each other: as many as `serde_json` reads. So whatever
+/// REST accepts can be sent, and whatever is received can be read again once it is stored.
 const MAX_DEPTH: usize = 127;
 
 /// Why something has no other form.
@@ -44,7 +45,11 @@ pub fn decode(message: &Message, bytes: &[u8]) -> Result<Value> {
 }
 
 fn deeper(depth: usize) -> Result<usize> {
-    if depth < MAX_DEPTH { Ok(depth + 1) } else { Err(WireError::Depth) }
+    if depth < MAX_DEPTH {
+        Ok(depth + 1)
+    } else {
+        Err(WireError::Depth)
+    }
 }
 
 fn put_message(message: &Message, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
@@ -52,7 +57,9 @@ fn put_message(message: &Message, value: &Value, depth: usize, out: &mut Vec<u8>
     let mut fields: Vec<&Field> = message.fields.iter().collect();
     fields.sort_unstable_by_key(|f| f.number);
     for f in fields {
-        let Some(value) = value.get(f.json) else { continue };
+        let Some(value) = value.get(f.json) else {
+            continue;
+        };
         if f.oneof.is_empty() && is_default(&f.ty, value) {
             continue;
         }
@@ -65,11 +72,17 @@ fn put_field(f: &Field, value: &Value, depth: usize, out: &mut Vec<u8>) -> Resul
     match (&f.ty, value) {
         (Type::List(item), Value::Array(items)) if wire_type(item) != WireType::LengthDelimited => {
             let depth = deeper(depth)?;
-            put_bytes(f.number, out, |out| items.iter().try_for_each(|v| put_payload(f.json, item, v, depth, out)))
+            put_bytes(f.number, out, |out| {
+                items
+                    .iter()
+                    .try_for_each(|v| put_payload(f.json, item, v, depth, out))
+            })
         }
         (Type::List(item), Value::Array(items)) => {
             let depth = deeper(depth)?;
-            items.iter().try_for_each(|v| put_value(f.json, f.number, item, v, depth, out))
+            items
+                .iter()
+                .try_for_each(|v| put_value(f.json, f.number, item, v, depth, out))
         }
         (Type::Map(item), Value::Object(entries)) => {
             let depth = deeper(depth)?;
@@ -87,7 +100,14 @@ fn put_field(f: &Field, value: &Value, depth: usize, out: &mut Vec<u8>) -> Resul
 }
 
 /// A field with one value, whatever it is.
-fn put_value(name: &'static str, number: u32, ty: &Type, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+fn put_value(
+    name: &'static str,
+    number: u32,
+    ty: &Type,
+    value: &Value,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     if wire_type(ty) == WireType::LengthDelimited {
         return put_bytes(number, out, |out| put_payload(name, ty, value, depth, out));
     }
@@ -95,7 +115,11 @@ fn put_value(name: &'static str, number: u32, ty: &Type, value: &Value, depth: u
     put_payload(name, ty, value, depth, out)
 }
 
-fn put_bytes(number: u32, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+fn put_bytes(
+    number: u32,
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<()>,
+) -> Result<()> {
     let mut payload = Vec::new();
     write(&mut payload)?;
     encode_key(number, WireType::LengthDelimited, out);
@@ -111,7 +135,13 @@ fn put_text(number: u32, text: &str, out: &mut Vec<u8>) {
 }
 
 /// What follows the key, and the length where there is one.
-fn put_payload(name: &'static str, ty: &Type, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+fn put_payload(
+    name: &'static str,
+    ty: &Type,
+    value: &Value,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     let odd = || WireError::Field(name, format!("{value} is not canonical"));
     let text = || value.as_str().ok_or_else(odd);
     match ty {
@@ -120,10 +150,17 @@ fn put_payload(name: &'static str, ty: &Type, value: &Value, depth: usize, out: 
         Type::Bool => encode_varint(u64::from(value.as_bool().ok_or_else(odd)?), out),
         Type::U32 => encode_varint(value.as_u64().ok_or_else(odd)?, out),
         Type::U64 => encode_varint(text()?.parse().map_err(|_| odd())?, out),
-        Type::Float => out.extend_from_slice(&(double(value).ok_or_else(odd)? as f32).to_le_bytes()),
+        Type::Float => {
+            out.extend_from_slice(&(double(value).ok_or_else(odd)? as f32).to_le_bytes())
+        }
         Type::Double => out.extend_from_slice(&double(value).ok_or_else(odd)?.to_le_bytes()),
         Type::Enum(e) => {
-            let number = e.values.iter().find(|(name, _)| value.as_str() == Some(name)).ok_or_else(odd)?.1;
+            let number = e
+                .values
+                .iter()
+                .find(|(name, _)| value.as_str() == Some(name))
+                .ok_or_else(odd)?
+                .1;
             encode_varint(i64::from(number) as u64, out);
         }
         Type::Message(message) => put_message(message, value, depth, out)?,
@@ -147,15 +184,28 @@ fn put_payload(name: &'static str, ty: &Type, value: &Value, depth: usize, out: 
     Ok(())
 }
 
-fn put_wrapped(name: &'static str, ty: &Type, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    if is_default(ty, value) { Ok(()) } else { put_value(name, 1, ty, value, depth, out) }
+fn put_wrapped(
+    name: &'static str,
+    ty: &Type,
+    value: &Value,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    if is_default(ty, value) {
+        Ok(())
+    } else {
+        put_value(name, 1, ty, value, depth, out)
+    }
 }
 
 const NANOS: i64 = 1_000_000_000;
 
 /// A Duration or a Timestamp.
 fn put_time(seconds: i64, nanos: i64, out: &mut Vec<u8>) {
-    for (number, part) in [(1, seconds), (2, nanos)].into_iter().filter(|(_, part)| *part != 0) {
+    for (number, part) in [(1, seconds), (2, nanos)]
+        .into_iter()
+        .filter(|(_, part)| *part != 0)
+    {
         encode_key(number, WireType::Varint, out);
         encode_varint(part as u64, out);
     }
@@ -186,7 +236,11 @@ fn put_free(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
         Value::Object(map) => put_bytes(5, out, |out| put_struct(map, depth, out))?,
         Value::Array(items) => {
             let depth = deeper(depth)?;
-            put_bytes(6, out, |out| items.iter().try_for_each(|v| put_bytes(1, out, |out| put_free(v, depth, out))))?;
+            put_bytes(6, out, |out| {
+                items
+                    .iter()
+                    .try_for_each(|v| put_bytes(1, out, |out| put_free(v, depth, out)))
+            })?;
         }
     }
     Ok(())
@@ -244,12 +298,21 @@ fn split(mut bytes: &[u8]) -> Result<Vec<(u32, Raw<'_>)>> {
         let raw = match ty {
             WireType::Varint => Raw::Number(ty, decode_varint(&mut bytes).map_err(malformed)?),
             WireType::SixtyFourBit => Raw::Number(ty, u64::from_le_bytes(take_array(&mut bytes)?)),
-            WireType::ThirtyTwoBit => Raw::Number(ty, u64::from(u32::from_le_bytes(take_array(&mut bytes)?))),
+            WireType::ThirtyTwoBit => {
+                Raw::Number(ty, u64::from(u32::from_le_bytes(take_array(&mut bytes)?)))
+            }
             WireType::LengthDelimited => {
                 let length = decode_varint(&mut bytes).map_err(malformed)?;
-                Raw::Bytes(usize::try_from(length).ok().and_then(|n| bytes.split_off(..n)).ok_or_else(ends_early)?)
+                Raw::Bytes(
+                    usize::try_from(length)
+                        .ok()
+                        .and_then(|n| bytes.split_off(..n))
+                        .ok_or_else(ends_early)?,
+                )
             }
-            WireType::StartGroup | WireType::EndGroup => return Err(WireError::Malformed("groups are not supported".to_owned())),
+            WireType::StartGroup | WireType::EndGroup => {
+                return Err(WireError::Malformed("groups are not supported".to_owned()));
+            }
         };
         out.push((number, raw));
     }
@@ -273,13 +336,26 @@ fn get_message(message: &Message, bytes: &[u8], depth: usize) -> Result<Value> {
     for f in message.fields {
         // The last one on the wire wins.
         let chosen = |oneof: &str| {
-            let of_oneof = |number| message.fields.iter().any(|o| o.oneof == oneof && o.number == number);
-            found.iter().rev().find(|(number, _)| of_oneof(*number)).is_some_and(|(number, _)| *number == f.number)
+            let of_oneof = |number| {
+                message
+                    .fields
+                    .iter()
+                    .any(|o| o.oneof == oneof && o.number == number)
+            };
+            found
+                .iter()
+                .rev()
+                .find(|(number, _)| of_oneof(*number))
+                .is_some_and(|(number, _)| *number == f.number)
         };
         if !f.oneof.is_empty() && !chosen(f.oneof) {
             continue;
         }
-        let raw: Vec<Raw<'_>> = found.iter().filter(|(number, _)| *number == f.number).map(|(_, raw)| *raw).collect();
+        let raw: Vec<Raw<'_>> = found
+            .iter()
+            .filter(|(number, _)| *number == f.number)
+            .map(|(_, raw)| *raw)
+            .collect();
         let value = match &f.ty {
             Type::List(item) => get_list(f.json, item, &raw, depth)?,
             Type::Map(item) => get_map(f.json, item, &raw, depth)?,
@@ -297,9 +373,15 @@ fn get_message(message: &Message, bytes: &[u8], depth: usize) -> Result<Value> {
 
 /// The value of a field that has one: the last scalar, or all parts of a message together.
 fn get_last(name: &'static str, ty: &Type, raw: &[Raw<'_>], depth: usize) -> Result<Option<Value>> {
-    let mut fitting = raw.iter().copied().filter(|r| r.wire_type() == wire_type(ty));
-    let Some(last) = fitting.next_back() else { return Ok(None) };
-    let in_parts = !matches!(ty, Type::String | Type::Bytes) && wire_type(ty) == WireType::LengthDelimited;
+    let mut fitting = raw
+        .iter()
+        .copied()
+        .filter(|r| r.wire_type() == wire_type(ty));
+    let Some(last) = fitting.next_back() else {
+        return Ok(None);
+    };
+    let in_parts =
+        !matches!(ty, Type::String | Type::Bytes) && wire_type(ty) == WireType::LengthDelimited;
     if in_parts && fitting.next_back().is_some() {
         let whole: Vec<u8> = raw.iter().flat_map(|r| r.bytes()).copied().collect();
         return get_value(name, ty, Raw::Bytes(&whole), depth).map(Some);
@@ -316,8 +398,11 @@ fn get_list(name: &'static str, item: &Type, raw: &[Raw<'_>], depth: usize) -> R
             (ty, &Raw::Bytes(mut packed)) => {
                 while !packed.is_empty() {
                     let number = match ty {
-                        WireType::Varint => decode_varint(&mut packed).map_err(|e| WireError::Field(name, e.to_string()))?,
-                        WireType::ThirtyTwoBit => u64::from(u32::from_le_bytes(take_array(&mut packed)?)),
+                        WireType::Varint => decode_varint(&mut packed)
+                            .map_err(|e| WireError::Field(name, e.to_string()))?,
+                        WireType::ThirtyTwoBit => {
+                            u64::from(u32::from_le_bytes(take_array(&mut packed)?))
+                        }
                         _ => u64::from_le_bytes(take_array(&mut packed)?),
                     };
                     out.push(get_value(name, item, Raw::Number(ty, number), depth)?);
@@ -334,7 +419,13 @@ fn get_map(name: &'static str, item: &Type, raw: &[Raw<'_>], depth: usize) -> Re
     let mut out = Map::new();
     for entry in raw {
         let parts = split(entry.bytes())?;
-        let part = |number: u32| parts.iter().filter(|(n, _)| *n == number).map(|(_, raw)| *raw).collect::<Vec<_>>();
+        let part = |number: u32| {
+            parts
+                .iter()
+                .filter(|(n, _)| *n == number)
+                .map(|(_, raw)| *raw)
+                .collect::<Vec<_>>()
+        };
         let key = match get_last(name, &Type::String, &part(1), depth)? {
             Some(Value::String(key)) => key,
             _ => String::new(),
@@ -351,14 +442,20 @@ fn get_map(name: &'static str, item: &Type, raw: &[Raw<'_>], depth: usize) -> Re
 fn get_value(name: &'static str, ty: &Type, raw: Raw<'_>, depth: usize) -> Result<Value> {
     let odd = |why: String| WireError::Field(name, why);
     let wrapped = |ty: &Type| {
-        let inner: Vec<_> = split(raw.bytes())?.into_iter().filter(|(number, _)| *number == 1).map(|(_, raw)| raw).collect();
+        let inner: Vec<_> = split(raw.bytes())?
+            .into_iter()
+            .filter(|(number, _)| *number == 1)
+            .map(|(_, raw)| raw)
+            .collect();
         Ok(match get_last(name, ty, &inner, depth)? {
             Some(value) => value,
             None => get_value(name, ty, Raw::Bytes(&[]), depth)?,
         })
     };
     Ok(match ty {
-        Type::String => Value::from(std::str::from_utf8(raw.bytes()).map_err(|_| odd("not UTF-8".to_owned()))?),
+        Type::String => {
+            Value::from(std::str::from_utf8(raw.bytes()).map_err(|_| odd("not UTF-8".to_owned()))?)
+        }
         Type::Bytes => Value::from(BASE64.encode(raw.bytes())),
         Type::Bool => Value::from(raw.number() != 0),
         // Readers take the low half of a number that is too long.
@@ -379,13 +476,21 @@ fn get_value(name: &'static str, ty: &Type, raw: Raw<'_>, depth: usize) -> Resul
         Type::BytesValue => wrapped(&Type::Bytes)?,
         Type::Duration => {
             let (seconds, nanos) = get_time(raw.bytes())?;
-            let all = seconds.checked_mul(NANOS).and_then(|s| s.checked_add(nanos)).ok_or_else(|| odd(format!("a duration of {seconds} s")))?;
+            let all = seconds
+                .checked_mul(NANOS)
+                .and_then(|s| s.checked_add(nanos))
+                .ok_or_else(|| odd(format!("a duration of {seconds} s")))?;
             Value::from(go::format_proto_duration(all))
         }
         Type::Timestamp => {
             let (seconds, nanos) = get_time(raw.bytes())?;
-            let at = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|t| t.replace_nanosecond(u32::try_from(nanos).ok()?).ok());
-            Value::from(at.and_then(format_timestamp).ok_or_else(|| odd(format!("no time: {seconds} s")))?)
+            let at = OffsetDateTime::from_unix_timestamp(seconds)
+                .ok()
+                .and_then(|t| t.replace_nanosecond(u32::try_from(nanos).ok()?).ok());
+            Value::from(
+                at.and_then(format_timestamp)
+                    .ok_or_else(|| odd(format!("no time: {seconds} s")))?,
+            )
         }
         Type::Struct => get_struct(name, raw.bytes(), depth)?,
         Type::List(_) | Type::Map(_) => return Err(odd("a list within a list".to_owned())),
@@ -393,7 +498,11 @@ fn get_value(name: &'static str, ty: &Type, raw: Raw<'_>, depth: usize) -> Resul
 }
 
 fn variant(e: &Enum, number: i32) -> std::result::Result<&'static str, String> {
-    e.values.iter().find(|(_, n)| *n == number).map(|(name, _)| *name).ok_or_else(|| format!("unknown value {number} for enum {}", e.name))
+    e.values
+        .iter()
+        .find(|(_, n)| *n == number)
+        .map(|(name, _)| *name)
+        .ok_or_else(|| format!("unknown value {number} for enum {}", e.name))
 }
 
 fn number(f: f64) -> Value {
@@ -406,7 +515,13 @@ fn number(f: f64) -> Value {
 
 fn get_time(bytes: &[u8]) -> Result<(i64, i64)> {
     let parts = split(bytes)?;
-    let part = |number: u32| parts.iter().rev().find(|(n, _)| *n == number).map_or(0, |(_, raw)| raw.number() as i64);
+    let part = |number: u32| {
+        parts
+            .iter()
+            .rev()
+            .find(|(n, _)| *n == number)
+            .map_or(0, |(_, raw)| raw.number() as i64)
+    };
     Ok((part(1), part(2)))
 }
 
@@ -418,7 +533,11 @@ fn get_struct(name: &'static str, bytes: &[u8], depth: usize) -> Result<Value> {
         let mut value = Value::Null;
         for (number, part) in split(entry.bytes())? {
             match number {
-                1 => key = std::str::from_utf8(part.bytes()).map_err(|_| WireError::Field(name, "not UTF-8".to_owned()))?.to_owned(),
+                1 => {
+                    key = std::str::from_utf8(part.bytes())
+                        .map_err(|_| WireError::Field(name, "not UTF-8".to_owned()))?
+                        .to_owned()
+                }
                 2 => value = get_free(name, part.bytes(), depth)?,
                 _ => {}
             }
@@ -435,13 +554,22 @@ fn get_free(name: &'static str, bytes: &[u8], depth: usize) -> Result<Value> {
         value = match number_of_kind {
             1 => Value::Null,
             2 => number(f64::from_bits(raw.number())),
-            3 => Value::from(std::str::from_utf8(raw.bytes()).map_err(|_| WireError::Field(name, "not UTF-8".to_owned()))?),
+            3 => Value::from(
+                std::str::from_utf8(raw.bytes())
+                    .map_err(|_| WireError::Field(name, "not UTF-8".to_owned()))?,
+            ),
             4 => Value::from(raw.number() != 0),
             5 => get_struct(name, raw.bytes(), depth)?,
             6 => {
                 let depth = deeper(depth)?;
-                let items = split(raw.bytes())?.into_iter().filter(|(number, _)| *number == 1);
-                Value::Array(items.map(|(_, item)| get_free(name, item.bytes(), depth)).collect::<Result<_>>()?)
+                let items = split(raw.bytes())?
+                    .into_iter()
+                    .filter(|(number, _)| *number == 1);
+                Value::Array(
+                    items
+                        .map(|(_, item)| get_free(name, item.bytes(), depth))
+                        .collect::<Result<_>>()?,
+                )
             }
             _ => continue,
         };
@@ -455,13 +583,20 @@ mod tests {
     use crate::protobuf::field;
     use serde_json::json;
 
-    static FREE: Message = Message { name: "Free", fields: &[field(1, "conf", Type::Struct)] };
+    static FREE: Message = Message {
+        name: "Free",
+        fields: &[field(1, "conf", Type::Struct)],
+    };
 
     /// `levels` objects and lists in turns, the innermost with a number.
     fn nested(levels: usize) -> String {
         let (mut text, mut end) = (r#"{"conf":"#.to_owned(), "}".to_owned());
         for level in 1..levels {
-            let (open, close) = if level % 2 == 1 { (r#"{"a":"#, '}') } else { ("[", ']') };
+            let (open, close) = if level % 2 == 1 {
+                (r#"{"a":"#, '}')
+            } else {
+                ("[", ']')
+            };
             text.push_str(open);
             end.insert(0, close);
         }
@@ -479,12 +614,20 @@ mod tests {
             // One level more is in the way of all three.
             assert!(serde_json::from_str::<Value>(&nested(MAX_DEPTH + 1)).is_err());
             let conf = Map::from_iter([("a".to_owned(), value["conf"].clone())]);
-            assert_eq!(encode(&FREE, &json!({ "conf": conf })), Err(WireError::Depth));
+            assert_eq!(
+                encode(&FREE, &json!({ "conf": conf })),
+                Err(WireError::Depth)
+            );
             let mut bytes = Vec::new();
             put_bytes(1, &mut bytes, |out| put_struct(&conf, 0, out)).unwrap();
             assert_eq!(decode(&FREE, &bytes), Err(WireError::Depth));
         };
         // The stack of the threads that requests are served on.
-        std::thread::Builder::new().stack_size(2 << 20).spawn(check).unwrap().join().unwrap();
+        std::thread::Builder::new()
+            .stack_size(2 << 20)
+            .spawn(check)
+            .unwrap()
+            .join()
+            .unwrap();
     }
 }

@@ -62,11 +62,14 @@ impl Schema {
 
     /// Adds the fields of another object.
     pub fn with_fields_of(self, other: Schema) -> Self {
-        let Type::Object(more) = other.ty else { panic!("only an object can be flattened") };
+        let Type::Object(more) = other.ty else {
+            panic!("only an object can be flattened")
+        };
         self.change_fields(|fields| fields.extend(more))
     }
 
-    /// Removes the field at a path such as `rules.matches`, where a kind lacks a field of a shared type.
+    /// Removes the field at a path such as `rules.matches`, where a kind lacks a field of a shared
+    /// type.
     pub fn without(self, path: &str) -> Self {
         match path.rsplit_once('.') {
             Some((parent, name)) => self.at(parent, |p| p.without(name)),
@@ -95,30 +98,48 @@ impl Schema {
     fn change_fields(mut self, change: impl FnOnce(&mut Vec<Property>)) -> Self {
         match &mut self.ty {
             Type::Object(fields) => change(fields),
-            Type::List { items, .. } => **items = std::mem::replace(&mut **items, anything()).change_fields(change),
+            Type::List { items, .. } => {
+                **items = std::mem::replace(&mut **items, anything()).change_fields(change)
+            }
             _ => panic!("the schema has no fields"),
         }
-        Schema { has_defaults: self.ty.has_defaults(), ..self }
+        Schema {
+            has_defaults: self.ty.has_defaults(),
+            ..self
+        }
     }
 }
 
 /// Paths are constants, and a test builds every schema, so no input can cause this panic.
 fn position(fields: &[Property], name: &str) -> usize {
-    fields.iter().position(|p| p.name == name).unwrap_or_else(|| panic!("the schema has no field {name}"))
+    fields
+        .iter()
+        .position(|p| p.name == name)
+        .unwrap_or_else(|| panic!("the schema has no field {name}"))
 }
 
 impl Property {
     fn change(self, change: impl FnOnce(Schema) -> Schema) -> Self {
         let about = self.schema.about;
-        Property { schema: change(self.schema).about(about), ..self }
+        Property {
+            schema: change(self.schema).about(about),
+            ..self
+        }
     }
     /// The field must be present.
     pub fn required(self) -> Self {
-        Property { required: true, always: false, ..self }
+        Property {
+            required: true,
+            always: false,
+            ..self
+        }
     }
     /// Undoes [`Property::omit_empty`].
     pub fn keep_empty(self) -> Self {
-        Property { omit_empty: false, ..self }
+        Property {
+            omit_empty: false,
+            ..self
+        }
     }
     /// The field has this schema in place of that of its Rust type.
     pub fn is(self, schema: Schema) -> Self {

@@ -27,7 +27,8 @@ impl Kind {
         Writer { closed: false }.resource(self)
     }
 
-    /// The same schema as a document for editors. It rejects unknown fields, which are usually typing errors.
+    /// The same schema as a document for editors. It rejects unknown fields, which are usually
+    /// typing errors.
     pub fn editor_schema(self) -> Value {
         let mut schema = Writer { closed: true }.resource(self);
         schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
@@ -42,22 +43,35 @@ struct Writer {
 
 impl Writer {
     fn resource(self, kind: Kind) -> Value {
-        let (known, mut properties, mut required) = (kinds::spec_of(kind), self.meta(kind), vec!["type", "name"]);
+        let (known, mut properties, mut required) =
+            (kinds::spec_of(kind), self.meta(kind), vec!["type", "name"]);
         let about = match known.shape {
             Shape::Flat(message) => {
                 properties.extend(self.fields(message));
                 known.about
             }
             Shape::Spec(schema) => {
-                properties.insert("spec".into(), described(self.schema(schema()), "The desired state."));
+                properties.insert(
+                    "spec".into(),
+                    described(self.schema(schema()), "The desired state."),
+                );
                 required.push("spec");
                 schema().about
             }
         };
         if kind.descriptor().body == Body::SpecStatus {
             // A newer control plane may report more than this one knows.
-            let status = known.status.map_or_else(|| json!({"type": "object"}), |schema| Writer { closed: false }.schema(&schema()));
-            properties.insert("status".into(), read_only(described(status, "The state that the control plane has observed.")));
+            let status = known.status.map_or_else(
+                || json!({"type": "object"}),
+                |schema| Writer { closed: false }.schema(&schema()),
+            );
+            properties.insert(
+                "status".into(),
+                read_only(described(
+                    status,
+                    "The state that the control plane has observed.",
+                )),
+            );
         }
         let mut schema = described(self.object(properties, &required), about);
         schema["title"] = kind.name().into();
@@ -65,21 +79,63 @@ impl Writer {
     }
 
     fn meta(self, kind: Kind) -> Map<String, Value> {
-        let time = |about| read_only(json!({"type": "string", "format": "date-time", "description": about}));
+        let time = |about| {
+            read_only(json!({"type": "string", "format": "date-time", "description": about}))
+        };
         let all = [
-            Some(("type", self.schema(&text().one_of(&[kind.name()]).about("The kind of the resource.")))),
-            Some(("name", self.schema(&text().about("The name of the resource.")))),
-            kind.is_mesh_scoped().then(|| ("mesh", self.schema(&text().about("The mesh that the resource belongs to.")))),
-            Some(("labels", self.schema(&text_map().about("Labels by which other resources and queries select the resource.")))),
+            Some((
+                "type",
+                self.schema(
+                    &text()
+                        .one_of(&[kind.name()])
+                        .about("The kind of the resource."),
+                ),
+            )),
+            Some((
+                "name",
+                self.schema(&text().about("The name of the resource.")),
+            )),
+            kind.is_mesh_scoped().then(|| {
+                (
+                    "mesh",
+                    self.schema(&text().about("The mesh that the resource belongs to.")),
+                )
+            }),
+            Some((
+                "labels",
+                self.schema(
+                    &text_map()
+                        .about("Labels by which other resources and queries select the resource."),
+                ),
+            )),
             Some(("creationTime", time("When the resource was created."))),
-            Some(("modificationTime", time("When the resource was last changed."))),
-            (!kind.descriptor().short.is_empty())
-                .then(|| ("kri", read_only(self.schema(&text().about("The identifier that is unique across zones."))))),
-            kind.descriptor()
-                .is_destination()
-                .then(|| ("snis", read_only(self.schema(&Vec::<Sni>::schema().about("The TLS server name of each port."))))),
+            Some((
+                "modificationTime",
+                time("When the resource was last changed."),
+            )),
+            (!kind.descriptor().short.is_empty()).then(|| {
+                (
+                    "kri",
+                    read_only(
+                        self.schema(&text().about("The identifier that is unique across zones.")),
+                    ),
+                )
+            }),
+            kind.descriptor().is_destination().then(|| {
+                (
+                    "snis",
+                    read_only(
+                        self.schema(
+                            &Vec::<Sni>::schema().about("The TLS server name of each port."),
+                        ),
+                    ),
+                )
+            }),
         ];
-        all.into_iter().flatten().map(|(name, schema)| (name.to_owned(), schema)).collect()
+        all.into_iter()
+            .flatten()
+            .map(|(name, schema)| (name.to_owned(), schema))
+            .collect()
     }
 
     fn object(self, properties: Map<String, Value>, required: &[&str]) -> Value {
@@ -94,26 +150,54 @@ impl Writer {
     }
 
     fn schema(self, schema: &Schema) -> Value {
-        let bounds = |min: usize, max: usize| ((min > 0).then_some(min), (max < usize::MAX).then_some(max));
+        let bounds =
+            |min: usize, max: usize| ((min > 0).then_some(min), (max < usize::MAX).then_some(max));
         let mut out = match &schema.ty {
             Type::Object(fields) => {
                 // A default is filled in before the check for required fields.
-                let required: Vec<_> = fields.iter().filter(|p| p.required && p.schema.default.is_none()).map(|p| p.name).collect();
-                self.object(fields.iter().map(|p| (p.name.to_owned(), self.schema(&p.schema))).collect(), &required)
+                let required: Vec<_> = fields
+                    .iter()
+                    .filter(|p| p.required && p.schema.default.is_none())
+                    .map(|p| p.name)
+                    .collect();
+                self.object(
+                    fields
+                        .iter()
+                        .map(|p| (p.name.to_owned(), self.schema(&p.schema)))
+                        .collect(),
+                    &required,
+                )
             }
-            Type::Map(values) => json!({"type": "object", "additionalProperties": self.schema(values)}),
+            Type::Map(values) => {
+                json!({"type": "object", "additionalProperties": self.schema(values)})
+            }
             Type::List { items, min, max } => {
                 let (min, max) = bounds(*min, *max);
-                json!({"type": "array", "items": self.schema(items), "minItems": min, "maxItems": max})
+                json!({
+                    "type": "array",
+                    "items": self.schema(items),
+                    "minItems": min,
+                    "maxItems": max,
+                })
             }
             Type::Text { min, max, pattern } => {
                 let (min, max) = bounds(*min, *max);
-                json!({"type": "string", "minLength": min, "maxLength": max, "pattern": pattern.map(|p| p.text)})
+                json!({
+                    "type": "string",
+                    "minLength": min,
+                    "maxLength": max,
+                    "pattern": pattern.map(|p| p.text),
+                })
             }
             Type::Duration => duration(),
             Type::Int { kind, min, max } => {
                 let format = if *kind == Int::I64 { "int64" } else { "int32" };
-                json!({"type": "integer", "format": format, "minimum": min.or((*kind == Int::U32).then_some(0)), "maximum": max})
+                json!({
+                    "type": "integer",
+                    "format": format,
+                    "minimum": min.or((*kind == Int::U32).then_some(0)),
+                    "maximum": max,
+                })
             }
             Type::IntOrText => json!({"type": ["integer", "string"]}),
             Type::Bool => json!({"type": "boolean"}),
@@ -128,7 +212,11 @@ impl Writer {
     }
 
     fn fields(self, message: &Message) -> Map<String, Value> {
-        message.fields.iter().map(|f| (f.json.to_owned(), described(self.protobuf(&f.ty), f.about))).collect()
+        message
+            .fields
+            .iter()
+            .map(|f| (f.json.to_owned(), described(self.protobuf(&f.ty), f.about)))
+            .collect()
     }
 
     fn protobuf(self, ty: &protobuf::Type) -> Value {
@@ -139,15 +227,24 @@ impl Writer {
             T::U32 | T::U32Value => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
             T::U64 => json!({"type": ["string", "integer"], "pattern": "^[0-9]+$", "minimum": 0}),
             // Protobuf writes NaN and the infinities as strings.
-            T::Float | T::FloatValue | T::Double | T::DoubleValue => json!({"type": ["number", "string"]}),
+            T::Float | T::FloatValue | T::Double | T::DoubleValue => {
+                json!({"type": ["number", "string"]})
+            }
             T::Bytes | T::BytesValue => json!({"type": "string", "contentEncoding": "base64"}),
             T::Duration => duration(),
             T::Timestamp => json!({"type": "string", "format": "date-time"}),
             T::Struct => json!({"type": "object"}),
-            T::Enum(e) => json!({"type": "string", "enum": e.values.iter().map(|(name, _)| name).collect::<Vec<_>>()}),
+            T::Enum(e) => {
+                json!({
+                    "type": "string",
+                    "enum": e.values.iter().map(|(name, _)| name).collect::<Vec<_>>(),
+                })
+            }
             T::Message(message) => self.object(self.fields(message), &[]),
             T::List(items) => json!({"type": "array", "items": self.protobuf(items)}),
-            T::Map(values) => json!({"type": "object", "additionalProperties": self.protobuf(values)}),
+            T::Map(values) => {
+                json!({"type": "object", "additionalProperties": self.protobuf(values)})
+            }
         }
     }
 }
@@ -176,12 +273,18 @@ mod tests {
     fn undescribed(schema: &Value, path: &str, found: &mut Vec<String>) {
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             let path = format!("{path}.{name}");
-            if !field["description"].as_str().is_some_and(|about| about.ends_with('.')) {
+            if !field["description"]
+                .as_str()
+                .is_some_and(|about| about.ends_with('.'))
+            {
                 found.push(path.clone());
             }
             undescribed(field, &path, found);
         }
-        for inner in [&schema["items"], &schema["additionalProperties"]].into_iter().filter(|inner| inner.is_object()) {
+        for inner in [&schema["items"], &schema["additionalProperties"]]
+            .into_iter()
+            .filter(|inner| inner.is_object())
+        {
             undescribed(inner, path, found);
         }
     }
@@ -189,7 +292,15 @@ mod tests {
     #[test]
     fn every_kind_and_field_has_a_description() {
         let mut found = Vec::new();
-        undescribed(&json!({"properties": Kind::all().map(|k| (k.name().to_owned(), k.json_schema())).collect::<Map<_, _>>()}), "", &mut found);
+        undescribed(
+            &json!({
+                "properties": Kind::all().map(
+                    |k| (k.name().to_owned(), k.json_schema())
+                ).collect::<Map<_, _>>(),
+            }),
+            "",
+            &mut found,
+        );
         assert_eq!(found, Vec::<String>::new());
     }
 
@@ -198,10 +309,25 @@ mod tests {
         let schema = Kind::MeshExternalService.json_schema();
         let traffic = &schema["properties"]["spec"]["properties"]["match"];
         assert_eq!(traffic["required"], json!(["port"]));
-        assert_eq!((&traffic["properties"]["port"]["minimum"], &traffic["properties"]["port"]["maximum"]), (&json!(1), &json!(65535)));
+        assert_eq!(
+            (
+                &traffic["properties"]["port"]["minimum"],
+                &traffic["properties"]["port"]["maximum"]
+            ),
+            (&json!(1), &json!(65535))
+        );
         assert_eq!(traffic["properties"]["protocol"]["default"], "tcp");
-        assert_eq!(traffic["properties"]["protocol"]["enum"], json!(["tcp", "grpc", "http", "http2"]));
-        assert_eq!((schema.get("additionalProperties"), &Kind::Mesh.editor_schema()["additionalProperties"]), (None, &json!(false)));
+        assert_eq!(
+            traffic["properties"]["protocol"]["enum"],
+            json!(["tcp", "grpc", "http", "http2"])
+        );
+        assert_eq!(
+            (
+                schema.get("additionalProperties"),
+                &Kind::Mesh.editor_schema()["additionalProperties"]
+            ),
+            (None, &json!(false))
+        );
     }
 
     proptest! {

@@ -1,4 +1,5 @@
-//! Bounds what YAML anchors and aliases copy. An alias is a few bytes of text, and can stand for a value of any size and depth.
+//! Bounds what YAML anchors and aliases copy. An alias is a few bytes of text, and can stand for a
+//! value of any size and depth.
 
 use super::MAX_COPIED_BYTES;
 use serde_json::Value;
@@ -7,7 +8,8 @@ use serde_json::Value;
 const VALUE_BYTES: usize = 32;
 const MAP_BYTES: usize = 640;
 
-/// The bytes that anchors and aliases may still copy. A program that keeps many documents in memory reads them all with one budget.
+/// The bytes that anchors and aliases may still copy. A program that keeps many documents in memory
+/// reads them all with one budget.
 #[derive(Debug)]
 pub struct AliasBudget(usize);
 
@@ -19,7 +21,12 @@ impl Default for AliasBudget {
 
 impl AliasBudget {
     pub(super) fn charge(&mut self, size: Size) -> Result<(), String> {
-        let exceeded = || format!("anchors and aliases repeat more than {} MiB", MAX_COPIED_BYTES >> 20);
+        let exceeded = || {
+            format!(
+                "anchors and aliases repeat more than {} MiB",
+                MAX_COPIED_BYTES >> 20
+            )
+        };
         self.0 = self.0.checked_sub(size.bytes).ok_or_else(exceeded)?;
         Ok(())
     }
@@ -36,17 +43,28 @@ pub(super) struct Size {
 
 impl Size {
     pub fn of(value: &Value) -> Size {
-        let leaf = |bytes: usize| Size { nodes: 1, bytes: VALUE_BYTES + bytes, height: 0 };
+        let leaf = |bytes: usize| Size {
+            nodes: 1,
+            bytes: VALUE_BYTES + bytes,
+            height: 0,
+        };
         match value {
             Value::String(text) => leaf(text.len()),
             Value::Array(items) => items.iter().map(Size::of).fold(leaf(0), Size::with),
-            Value::Object(map) => map.iter().flat_map(|(key, value)| [leaf(key.len()), Size::of(value)]).fold(leaf(MAP_BYTES), Size::with),
+            Value::Object(map) => map
+                .iter()
+                .flat_map(|(key, value)| [leaf(key.len()), Size::of(value)])
+                .fold(leaf(MAP_BYTES), Size::with),
             _ => leaf(0),
         }
     }
 
     fn with(self, child: Size) -> Size {
-        Size { nodes: self.nodes + child.nodes, bytes: self.bytes + child.bytes, height: self.height.max(child.height + 1) }
+        Size {
+            nodes: self.nodes + child.nodes,
+            bytes: self.bytes + child.bytes,
+            height: self.height.max(child.height + 1),
+        }
     }
 }
 
@@ -69,25 +87,51 @@ mod tests {
             format!("a: &a {long}\nb: [{}]", "{*a : 1},".repeat(700)),
             format!("a: &a\n  ? {long}\n  : 1\nb: [{}]", "{<<: *a},".repeat(700)),
             // Each anchor keeps a copy of everything below it.
-            format!("a: &a {long}\nb: {}{}{}", (0..90).map(|n| format!("&n{n} [")).collect::<String>(), "*a,".repeat(10), "]".repeat(90)),
+            format!(
+                "a: &a {long}\nb: {}{}{}",
+                (0..90).map(|n| format!("&n{n} [")).collect::<String>(),
+                "*a,".repeat(10),
+                "]".repeat(90)
+            ),
         ] {
-            assert_eq!(message(&text), "anchors and aliases repeat more than 64 MiB", "{}", text.replace(&long, "…"));
+            assert_eq!(
+                message(&text),
+                "anchors and aliases repeat more than 64 MiB",
+                "{}",
+                text.replace(&long, "…")
+            );
         }
     }
 
     #[test]
     fn the_depth_of_an_alias_adds_to_the_depth_of_its_place() {
-        let nested = |levels: usize, inner: &str| format!("{}{inner}{}", "[".repeat(levels), "]".repeat(levels));
+        let nested = |levels: usize, inner: &str| {
+            format!("{}{inner}{}", "[".repeat(levels), "]".repeat(levels))
+        };
         let text = |levels| format!("a: &a {}\nb: {}", nested(50, "x"), nested(levels, "*a"));
-        assert_eq!(parse(&text(49)).unwrap()["b"], parse(&format!("b: {}", nested(99, "x"))).unwrap()["b"]);
-        assert_eq!(message(&text(50)), "lists and maps are nested deeper than 100");
+        assert_eq!(
+            parse(&text(49)).unwrap()["b"],
+            parse(&format!("b: {}", nested(99, "x"))).unwrap()["b"]
+        );
+        assert_eq!(
+            message(&text(50)),
+            "lists and maps are nested deeper than 100"
+        );
     }
 
     #[test]
     fn documents_can_share_one_budget() {
-        let stream = format!("---\na: &a {}\nb: [{}]\n", "x".repeat(10_000), "*a,".repeat(2500)).repeat(3);
+        let stream = format!(
+            "---\na: &a {}\nb: [{}]\n",
+            "x".repeat(10_000),
+            "*a,".repeat(2500)
+        )
+        .repeat(3);
         let mut budget = AliasBudget::default();
-        let read: Vec<bool> = documents(&stream).iter().map(|document| document.resources_within(&mut budget).is_ok()).collect();
+        let read: Vec<bool> = documents(&stream)
+            .iter()
+            .map(|document| document.resources_within(&mut budget).is_ok())
+            .collect();
         assert_eq!(read, [true, true, false]);
     }
 }

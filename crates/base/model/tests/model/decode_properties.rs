@@ -3,7 +3,8 @@
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Mesh, MeshService, Resource, decode,
     kinds::{
-        Shape, mesh_gateway::MeshGateway, mesh_gateway_route::MeshGatewayRoute, service_insight::ServiceInsight, spec_of, zone_egress::ZoneEgress,
+        Shape, mesh_gateway::MeshGateway, mesh_gateway_route::MeshGatewayRoute,
+        service_insight::ServiceInsight, spec_of, zone_egress::ZoneEgress,
         zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight,
     },
     protobuf::{Message, Type, wire},
@@ -35,7 +36,8 @@ fn names(message: &Message, all: &mut BTreeSet<String>) {
     }
 }
 
-/// JSON whose keys are mostly field names of flat kinds or of policies, and whose texts are mostly meaningful somewhere.
+/// JSON whose keys are mostly field names of flat kinds or of policies, and whose texts are mostly
+/// meaningful somewhere.
 fn body() -> impl Strategy<Value = Value> {
     let mut keys: BTreeSet<String> = BTreeSet::new();
     for kind in Kind::all() {
@@ -44,8 +46,24 @@ fn body() -> impl Strategy<Value = Value> {
         }
     }
     keys.extend(
-        ["spec", "targetRef", "to", "from", "rules", "default", "kind", "name", "mesh", "labels", "type", "creationTime", "http", "tcp", "cert"]
-            .map(str::to_owned),
+        [
+            "spec",
+            "targetRef",
+            "to",
+            "from",
+            "rules",
+            "default",
+            "kind",
+            "name",
+            "mesh",
+            "labels",
+            "type",
+            "creationTime",
+            "http",
+            "tcp",
+            "cert",
+        ]
+        .map(str::to_owned),
     );
     let keys: Vec<String> = keys.into_iter().collect();
     let texts = [
@@ -90,41 +108,88 @@ fn body() -> impl Strategy<Value = Value> {
         let key = prop_oneof![9 => proptest::sample::select(keys.clone()), 1 => "\\PC{0,8}"];
         prop_oneof![
             proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::Array),
-            proptest::collection::btree_map(key, inner, 0..6).prop_map(|m| Value::Object(m.into_iter().collect::<Map<_, _>>())),
+            proptest::collection::btree_map(key, inner, 0..6)
+                .prop_map(|m| Value::Object(m.into_iter().collect::<Map<_, _>>())),
         ]
     })
 }
 
 /// Values of a type, now and then one that does not fit.
 fn typed(ty: &'static Type) -> BoxedStrategy<Value> {
-    let texts = ["", "a", "prometheus", "builtin", "10.0.0.1", "kuma.io/service", "MeshService"];
+    let texts = [
+        "",
+        "a",
+        "prometheus",
+        "builtin",
+        "10.0.0.1",
+        "kuma.io/service",
+        "MeshService",
+    ];
     let fitting = match ty {
-        Type::String | Type::StringValue => proptest::sample::select(texts.to_vec()).prop_map(Value::from).boxed(),
+        Type::String | Type::StringValue => proptest::sample::select(texts.to_vec())
+            .prop_map(Value::from)
+            .boxed(),
         Type::Bool | Type::BoolValue => any::<bool>().prop_map(Value::from).boxed(),
-        Type::U32 | Type::U32Value => prop_oneof![Just(0u32), Just(80), any::<u32>()].prop_map(Value::from).boxed(),
-        Type::U64 => any::<u64>().prop_map(|n| Value::from(n.to_string())).boxed(),
-        Type::Float | Type::FloatValue | Type::Double | Type::DoubleValue => any::<f32>().prop_map(|n| json!(n)).boxed(),
+        Type::U32 | Type::U32Value => prop_oneof![Just(0u32), Just(80), any::<u32>()]
+            .prop_map(Value::from)
+            .boxed(),
+        Type::U64 => any::<u64>()
+            .prop_map(|n| Value::from(n.to_string()))
+            .boxed(),
+        Type::Float | Type::FloatValue | Type::Double | Type::DoubleValue => {
+            any::<f32>().prop_map(|n| json!(n)).boxed()
+        }
         Type::Bytes | Type::BytesValue => Just(json!("YWJj")).boxed(),
         Type::Duration => Just(json!("1m")).boxed(),
         Type::Timestamp => Just(json!("2026-01-01T00:00:00.5Z")).boxed(),
-        Type::Enum(e) => {
-            (0..e.values.len(), any::<bool>()).prop_map(|(i, name)| if name { json!(e.values[i].0) } else { json!(e.values[i].1) }).boxed()
-        }
-        Type::Struct => prop_oneof![Just(json!({})), Just(json!({"port": 1.0, "caCert": {"RSAbits": 2048}}))].boxed(),
+        Type::Enum(e) => (0..e.values.len(), any::<bool>())
+            .prop_map(|(i, name)| {
+                if name {
+                    json!(e.values[i].0)
+                } else {
+                    json!(e.values[i].1)
+                }
+            })
+            .boxed(),
+        Type::Struct => prop_oneof![
+            Just(json!({})),
+            Just(json!({"port": 1.0, "caCert": {"RSAbits": 2048}}))
+        ]
+        .boxed(),
         Type::Message(m) => message(m),
-        Type::List(t) => proptest::collection::vec(typed(t), 0..3).prop_map(Value::Array).boxed(),
-        Type::Map(t) => proptest::collection::btree_map("[a-z/]{0,3}", typed(t), 0..3).prop_map(|m| json!(m)).boxed(),
+        Type::List(t) => proptest::collection::vec(typed(t), 0..3)
+            .prop_map(Value::Array)
+            .boxed(),
+        Type::Map(t) => proptest::collection::btree_map("[a-z/]{0,3}", typed(t), 0..3)
+            .prop_map(|m| json!(m))
+            .boxed(),
     };
-    let odd = proptest::sample::select(vec![Value::Null, json!(1), json!("x"), json!([]), json!({})]);
+    let odd = proptest::sample::select(vec![
+        Value::Null,
+        json!(1),
+        json!("x"),
+        json!([]),
+        json!({}),
+    ]);
     prop_oneof![60 => fitting, 1 => odd].boxed()
 }
 
 /// A message with about half of its fields.
 fn message(message: &'static Message) -> BoxedStrategy<Value> {
-    let fields: Vec<_> = message.fields.iter().map(|f| proptest::option::of(typed(&f.ty))).collect();
+    let fields: Vec<_> = message
+        .fields
+        .iter()
+        .map(|f| proptest::option::of(typed(&f.ty)))
+        .collect();
     let names: Vec<&str> = message.fields.iter().map(|f| f.json).collect();
     let present = move |values: Vec<Option<Value>>| {
-        Value::Object(names.iter().zip(values).filter_map(|(n, v)| Some(((*n).to_owned(), v?))).collect::<Map<_, _>>())
+        Value::Object(
+            names
+                .iter()
+                .zip(values)
+                .filter_map(|(n, v)| Some(((*n).to_owned(), v?)))
+                .collect::<Map<_, _>>(),
+        )
     };
     fields.prop_map(present).boxed()
 }
@@ -149,7 +214,9 @@ fn has_view(kind: Kind, spec: &Value) -> bool {
         Kind::MeshGatewayRoute => stored.view::<MeshGatewayRoute>().is_some(),
         Kind::ZoneIngress => stored.view::<ZoneIngress>().is_some(),
         Kind::ZoneEgress => stored.view::<ZoneEgress>().is_some(),
-        Kind::ZoneIngressInsight | Kind::ZoneEgressInsight => stored.view::<ZoneProxyInsight>().is_some(),
+        Kind::ZoneIngressInsight | Kind::ZoneEgressInsight => {
+            stored.view::<ZoneProxyInsight>().is_some()
+        }
         Kind::ServiceInsight => stored.view::<ServiceInsight>().is_some(),
         _ => true,
     }

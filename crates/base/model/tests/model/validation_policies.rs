@@ -1,5 +1,5 @@
-//! Suite `validation-policies` of the conformance corpus, for the kinds that are built: bodies go the way of a PUT
-//! (decode, then the validator with the real meta).
+//! Suite `validation-policies` of the conformance corpus, for the kinds that are built: bodies go
+//! the way of a PUT (decode, then the validator with the real meta).
 
 use ikada_model::{
     Kind, Labels, Violation,
@@ -53,7 +53,13 @@ fn put(kind: Kind, body: &Value) -> Result<Vec<Violation>, String> {
         Err(e) => return Err(e.to_string()),
     };
     let mesh = decoded.mesh.as_deref().unwrap_or_default();
-    Ok(decode::validate(kind, mesh, &decoded.name, &decoded.labels, decoded.spec.value()))
+    Ok(decode::validate(
+        kind,
+        mesh,
+        &decoded.name,
+        &decoded.labels,
+        decoded.spec.value(),
+    ))
 }
 
 /// Numbers in tags as texts: so Go reads YAML into a map of texts.
@@ -63,7 +69,10 @@ fn tags_as_texts(value: &mut Value) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 match value {
-                    Value::Object(tags) if name == "tags" => tags.values_mut().filter(|v| v.is_number()).for_each(|v| *v = v.to_string().into()),
+                    Value::Object(tags) if name == "tags" => tags
+                        .values_mut()
+                        .filter(|v| v.is_number())
+                        .for_each(|v| *v = v.to_string().into()),
                     other => tags_as_texts(other),
                 }
             }
@@ -80,42 +89,82 @@ fn semantic(kind: Kind, body: &Value) -> Result<Vec<Violation>, String> {
     let mut out = Violations::new();
     let mut written = body["spec"].clone();
     tags_as_texts(&mut written);
-    (spec.validate)(&ValidateContext { mesh: "default", name, labels: Some(&labels) }, &written, &mut out);
+    (spec.validate)(
+        &ValidateContext {
+            mesh: "default",
+            name,
+            labels: Some(&labels),
+        },
+        &written,
+        &mut out,
+    );
     Ok(out.into_vec())
 }
 
 fn check(kind: Kind, dir: &Path, case: &Value) -> Result<(), String> {
-    let body: Value = serde_json::from_slice(&fs::read(dir.join("request.json")).map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;
-    let found = if case["drivable"] == "function" { semantic(kind, &body)? } else { put(kind, &body)? };
+    let body: Value =
+        serde_json::from_slice(&fs::read(dir.join("request.json")).map_err(|e| e.to_string())?)
+            .map_err(|e| e.to_string())?;
+    let found = if case["drivable"] == "function" {
+        semantic(kind, &body)?
+    } else {
+        put(kind, &body)?
+    };
     let expected = dir.join("expected.yaml");
     if !expected.exists() {
-        return if found.is_empty() { Ok(()) } else { Err(format!("refused: {found:?}")) };
+        return if found.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("refused: {found:?}"))
+        };
     }
     let expected = yaml(&expected);
     if expected.get("schema_refuses_first").is_some() {
-        // Over REST the schema speaks first: only the refusal is comparable. Its fields are, though.
-        let fields: Vec<&str> = expected["schema_refuses_first"].as_array().into_iter().flatten().filter_map(|v| v["field"].as_str()).collect();
-        return match fields.iter().find(|f| !found.iter().any(|v| v.field == **f)) {
+        // Over REST the schema speaks first: only the refusal is comparable. Its fields are,
+        // though.
+        let fields: Vec<&str> = expected["schema_refuses_first"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|v| v["field"].as_str())
+            .collect();
+        return match fields
+            .iter()
+            .find(|f| !found.iter().any(|v| v.field == **f))
+        {
             None => Ok(()),
             Some(f) => Err(format!("{f} is not refused: {found:?}")),
         };
     }
     let mut wanted: Vec<Violation> = Vec::new();
     for v in expected["violations"].as_array().into_iter().flatten() {
-        let text = |key: &str| v[key].as_str().map(str::to_owned).ok_or_else(|| format!("expected.yaml: no {key}"));
+        let text = |key: &str| {
+            v[key]
+                .as_str()
+                .map(str::to_owned)
+                .ok_or_else(|| format!("expected.yaml: no {key}"))
+        };
         wanted.push(Violation::new(text("field")?, text("message")?));
     }
     let mut found = found;
     wanted.sort();
     found.sort();
-    if found == wanted && !wanted.is_empty() { Ok(()) } else { Err(format!("\n  found  {found:?}\n  wanted {wanted:?}")) }
+    if found == wanted && !wanted.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("\n  found  {found:?}\n  wanted {wanted:?}"))
+    }
 }
 
 #[test]
 #[ignore = "needs shared"]
 fn validation_policies() {
     let dir = ikada_testkit::shared("conformance").join("validation-policies");
-    let mut cases: Vec<PathBuf> = fs::read_dir(&dir).unwrap().filter_map(|e| e.ok().map(|e| e.path())).filter(|p| p.is_dir()).collect();
+    let mut cases: Vec<PathBuf> = fs::read_dir(&dir)
+        .unwrap()
+        .filter_map(|e| e.ok().map(|e| e.path()))
+        .filter(|p| p.is_dir())
+        .collect();
     cases.sort();
     let mut passed: BTreeMap<&str, usize> = BTreeMap::new();
     let mut failed = Vec::new();
@@ -123,17 +172,34 @@ fn validation_policies() {
         let case = yaml(&dir.join("case.yaml"));
         let path = case["steps"][0]["path"].as_str().unwrap_or_default();
         let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
-        let plural = if segments.first() == Some(&"meshes") { segments.get(2) } else { segments.first() };
-        let Some(kind) = plural.and_then(|p| Kind::by_path(p)) else { panic!("{}: no kind in path {path}", dir.display()) };
+        let plural = if segments.first() == Some(&"meshes") {
+            segments.get(2)
+        } else {
+            segments.first()
+        };
+        let Some(kind) = plural.and_then(|p| Kind::by_path(p)) else {
+            panic!("{}: no kind in path {path}", dir.display())
+        };
         match check(kind, dir, &case) {
             Ok(()) => *passed.entry(kind.name()).or_default() += 1,
-            Err(e) => failed.push(format!("{}: {e}", dir.file_name().unwrap_or_default().to_string_lossy())),
+            Err(e) => failed.push(format!(
+                "{}: {e}",
+                dir.file_name().unwrap_or_default().to_string_lossy()
+            )),
         }
     }
     println!("validation-policies: {} cases", cases.len());
     println!("passed {}: {passed:?}", passed.values().sum::<usize>());
-    assert!(failed.is_empty(), "{} failed:\n{}", failed.len(), failed.join("\n"));
+    assert!(
+        failed.is_empty(),
+        "{} failed:\n{}",
+        failed.len(),
+        failed.join("\n")
+    );
     for kind in BUILT {
-        assert!(passed.get(kind.name()).is_some_and(|n| *n > 0), "no case of {kind} was found");
+        assert!(
+            passed.get(kind.name()).is_some_and(|n| *n > 0),
+            "no case of {kind} was found"
+        );
     }
 }

@@ -19,8 +19,8 @@ struct Clients {
     webpki: Arc<dyn ClientCertVerifier>,
 }
 
-/// Lets in clients whose certificate was issued by, or is, one of these (PEM). kumactl makes self-signed ones, which webpki takes for CAs and
-/// refuses.
+/// Lets in clients whose certificate was issued by, or is, one of these (PEM). kumactl makes
+/// self-signed ones, which webpki takes for CAs and refuses.
 ///
 /// # Errors
 /// The text has no certificate that can be read.
@@ -30,11 +30,15 @@ pub fn client_verifier(bundle: &str) -> Result<Arc<dyn ClientCertVerifier>> {
     roots.add_parsable_certificates(own.iter().cloned());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let webpki = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    Ok(Arc::new(Clients { own, webpki: webpki.map_err(|e| Error::Certificate(e.to_string()))? }))
+    Ok(Arc::new(Clients {
+        own,
+        webpki: webpki.map_err(|e| Error::Certificate(e.to_string()))?,
+    }))
 }
 
-/// Whether Envoy takes a chain (PEM, leaf first) for one of a trust domain with this bundle: it has to end in a root that is in the bundle. Another
-/// certificate there is a link on the way, and no end of it.
+/// Whether Envoy takes a chain (PEM, leaf first) for one of a trust domain with this bundle: it has
+/// to end in a root that is in the bundle. Another certificate there is a link on the way, and no
+/// end of it.
 ///
 /// # Errors
 /// It does not; why.
@@ -43,22 +47,34 @@ pub fn check_member(bundle: &str, chain: &str, now: SystemTime) -> Result<()> {
     let is_root = |der: &CertificateDer<'_>| parse_certificate(der).is_ok_and(|c| c.is_self_issued);
     let (roots, links): (Vec<_>, Vec<_>) = bundle_der(bundle)?.into_iter().partition(is_root);
     if roots.is_empty() {
-        return Err(bad(&"no root CA is trusted: one that signed itself has to be among the trusted certificates"));
+        return Err(bad(&"no root CA is trusted: one that signed itself has \
+                         to be among the trusted certificates"));
     }
     let mut anchors = RootCertStore::empty();
     anchors.add_parsable_certificates(roots);
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(anchors), provider).build().map_err(|e| bad(&e))?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(anchors), provider)
+        .build()
+        .map_err(|e| bad(&e))?;
     let mut chain = bundle_der(chain)?.into_iter();
     let leaf = chain.next().ok_or(Error::NoPem("certificate"))?;
     let links: Vec<_> = chain.chain(links).collect();
-    let now = now.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| Error::Time)?;
-    verifier.verify_client_cert(&leaf, &links, UnixTime::since_unix_epoch(now)).map(drop).map_err(|e| match e {
-        // The text is kept and compared: it does not say what time it is.
-        rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => bad(&"it has ended"),
-        rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => bad(&"it is not valid yet"),
-        _ => bad(&e),
-    })
+    let now = now
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_err(|_| Error::Time)?;
+    verifier
+        .verify_client_cert(&leaf, &links, UnixTime::since_unix_epoch(now))
+        .map(drop)
+        .map_err(|e| match e {
+            // The text is kept and compared: it does not say what time it is.
+            rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
+                bad(&"it has ended")
+            }
+            rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => {
+                bad(&"it is not valid yet")
+            }
+            _ => bad(&e),
+        })
 }
 
 impl ClientCertVerifier for Clients {
@@ -77,7 +93,8 @@ impl ClientCertVerifier for Clients {
             check_validity(end_entity, now)?;
             return Ok(ClientCertVerified::assertion());
         }
-        self.webpki.verify_client_cert(end_entity, intermediates, now)
+        self.webpki
+            .verify_client_cert(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -112,18 +129,43 @@ mod members {
     #[test]
     fn a_chain_ends_in_a_trusted_root() {
         let now = SystemTime::now();
-        let (root, other, below) = (identity_ca("root", now).unwrap(), identity_ca("m", now).unwrap(), server_ca("below", now).unwrap());
-        let link = Ca::from_pair(&root).unwrap().vouch_for(&below, now).unwrap();
+        let (root, other, below) = (
+            identity_ca("root", now).unwrap(),
+            identity_ca("m", now).unwrap(),
+            server_ca("below", now).unwrap(),
+        );
+        let link = Ca::from_pair(&root)
+            .unwrap()
+            .vouch_for(&below, now)
+            .unwrap();
         let leaf = |certs: &str, key: &str| {
-            Ca::from_pem(certs, key).unwrap().identity_certificate("spiffe://m/a", Duration::from_secs(60), now).unwrap().chain_pem
+            Ca::from_pem(certs, key)
+                .unwrap()
+                .identity_certificate("spiffe://m/a", Duration::from_secs(60), now)
+                .unwrap()
+                .chain_pem
         };
         let chain = leaf(&link, &below.key_pem);
         for certs in [link.clone(), format!("{link}{}", root.cert_pem)] {
-            assert_eq!(leaf(&certs, &below.key_pem).matches("BEGIN").count(), 2, "the root does not go with it");
+            assert_eq!(
+                leaf(&certs, &below.key_pem).matches("BEGIN").count(),
+                2,
+                "the root does not go with it"
+            );
         }
         check_member(&root.cert_pem, &chain, now).unwrap();
-        check_member(&format!("{}{link}{}", other.cert_pem, root.cert_pem), &chain, now).unwrap();
-        assert!(check_member(&link, &chain, now).unwrap_err().to_string().contains("root"));
+        check_member(
+            &format!("{}{link}{}", other.cert_pem, root.cert_pem),
+            &chain,
+            now,
+        )
+        .unwrap();
+        assert!(
+            check_member(&link, &chain, now)
+                .unwrap_err()
+                .to_string()
+                .contains("root")
+        );
         assert!(check_member(&other.cert_pem, &chain, now).is_err());
         check_member(&other.cert_pem, &leaf(&other.cert_pem, &other.key_pem), now).unwrap();
     }

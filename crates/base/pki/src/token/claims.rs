@@ -33,13 +33,15 @@ pub struct DataplaneClaims {
     /// Allowed values per tag.
     #[serde(deserialize_with = "nullable")]
     pub tags: BTreeMap<String, Vec<String>>,
-    /// `sidecar`, `gateway`, `ingress` or `egress`. Kuma's `dataplane`, like an empty type, allows a sidecar or a gateway.
+    /// `sidecar`, `gateway`, `ingress` or `egress`. Kuma's `dataplane`, like an empty type, allows
+    /// a sidecar or a gateway.
     #[serde(rename = "Type")]
     pub proxy_type: String,
     /// Value of the label `kuma.io/workload`, empty = not bound.
     pub workload: String,
-    /// The values that the proxy must have for each of these labels. `*` allows any value, or none. With this claim, the proxy can have no label
-    /// or tag that the token does not list. Kuma does not know it.
+    /// The values that the proxy must have for each of these labels. `*` allows any value, or none.
+    /// With this claim, the proxy can have no label or tag that the token does not list. Kuma does
+    /// not know it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, Vec<String>>>,
 }
@@ -53,7 +55,8 @@ pub struct ZoneClaims {
     /// `ingress`, `egress`, `cp`.
     #[serde(deserialize_with = "nullable")]
     pub scope: Vec<String>,
-    /// Makes the token of a zone's control plane renewable. It is the lifetime of each renewed token, in seconds. Kuma ignores it.
+    /// Makes the token of a zone's control plane renewable. It is the lifetime of each renewed
+    /// token, in seconds. Kuma ignores it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renew_for: Option<u64>,
 }

@@ -11,5 +11,6 @@ pub use claims::{Claims, DataplaneClaims, UserClaims, ZoneClaims};
 pub use keys::{KeyScope, SigningKey, VerificationKeys, generate_signing_key, public_key_pem};
 pub use revocations::{RevocationEntry, Revocations};
 pub use validate::{
-    CLOCK_SKEW, MAX_TOKEN_BYTES, TokenError, Validated, issue, issue_with_id, key_id, unverified_claims, unverified_validity, validate,
+    CLOCK_SKEW, MAX_TOKEN_BYTES, TokenError, Validated, issue, issue_with_id, key_id,
+    unverified_claims, unverified_validity, validate,
 };

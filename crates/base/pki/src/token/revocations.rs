@@ -1,17 +1,20 @@
-//! Lists of revoked tokens. An entry revokes the token whose id it contains, however the id is written.
+//! Lists of revoked tokens. An entry revokes the token whose id it contains, however the id is
+//! written.
 
 use super::unverified_claims;
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-const HOW: &str = "write the ids (`jti`) of the tokens with commas, blanks or new lines between them";
+const HOW: &str =
+    "write the ids (`jti`) of the tokens with commas, blanks or new lines between them";
 
 /// One entry of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RevocationEntry {
     /// An id as Ikada and Kuma issue it: a UUID in lower case.
     Id,
-    /// Such an id in another form, such as in capitals or behind `jti=`. Kuma does not recognize it.
+    /// Such an id in another form, such as in capitals or behind `jti=`. Kuma does not recognize
+    /// it.
     Reformatted {
         /// The id in its usual form.
         id: String,
@@ -35,24 +38,45 @@ fn uuid_in(entry: &str) -> Option<Uuid> {
     runs.find_map(|run| Uuid::try_parse(run.trim_matches('-')).ok())
 }
 
-/// How many tokens and ids an entry has. Token files end without a new line, so `cat` joins them into one entry.
+/// How many tokens and ids an entry has. Token files end without a new line, so `cat` joins them
+/// into one entry.
 fn count_in(entry: &str) -> usize {
     // A signature can begin like a payload, but no dot follows it.
-    let tokens = entry.rsplit_once('.').map_or(0, |(signed, _)| signed.matches(".eyJ").count());
-    tokens + entry.as_bytes().windows(36).filter(|text| Uuid::try_parse_ascii(text).is_ok()).count()
+    let tokens = entry
+        .rsplit_once('.')
+        .map_or(0, |(signed, _)| signed.matches(".eyJ").count());
+    tokens
+        + entry
+            .as_bytes()
+            .windows(36)
+            .filter(|text| Uuid::try_parse_ascii(text).is_ok())
+            .count()
 }
 
 impl RevocationEntry {
     fn read(entry: &str) -> RevocationEntry {
         // Every token begins with `{"` in base64.
-        if let Some(token) = entry.find("eyJ").and_then(|at| entry.get(at..)).filter(|token| token.len() > 40) {
+        if let Some(token) = entry
+            .find("eyJ")
+            .and_then(|at| entry.get(at..))
+            .filter(|token| token.len() > 40)
+        {
             let claims = unverified_claims(token).unwrap_or_default();
-            return RevocationEntry::Token { id: claims["jti"].as_str().filter(|id| !id.is_empty()).map(str::to_owned), claims };
+            return RevocationEntry::Token {
+                id: claims["jti"]
+                    .as_str()
+                    .filter(|id| !id.is_empty())
+                    .map(str::to_owned),
+                claims,
+            };
         }
         match uuid_in(entry).map(|id| id.to_string()) {
             Some(id) if id == entry => RevocationEntry::Id,
             Some(id) => RevocationEntry::Reformatted { id },
-            None if entry.len() > 24 && entry.split('-').count() == 5 && entry.chars().all(|c| c.is_ascii_hexdigit() || c == '-') => {
+            None if entry.len() > 24
+                && entry.split('-').count() == 5
+                && entry.chars().all(|c| c.is_ascii_hexdigit() || c == '-') =>
+            {
                 RevocationEntry::DamagedId
             }
             None => RevocationEntry::Other,
@@ -61,7 +85,9 @@ impl RevocationEntry {
 }
 
 fn split(text: &str) -> impl Iterator<Item = &str> {
-    let between = |c: char| c == ',' || c.is_whitespace() || matches!(c, '\u{feff}' | char::REPLACEMENT_CHARACTER);
+    let between = |c: char| {
+        c == ',' || c.is_whitespace() || matches!(c, '\u{feff}' | char::REPLACEMENT_CHARACTER)
+    };
     text.split(between).filter(|entry| !entry.is_empty())
 }
 
@@ -70,19 +96,36 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
 pub struct Revocations(BTreeSet<String>);
 
 impl Revocations {
-    /// Reads a revocation secret's data: `jti`s with commas or white space between them. May be called for several secrets. Whatever an editor
-    /// adds at the start of a file or at the end of lines does not bring a token back to life.
+    /// Reads a revocation secret's data: `jti`s with commas or white space between them. May be
+    /// called for several secrets. Whatever an editor adds at the start of a file or at the end of
+    /// lines does not bring a token back to life.
     pub fn add(&mut self, data: impl AsRef<[u8]>) {
-        let text: String = String::from_utf8_lossy(data.as_ref()).chars().filter(|c| *c != '\0').collect();
+        let text: String = String::from_utf8_lossy(data.as_ref())
+            .chars()
+            .filter(|c| *c != '\0')
+            .collect();
         for entry in split(&text) {
             self.0.insert(entry.to_owned());
-            self.0.extend(entry.strip_prefix("jti=").filter(|id| !id.is_empty()).map(str::to_owned));
-            if let RevocationEntry::Reformatted { id } | RevocationEntry::Token { id: Some(id), .. } = RevocationEntry::read(entry) {
+            self.0.extend(
+                entry
+                    .strip_prefix("jti=")
+                    .filter(|id| !id.is_empty())
+                    .map(str::to_owned),
+            );
+            if let RevocationEntry::Reformatted { id }
+            | RevocationEntry::Token { id: Some(id), .. } = RevocationEntry::read(entry)
+            {
                 self.0.insert(id);
             }
         }
-        // An id of a foreign issuer may have a blank in it: between commas it counts as a whole, too.
-        self.0.extend(text.split(',').map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned));
+        // An id of a foreign issuer may have a blank in it: between commas it counts as a whole,
+        // too.
+        self.0.extend(
+            text.split(',')
+                .map(str::trim)
+                .filter(|id| !id.is_empty())
+                .map(str::to_owned),
+        );
     }
 
     /// The entries of a list, in order.
@@ -93,21 +136,40 @@ impl Revocations {
     /// Whether data that is to be stored says what it revokes.
     ///
     /// # Errors
-    /// For people: which entry can revoke nothing, and how to write the list. It never contains a token.
+    /// For people: which entry can revoke nothing, and how to write the list. It never contains a
+    /// token.
     pub fn check(data: &[u8]) -> Result<(), String> {
         let text = std::str::from_utf8(data).map_err(|_| format!("is no text in UTF-8: {HOW}"))?;
         let is_id_character = |c: char| c.is_ascii_alphanumeric() || "-_.:/+=@~".contains(c);
         for (entry, number) in split(text).zip(1..) {
             if count_in(entry) > 1 {
-                return Err(format!("entry {number} has several tokens or ids without a separator: {HOW}"));
+                return Err(format!(
+                    "entry {number} has several tokens or ids without a separator: {HOW}"
+                ));
             }
             let is_plain = entry.chars().all(is_id_character);
             match RevocationEntry::read(entry) {
-                RevocationEntry::Token { id: None, .. } => return Err(format!("entry {number} is a token without a readable id: {HOW}")),
-                RevocationEntry::Token { .. } if !is_plain => return Err(format!("entry {number} has other text around a token: {HOW}")),
-                RevocationEntry::DamagedId => return Err(format!("\"{entry:.64}\" is not a complete id, which has 36 characters: {HOW}")),
+                RevocationEntry::Token { id: None, .. } => {
+                    return Err(format!(
+                        "entry {number} is a token without a readable id: {HOW}"
+                    ));
+                }
+                RevocationEntry::Token { .. } if !is_plain => {
+                    return Err(format!(
+                        "entry {number} has other text around a token: {HOW}"
+                    ));
+                }
+                RevocationEntry::DamagedId => {
+                    return Err(format!(
+                        "\"{entry:.64}\" is not a complete id, which has 36 characters: {HOW}"
+                    ));
+                }
                 _ if !is_plain => {
-                    let shown: String = entry.chars().take(64).flat_map(char::escape_debug).collect();
+                    let shown: String = entry
+                        .chars()
+                        .take(64)
+                        .flat_map(char::escape_debug)
+                        .collect();
                     return Err(format!("\"{shown}\" is no id of a token: {HOW}"));
                 }
                 _ => {}

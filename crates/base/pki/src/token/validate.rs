@@ -15,8 +15,12 @@ pub const MAX_TOKEN_BYTES: usize = 64 * 1024;
 /// Why a token is refused; the texts are Kuma's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The key that the token names is not there. REST answers 404 `Signing Key not found` when issuing.
-    #[error("there is no signing key with KID {kid}. {resource} is not found. If signing key was rotated, regenerate the token")]
+    /// The key that the token names is not there. REST answers 404 `Signing Key not found` when
+    /// issuing.
+    #[error(
+        "there is no signing key with KID {kid}. {resource} is not found. If signing key was \
+         rotated, regenerate the token"
+    )]
     SigningKeyNotFound {
         /// Key id.
         kid: String,
@@ -37,7 +41,10 @@ pub enum TokenError {
 impl TokenError {
     /// The error for a missing key, e.g. when none exists to issue with (`kid` `1`).
     pub fn signing_key_not_found(scope: &KeyScope, kid: &str) -> TokenError {
-        TokenError::SigningKeyNotFound { kid: kid.to_owned(), resource: scope.describe(kid) }
+        TokenError::SigningKeyNotFound {
+            kid: kid.to_owned(),
+            resource: scope.describe(kid),
+        }
     }
 }
 
@@ -73,25 +80,51 @@ struct Registered {
 }
 
 fn since_epoch(at: SystemTime) -> Result<Duration> {
-    at.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| Error::Time)
+    at.duration_since(SystemTime::UNIX_EPOCH)
+        .map_err(|_| Error::Time)
 }
 
-/// Makes a token: RS256, header `kid`, random `jti`, `iat` = `nbf` = `now` − 5 s, `exp` = `now` + `valid_for`.
+/// Makes a token: RS256, header `kid`, random `jti`, `iat` = `nbf` = `now` − 5 s, `exp` = `now` +
+/// `valid_for`.
 ///
 /// # Errors
 /// A life that no date can hold; the key cannot sign.
-pub fn issue<C: Claims>(claims: &C, key: &SigningKey, valid_for: Duration, now: SystemTime) -> Result<String> {
-    issue_with_id(claims, key, uuid::Uuid::new_v4().to_string(), valid_for, now)
+pub fn issue<C: Claims>(
+    claims: &C,
+    key: &SigningKey,
+    valid_for: Duration,
+    now: SystemTime,
+) -> Result<String> {
+    issue_with_id(
+        claims,
+        key,
+        uuid::Uuid::new_v4().to_string(),
+        valid_for,
+        now,
+    )
 }
 
-/// Like [`issue`], with a given `jti`. A renewed token keeps its id, so that one revocation covers all its versions.
-pub fn issue_with_id<C: Claims>(claims: &C, key: &SigningKey, jti: String, valid_for: Duration, now: SystemTime) -> Result<String> {
+/// Like [`issue`], with a given `jti`. A renewed token keeps its id, so that one revocation covers
+/// all its versions.
+pub fn issue_with_id<C: Claims>(
+    claims: &C,
+    key: &SigningKey,
+    jti: String,
+    valid_for: Duration,
+    now: SystemTime,
+) -> Result<String> {
     let now = since_epoch(now)?;
     let from = now.saturating_sub(CLOCK_SKEW).as_secs();
     let exp = now.checked_add(valid_for).ok_or(Error::Time)?.as_secs();
     let mut header = Header::new(Algorithm::RS256);
     header.kid = Some(key.kid().to_owned());
-    let body = Issued { claims, exp, nbf: from, iat: from, jti };
+    let body = Issued {
+        claims,
+        exp,
+        nbf: from,
+        iat: from,
+        jti,
+    };
     jsonwebtoken::encode(&header, &body, key.encoding()).map_err(|e| Error::Crypto(e.to_string()))
 }
 
@@ -103,14 +136,20 @@ pub fn key_id(token: &str) -> Option<String> {
     jsonwebtoken::decode_header(token).ok()?.kid
 }
 
-/// The payload of a token, without a check of its signature. It may select the keys to verify the token with, and nothing else.
+/// The payload of a token, without a check of its signature. It may select the keys to verify the
+/// token with, and nothing else.
 pub fn unverified_claims(token: &str) -> Option<serde_json::Value> {
-    let payload = token.split('.').nth(1).filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?).ok().filter(serde_json::Value::is_object)
+    let payload = token
+        .split('.')
+        .nth(1)
+        .filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?)
+        .ok()
+        .filter(serde_json::Value::is_object)
 }
 
-/// The start and the end of a token's life in seconds since 1970, without a check of its signature. `None` if it does not expire, or if its
-/// holder renews it.
+/// The start and the end of a token's life in seconds since 1970, without a check of its signature.
+/// `None` if it does not expire, or if its holder renews it.
 pub fn unverified_validity(token: &str) -> Option<(i64, i64)> {
     let claims = unverified_claims(token).filter(|claims| claims["RenewFor"].is_null())?;
     Some((claims["iat"].as_i64().unwrap_or(0), claims["exp"].as_i64()?))
@@ -118,52 +157,82 @@ pub fn unverified_validity(token: &str) -> Option<(i64, i64)> {
 
 fn reason(error: &jsonwebtoken::errors::Error) -> String {
     match error.kind() {
-        ErrorKind::InvalidSignature => "token signature is invalid: crypto/rsa: verification error".to_owned(),
-        ErrorKind::InvalidToken => "token is malformed: token contains an invalid number of segments".to_owned(),
+        ErrorKind::InvalidSignature => {
+            "token signature is invalid: crypto/rsa: verification error".to_owned()
+        }
+        ErrorKind::InvalidToken => {
+            "token is malformed: token contains an invalid number of segments".to_owned()
+        }
         _ => format!("token is malformed: {error}"),
     }
 }
 
 /// Checks signature, `exp` and `nbf` against `now`, then the revocation list, and gives the claims.
 ///
-/// RS256 tokens must name a key of `keys`. HS256 tokens are those from before Kuma 1.4: key id 0 or absent, signed with the raw bytes of the
-/// secret with serial 0. Other algorithms are refused.
+/// RS256 tokens must name a key of `keys`. HS256 tokens are those from before Kuma 1.4: key id 0 or
+/// absent, signed with the raw bytes of the secret with serial 0. Other algorithms are refused.
 ///
 /// # Errors
 /// [`TokenError`], never [`TokenError::Denied`].
-pub fn validate<C: Claims>(token: &str, keys: &VerificationKeys, revoked: &Revocations, now: SystemTime) -> Result<Validated<C>, TokenError> {
+pub fn validate<C: Claims>(
+    token: &str,
+    keys: &VerificationKeys,
+    revoked: &Revocations,
+    now: SystemTime,
+) -> Result<Validated<C>, TokenError> {
     let parse = |text: &str| TokenError::Parse(text.to_owned());
     if token.len() > MAX_TOKEN_BYTES {
-        return Err(TokenError::Parse(format!("token is malformed: longer than {MAX_TOKEN_BYTES} bytes")));
+        return Err(TokenError::Parse(format!(
+            "token is malformed: longer than {MAX_TOKEN_BYTES} bytes"
+        )));
     }
     if token.split('.').count() != 3 {
-        return Err(parse("token is malformed: token contains an invalid number of segments"));
+        return Err(parse(
+            "token is malformed: token contains an invalid number of segments",
+        ));
     }
     let header = jsonwebtoken::decode_header(token).map_err(|e| TokenError::Parse(reason(&e)))?;
-    let no_kid = || parse("token is unverifiable: error while executing keyfunc: JWT token must have kid header");
+    let no_kid = || {
+        parse(
+            "token is unverifiable: error while executing keyfunc: JWT token must have kid header",
+        )
+    };
     let missing = |kid: &str| TokenError::signing_key_not_found(keys.scope(), kid);
     let payload: serde_json::Value = match header.alg {
         Algorithm::RS256 => {
             let kid = header.kid.as_deref().ok_or_else(no_kid)?;
-            verified(token, keys.rsa(kid).ok_or_else(|| missing(kid))?, Algorithm::RS256)?
+            verified(
+                token,
+                keys.rsa(kid).ok_or_else(|| missing(kid))?,
+                Algorithm::RS256,
+            )?
         }
         Algorithm::HS256 => {
             let kid = header.kid.as_deref().unwrap_or("0");
             if kid != "0" {
                 return Err(TokenError::Parse(format!(
-                    "token is unverifiable: error while executing keyfunc: tokens of algorithm HS256 must have key id 0, not {kid}"
+                    "token is unverifiable: error while executing keyfunc: tokens of algorithm \
+                     HS256 must have key id 0, not {kid}"
                 )));
             }
-            verified(token, &keys.legacy().ok_or_else(|| missing(kid))?, Algorithm::HS256)?
+            verified(
+                token,
+                &keys.legacy().ok_or_else(|| missing(kid))?,
+                Algorithm::HS256,
+            )?
         }
         other => {
             return Err(TokenError::Parse(format!(
-                "token is unverifiable: error while executing keyfunc: unsupported token alg {other:?}. Allowed algorithms are RS256 and HS256"
+                "token is unverifiable: error while executing keyfunc: unsupported token alg \
+                 {other:?}. Allowed algorithms are RS256 and HS256"
             )));
         }
     };
     let registered: Registered = claims(&payload)?;
-    let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let now = now
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64();
     if registered.exp.is_some_and(|exp| now >= exp) {
         return Err(parse("token has invalid claims: token is expired"));
     }
@@ -174,19 +243,33 @@ pub fn validate<C: Claims>(token: &str, keys: &VerificationKeys, revoked: &Revoc
         return Err(TokenError::Revoked);
     }
     // `as` saturates: a date beyond u64 or below 0 is cut, not wrapped.
-    Ok(Validated { expires: registered.exp.map(|exp| exp as u64), id: registered.jti, claims: claims(&payload)? })
+    Ok(Validated {
+        expires: registered.exp.map(|exp| exp as u64),
+        id: registered.jti,
+        claims: claims(&payload)?,
+    })
 }
 
 fn claims<T: DeserializeOwned>(payload: &serde_json::Value) -> Result<T, TokenError> {
-    T::deserialize(payload).map_err(|e| TokenError::Parse(format!("token is malformed: could not JSON decode claim: {e}")))
+    T::deserialize(payload).map_err(|e| {
+        TokenError::Parse(format!(
+            "token is malformed: could not JSON decode claim: {e}"
+        ))
+    })
 }
 
-fn verified(token: &str, key: &jsonwebtoken::DecodingKey, algorithm: Algorithm) -> Result<serde_json::Value, TokenError> {
+fn verified(
+    token: &str,
+    key: &jsonwebtoken::DecodingKey,
+    algorithm: Algorithm,
+) -> Result<serde_json::Value, TokenError> {
     let mut rules = Validation::new(algorithm);
     // Times are checked by the caller against the clock that was passed in.
     rules.validate_exp = false;
     rules.validate_nbf = false;
     rules.validate_aud = false;
     rules.required_spec_claims.clear();
-    jsonwebtoken::decode(token, key, &rules).map(|data| data.claims).map_err(|e| TokenError::Parse(reason(&e)))
+    jsonwebtoken::decode(token, key, &rules)
+        .map(|data| data.claims)
+        .map_err(|e| TokenError::Parse(reason(&e)))
 }

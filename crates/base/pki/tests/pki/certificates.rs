@@ -1,13 +1,15 @@
 //! Certificates as others see them: x509-parser, and rustls peers that speak mTLS with SPIFFE ids.
 
 use ikada_pki::{
-    Ca, DEFAULT_CA_EXPIRY, Error, PemPair, WorkloadCertificate, builtin_ca, certificates_der, envoy_admin_ca, identity_ca, key_matches, parse_chain,
-    private_key_der, self_signed_server, server_ca,
+    Ca, DEFAULT_CA_EXPIRY, Error, PemPair, WorkloadCertificate, builtin_ca, certificates_der,
+    envoy_admin_ca, identity_ca, key_matches, parse_chain, private_key_der, self_signed_server,
+    server_ca,
     tls::{Trust, client_config},
     validate_provided,
 };
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
+    CertificateError, ClientConfig, ClientConnection, RootCertStore, ServerConfig,
+    ServerConnection,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
@@ -45,7 +47,14 @@ fn backend(ca: &Ca) -> WorkloadCertificate {
         ("kuma.io/service".to_owned(), set(&["web", "backend"])),
         ("kuma.io/protocol".to_owned(), set(&["http"])),
     ]);
-    ca.workload_certificate("default", &set(&["web", "backend"]), &tags, 24 * HOUR, now()).unwrap()
+    ca.workload_certificate(
+        "default",
+        &set(&["web", "backend"]),
+        &tags,
+        24 * HOUR,
+        now(),
+    )
+    .unwrap()
 }
 
 fn der(pem: &str) -> CertificateDer<'static> {
@@ -60,13 +69,25 @@ fn builtin_ca_has_kumas_shape() {
     assert_eq!(cert.issuer(), cert.subject());
     assert_eq!(cert.raw_serial(), [0]);
     let usage = cert.key_usage().unwrap().unwrap().value;
-    assert_eq!((usage.key_cert_sign(), usage.crl_sign(), usage.digital_signature()), (true, true, false));
+    assert_eq!(
+        (
+            usage.key_cert_sign(),
+            usage.crl_sign(),
+            usage.digital_signature()
+        ),
+        (true, true, false)
+    );
     let info = &parse_chain(&ca_pair().cert_pem).unwrap()[0];
     assert!(info.is_ca && info.has_basic_constraints);
     assert_eq!(info.uris, ["spiffe://default"]);
     let life = info.not_after.duration_since(info.not_before).unwrap();
     assert_eq!(life, DEFAULT_CA_EXPIRY + Duration::from_secs(300));
-    assert!(ca_pair().key_pem.starts_with("-----BEGIN PRIVATE KEY-----\n"), "P-256 unless RSA is asked for");
+    assert!(
+        ca_pair()
+            .key_pem
+            .starts_with("-----BEGIN PRIVATE KEY-----\n"),
+        "P-256 unless RSA is asked for"
+    );
     assert!(key_matches(&ca_pair().cert_pem, &ca_pair().key_pem).unwrap());
     cert.verify_signature(None).unwrap();
 }
@@ -75,7 +96,9 @@ fn builtin_ca_has_kumas_shape() {
 fn a_life_that_no_certificate_can_hold_ends_with_the_ca() {
     let ca = Ca::from_pair(ca_pair()).unwrap();
     for life in [Duration::MAX, Duration::from_secs(9_000 * 365 * 86_400)] {
-        let made = ca.workload_certificate("default", &set(&["web"]), &BTreeMap::new(), life, now()).unwrap();
+        let made = ca
+            .workload_certificate("default", &set(&["web"]), &BTreeMap::new(), life, now())
+            .unwrap();
         assert_eq!(made.not_after, ca.info().not_after);
     }
 }
@@ -84,14 +107,27 @@ fn a_life_that_no_certificate_can_hold_ends_with_the_ca() {
 fn rsa_bits_are_rounded_up_and_bounded() {
     let bits = |n| {
         let pair = builtin_ca("m", n, HOUR, now()).unwrap();
-        assert!(pair.key_pem.starts_with("-----BEGIN RSA PRIVATE KEY-----\n"), "as Kuma stores it");
+        assert!(
+            pair.key_pem
+                .starts_with("-----BEGIN RSA PRIVATE KEY-----\n"),
+            "as Kuma stores it"
+        );
         let der = der(&pair.cert_pem);
-        X509Certificate::from_der(&der).unwrap().1.public_key().parsed().unwrap().key_size()
+        X509Certificate::from_der(&der)
+            .unwrap()
+            .1
+            .public_key()
+            .parsed()
+            .unwrap()
+            .key_size()
     };
     assert_eq!(bits(1024), 2048);
     assert_eq!(bits(3000), 3072);
     for more in [4097, 8192, 1_000_000] {
-        assert_eq!(builtin_ca("m", more, HOUR, now()), Err(Error::RsaBits(more)));
+        assert_eq!(
+            builtin_ca("m", more, HOUR, now()),
+            Err(Error::RsaBits(more))
+        );
     }
     assert_eq!(builtin_ca("m", 0, Duration::MAX, now()), Err(Error::Time));
 }
@@ -114,14 +150,25 @@ fn workload_certificate_has_spiffe_and_kuma_uris_in_order() {
         ]
     );
     assert!(!info.is_ca && info.has_basic_constraints);
-    assert_eq!((info.not_before, info.not_after), (leaf.not_before, leaf.not_after));
-    assert_eq!(leaf.not_after.duration_since(leaf.not_before).unwrap(), 24 * HOUR + Duration::from_secs(300));
+    assert_eq!(
+        (info.not_before, info.not_after),
+        (leaf.not_before, leaf.not_after)
+    );
+    assert_eq!(
+        leaf.not_after.duration_since(leaf.not_before).unwrap(),
+        24 * HOUR + Duration::from_secs(300)
+    );
     assert_eq!(info.serial, leaf.serial);
     let der = der(&leaf.chain_pem);
     let (_, cert) = X509Certificate::from_der(&der).unwrap();
     assert_eq!(cert.subject().iter().count(), 0);
     let usage = cert.key_usage().unwrap().unwrap().value;
-    assert!(usage.key_encipherment() && usage.key_agreement() && usage.digital_signature() && !usage.key_cert_sign());
+    assert!(
+        usage.key_encipherment()
+            && usage.key_agreement()
+            && usage.digital_signature()
+            && !usage.key_cert_sign()
+    );
     let extended = cert.extended_key_usage().unwrap().unwrap().value;
     assert!(extended.server_auth && extended.client_auth && !extended.any);
     let root = self::der(&ca_pair().cert_pem);
@@ -151,12 +198,22 @@ impl ServerCertVerifier for Spiffe {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let algorithms = self.provider.signature_verification_algorithms.all;
         let cert = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(&cert, &self.roots, intermediates, now, algorithms)?;
-        let info = ikada_pki::parse_certificate(end_entity).map_err(|e| rustls::Error::General(e.to_string()))?;
+        verify_server_cert_signed_by_trust_anchor(
+            &cert,
+            &self.roots,
+            intermediates,
+            now,
+            algorithms,
+        )?;
+        let info = ikada_pki::parse_certificate(end_entity)
+            .map_err(|e| rustls::Error::General(e.to_string()))?;
         if info.uris.iter().any(|uri| uri == self.id) {
             Ok(ServerCertVerified::assertion())
         } else {
-            Err(rustls::Error::General(format!("peer is {:?}, wanted {}", info.uris, self.id)))
+            Err(rustls::Error::General(format!(
+                "peer is {:?}, wanted {}",
+                info.uris, self.id
+            )))
         }
     }
     fn verify_tls12_signature(
@@ -165,7 +222,12 @@ impl ServerCertVerifier for Spiffe {
         cert: &CertificateDer<'_>,
         dss: &rustls::DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        rustls::crypto::verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &self.provider.signature_verification_algorithms,
+        )
     }
     fn verify_tls13_signature(
         &self,
@@ -173,10 +235,17 @@ impl ServerCertVerifier for Spiffe {
         cert: &CertificateDer<'_>,
         dss: &rustls::DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &self.provider.signature_verification_algorithms,
+        )
     }
     fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -205,23 +274,42 @@ fn pump(client: &mut ClientConnection, server: &mut ServerConnection) -> Result<
     Ok(())
 }
 
-fn mtls(server: &WorkloadCertificate, client: &WorkloadCertificate, root: &PemPair, wanted: &'static str) -> Result<(), rustls::Error> {
+fn mtls(
+    server: &WorkloadCertificate,
+    client: &WorkloadCertificate,
+    root: &PemPair,
+    wanted: &'static str,
+) -> Result<(), rustls::Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(der(&root.cert_pem)).unwrap();
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider.clone()).build().unwrap();
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider.clone())
+            .build()
+            .unwrap();
     let server = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_client_cert_verifier(verifier)
-        .with_single_cert(certificates_der(&server.chain_pem).unwrap(), private_key_der(&server.key_pem).unwrap())?;
+        .with_single_cert(
+            certificates_der(&server.chain_pem).unwrap(),
+            private_key_der(&server.key_pem).unwrap(),
+        )?;
     let client = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Spiffe { roots, id: wanted, provider }))
-        .with_client_auth_cert(certificates_der(&client.chain_pem).unwrap(), private_key_der(&client.key_pem).unwrap())?;
-    let mut client = ClientConnection::new(Arc::new(client), ServerName::try_from("10.0.0.1").unwrap())?;
+        .with_custom_certificate_verifier(Arc::new(Spiffe {
+            roots,
+            id: wanted,
+            provider,
+        }))
+        .with_client_auth_cert(
+            certificates_der(&client.chain_pem).unwrap(),
+            private_key_der(&client.key_pem).unwrap(),
+        )?;
+    let mut client =
+        ClientConnection::new(Arc::new(client), ServerName::try_from("10.0.0.1").unwrap())?;
     let mut server = ServerConnection::new(Arc::new(server))?;
     pump(&mut client, &mut server)
 }
@@ -231,9 +319,17 @@ fn certificates_of_identities() {
     let pair = identity_ca("td.example", now()).unwrap();
     let root = &parse_chain(&pair.cert_pem).unwrap()[0];
     assert!(root.is_ca && root.signs_certificates && root.is_self_issued && root.serial != "00");
-    assert_eq!((root.subject.as_str(), &root.uris[..]), ("O=Kuma, OU=Mesh, CN=td.example", &["spiffe://td.example".to_owned()][..]));
+    assert_eq!(
+        (root.subject.as_str(), &root.uris[..]),
+        (
+            "O=Kuma, OU=Mesh, CN=td.example",
+            &["spiffe://td.example".to_owned()][..]
+        )
+    );
     let ca = Ca::from_pair(&pair).unwrap();
-    let made = ca.identity_certificate("spiffe://td.example/app/web", HOUR, now()).unwrap();
+    let made = ca
+        .identity_certificate("spiffe://td.example/app/web", HOUR, now())
+        .unwrap();
     let leaf = &parse_chain(&made.chain_pem).unwrap()[0];
     assert_eq!(leaf.uris, ["spiffe://td.example/app/web"]);
     assert!(!leaf.is_ca && !leaf.is_self_issued);
@@ -245,7 +341,12 @@ fn workloads_handshake_and_strangers_do_not() {
     let ca = Ca::from_pair(ca_pair()).unwrap();
     let (server, client) = (backend(&ca), backend(&ca));
     mtls(&server, &client, ca_pair(), "spiffe://default/backend").unwrap();
-    assert!(mtls(&server, &client, ca_pair(), "spiffe://default/other").unwrap_err().to_string().contains("wanted"));
+    assert!(
+        mtls(&server, &client, ca_pair(), "spiffe://default/other")
+            .unwrap_err()
+            .to_string()
+            .contains("wanted")
+    );
     let other = builtin_ca("default", 0, DEFAULT_CA_EXPIRY, now()).unwrap();
     let stranger = backend(&Ca::from_pair(&other).unwrap());
     assert!(mtls(&stranger, &client, ca_pair(), "spiffe://default/backend").is_err());
@@ -255,13 +356,19 @@ fn workloads_handshake_and_strangers_do_not() {
 #[test]
 fn own_server_certificate_is_its_own_ca() {
     let ips: Vec<IpAddr> = vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()];
-    let pair = self_signed_server(&["host-1".to_owned(), "localhost".to_owned()], &ips, now()).unwrap();
+    let pair =
+        self_signed_server(&["host-1".to_owned(), "localhost".to_owned()], &ips, now()).unwrap();
     let info = &parse_chain(&pair.cert_pem).unwrap()[0];
     assert!(info.is_ca && info.signs_certificates);
     assert_eq!(info.sans(), ["host-1", "localhost", "127.0.0.1", "::1"]);
-    assert!(info.covers_host("LOCALHOST") && info.covers_host("[::1]") && info.covers_host("127.0.0.1"));
+    assert!(
+        info.covers_host("LOCALHOST") && info.covers_host("[::1]") && info.covers_host("127.0.0.1")
+    );
     assert!(!info.covers_host("127.0.0.2") && !info.covers_host("example.org"));
-    assert_eq!(info.not_after.duration_since(info.not_before).unwrap(), DEFAULT_CA_EXPIRY);
+    assert_eq!(
+        info.not_after.duration_since(info.not_before).unwrap(),
+        DEFAULT_CA_EXPIRY
+    );
     assert!(info.not_before <= now() - Duration::from_secs(299));
     assert!(key_matches(&pair.cert_pem, &pair.key_pem).unwrap());
 
@@ -269,22 +376,43 @@ fn own_server_certificate_is_its_own_ca() {
     let connect = |trust: Trust<'_>, host: &'static str, at: SystemTime| {
         let mut client = client_config(trust).unwrap();
         if at != SystemTime::UNIX_EPOCH {
-            client.time_provider = Arc::new(At(UnixTime::since_unix_epoch(at.duration_since(SystemTime::UNIX_EPOCH).unwrap())));
+            client.time_provider = Arc::new(At(UnixTime::since_unix_epoch(
+                at.duration_since(SystemTime::UNIX_EPOCH).unwrap(),
+            )));
         }
-        let mut client = ClientConnection::new(Arc::new(client), ServerName::try_from(host).unwrap()).unwrap();
-        pump(&mut client, &mut ServerConnection::new(server.clone()).unwrap())
+        let mut client =
+            ClientConnection::new(Arc::new(client), ServerName::try_from(host).unwrap()).unwrap();
+        pump(
+            &mut client,
+            &mut ServerConnection::new(server.clone()).unwrap(),
+        )
     };
-    // Whoever trusts exactly this certificate connects by its names, as kuma-dp and Envoy do, and only while it is valid.
+    // Whoever trusts exactly this certificate connects by its names, as kuma-dp and Envoy do, and
+    // only while it is valid.
     let bundle = Trust::Bundle(&pair.cert_pem);
     connect(bundle, "localhost", now()).unwrap();
     connect(bundle, "127.0.0.1", now()).unwrap();
-    assert!(connect(bundle, "example.org", now()).unwrap_err().to_string().contains("not valid for name"));
+    assert!(
+        connect(bundle, "example.org", now())
+            .unwrap_err()
+            .to_string()
+            .contains("not valid for name")
+    );
     let invalid = |e| Err(rustls::Error::InvalidCertificate(e));
-    assert_eq!(connect(bundle, "localhost", now() + 2 * DEFAULT_CA_EXPIRY), invalid(CertificateError::Expired));
-    assert_eq!(connect(bundle, "localhost", now() - 24 * HOUR), invalid(CertificateError::NotValidYet));
+    assert_eq!(
+        connect(bundle, "localhost", now() + 2 * DEFAULT_CA_EXPIRY),
+        invalid(CertificateError::Expired)
+    );
+    assert_eq!(
+        connect(bundle, "localhost", now() - 24 * HOUR),
+        invalid(CertificateError::NotValidYet)
+    );
     // Others do not, unless they look away.
     let other = self_signed_server(&["localhost".to_owned()], &[], now()).unwrap();
-    assert_eq!(connect(Trust::Bundle(&other.cert_pem), "localhost", now()), invalid(CertificateError::UnknownIssuer));
+    assert_eq!(
+        connect(Trust::Bundle(&other.cert_pem), "localhost", now()),
+        invalid(CertificateError::UnknownIssuer)
+    );
     connect(Trust::Anything, "example.org", now()).unwrap();
     // An operating system's bundle has hundreds of CAs.
     let many = format!("{}{}", other.cert_pem.repeat(300), pair.cert_pem);
@@ -299,14 +427,39 @@ fn who_trusts_the_earlier_certificate_or_the_ca_of_the_servers_accepts_both_chai
     let earlier = self_signed_server(&["localhost".to_owned()], &[], now).unwrap();
     let ca = server_ca("c", now).unwrap();
     let addresses = ["127.0.0.1".parse().unwrap()];
-    let leaf = Ca::from_pair(&ca).unwrap().server_certificate(&["cp-1".to_owned(), "localhost".to_owned()], &addresses, 24 * HOUR, now).unwrap();
+    let leaf = Ca::from_pair(&ca)
+        .unwrap()
+        .server_certificate(
+            &["cp-1".to_owned(), "localhost".to_owned()],
+            &addresses,
+            24 * HOUR,
+            now,
+        )
+        .unwrap();
     let info = &parse_chain(&leaf.cert_pem).unwrap()[0];
-    assert_eq!((info.sans(), info.is_ca), (vec!["cp-1".to_owned(), "localhost".to_owned(), "127.0.0.1".to_owned()], false));
-    let vouched = Ca::from_pair(&earlier).unwrap().vouch_for(&ca, now).unwrap();
+    assert_eq!(
+        (info.sans(), info.is_ca),
+        (
+            vec![
+                "cp-1".to_owned(),
+                "localhost".to_owned(),
+                "127.0.0.1".to_owned()
+            ],
+            false
+        )
+    );
+    let vouched = Ca::from_pair(&earlier)
+        .unwrap()
+        .vouch_for(&ca, now)
+        .unwrap();
     let connect = |chain: String, trust: &PemPair| {
-        let server = server_config(&PemPair { cert_pem: chain, key_pem: leaf.key_pem.clone() });
+        let server = server_config(&PemPair {
+            cert_pem: chain,
+            key_pem: leaf.key_pem.clone(),
+        });
         let client = Arc::new(client_config(Trust::Bundle(&trust.cert_pem)).unwrap());
-        let mut client = ClientConnection::new(client, ServerName::try_from("localhost").unwrap()).unwrap();
+        let mut client =
+            ClientConnection::new(client, ServerName::try_from("localhost").unwrap()).unwrap();
         pump(&mut client, &mut ServerConnection::new(server).unwrap())
     };
     let both = format!("{}{vouched}", leaf.cert_pem);
@@ -318,9 +471,17 @@ fn who_trusts_the_earlier_certificate_or_the_ca_of_the_servers_accepts_both_chai
     assert!(connect(both, &stranger).is_err());
     // Nothing outlives the CA, and a CA that has ended issues nothing.
     let end = Ca::from_pair(&ca).unwrap().info().not_after;
-    let last = Ca::from_pair(&ca).unwrap().server_certificate(&[], &addresses, DEFAULT_CA_EXPIRY, end - HOUR).unwrap();
+    let last = Ca::from_pair(&ca)
+        .unwrap()
+        .server_certificate(&[], &addresses, DEFAULT_CA_EXPIRY, end - HOUR)
+        .unwrap();
     assert_eq!(parse_chain(&last.cert_pem).unwrap()[0].not_after, end);
-    assert!(Ca::from_pair(&ca).unwrap().server_certificate(&[], &addresses, HOUR, end).is_err());
+    assert!(
+        Ca::from_pair(&ca)
+            .unwrap()
+            .server_certificate(&[], &addresses, HOUR, end)
+            .is_err()
+    );
 }
 
 #[test]
@@ -329,12 +490,26 @@ fn names_are_compared_as_clients_do() {
     let addresses = ["10.0.0.1".parse().unwrap(), "2001:db8::1".parse().unwrap()];
     let pair = self_signed_server(&names, &addresses, now()).unwrap();
     let info = &parse_chain(&pair.cert_pem).unwrap()[0];
-    for host in
-        ["cp.mesh.example.com", "CP.MESH.Example.com.", "cp.example.org", "10.0.0.1", "::ffff:10.0.0.1", "2001:0DB8:0:0::1", "[2001:db8::0001]"]
-    {
+    for host in [
+        "cp.mesh.example.com",
+        "CP.MESH.Example.com.",
+        "cp.example.org",
+        "10.0.0.1",
+        "::ffff:10.0.0.1",
+        "2001:0DB8:0:0::1",
+        "[2001:db8::0001]",
+    ] {
         assert!(info.covers_host(host), "{host}");
     }
-    for host in ["mesh.example.com", "a.b.mesh.example.com", ".mesh.example.com", "example.org", "10.0.0.2", "::1", ""] {
+    for host in [
+        "mesh.example.com",
+        "a.b.mesh.example.com",
+        ".mesh.example.com",
+        "example.org",
+        "10.0.0.2",
+        "::1",
+        "",
+    ] {
         assert!(!info.covers_host(host), "{host}");
     }
 }
@@ -350,18 +525,35 @@ impl rustls::time_provider::TimeProvider for At {
 
 fn server_config(pair: &PemPair) -> Arc<ServerConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    Arc::new(builder.with_single_cert(certificates_der(&pair.cert_pem).unwrap(), private_key_der(&pair.key_pem).unwrap()).unwrap())
+    let builder = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
+    Arc::new(
+        builder
+            .with_single_cert(
+                certificates_der(&pair.cert_pem).unwrap(),
+                private_key_der(&pair.key_pem).unwrap(),
+            )
+            .unwrap(),
+    )
 }
 
 #[test]
 fn a_server_with_a_ca_of_its_own_is_accepted_by_chain() {
     let pair = envoy_admin_ca(now()).unwrap();
-    let server = Ca::from_pair(&pair).unwrap().admin_server_certificate(&["localhost".to_owned()], now()).unwrap();
+    let server = Ca::from_pair(&pair)
+        .unwrap()
+        .admin_server_certificate(&["localhost".to_owned()], now())
+        .unwrap();
     let connect = |host: &'static str| {
         let client = Arc::new(client_config(Trust::Bundle(&pair.cert_pem)).unwrap());
-        let mut client = ClientConnection::new(client, ServerName::try_from(host).unwrap()).unwrap();
-        pump(&mut client, &mut ServerConnection::new(server_config(&server)).unwrap())
+        let mut client =
+            ClientConnection::new(client, ServerName::try_from(host).unwrap()).unwrap();
+        pump(
+            &mut client,
+            &mut ServerConnection::new(server_config(&server)).unwrap(),
+        )
     };
     connect("localhost").unwrap();
     assert!(connect("other").is_err());
@@ -376,34 +568,63 @@ fn admin_ca_bundle_round_trips_and_issues() {
     let ca = Ca::from_pair(&again).unwrap();
     assert_eq!(ca.info().subject, "O=Kuma, OU=Mesh, CN=Envoy Admin CA");
     assert!(ca.info().uris.is_empty());
-    let server = ca.admin_server_certificate(&["10.1.2.3".to_owned(), "proxy.example.org".to_owned()], now()).unwrap();
+    let server = ca
+        .admin_server_certificate(
+            &["10.1.2.3".to_owned(), "proxy.example.org".to_owned()],
+            now(),
+        )
+        .unwrap();
     let info = &parse_chain(&server.cert_pem).unwrap()[0];
     assert_eq!(info.sans(), ["proxy.example.org", "10.1.2.3"]);
     let client = ca.admin_client_certificate(now()).unwrap();
-    assert_eq!(parse_chain(&client.cert_pem).unwrap()[0].dns_names, ["kuma-cp"]);
+    assert_eq!(
+        parse_chain(&client.cert_pem).unwrap()[0].dns_names,
+        ["kuma-cp"]
+    );
 }
 
 #[test]
 fn provided_ca_is_checked_with_kumas_texts() {
     let ca = ca_pair();
     assert_eq!(validate_provided(&ca.cert_pem, &ca.key_pem), []);
-    let text = |cert: &str, key: &str| validate_provided(cert, key).into_iter().map(|v| format!("{}: {}", v.field, v.message)).collect::<Vec<_>>();
+    let text = |cert: &str, key: &str| {
+        validate_provided(cert, key)
+            .into_iter()
+            .map(|v| format!("{}: {}", v.field, v.message))
+            .collect::<Vec<_>>()
+    };
     let other = self_signed_server(&[], &[], now()).unwrap();
-    assert_eq!(text(&ca.cert_pem, &other.key_pem), ["cert: not a valid TLS key pair: tls: private key does not match public key"]);
-    assert_eq!(text("x", &ca.key_pem), ["cert: not a valid TLS key pair: tls: failed to find any PEM data in certificate input"]);
-    assert_eq!(text(&ca.cert_pem, "x"), ["cert: not a valid TLS key pair: tls: failed to find any PEM data in key input"]);
+    assert_eq!(
+        text(&ca.cert_pem, &other.key_pem),
+        ["cert: not a valid TLS key pair: tls: private key does not match public key"]
+    );
+    assert_eq!(
+        text("x", &ca.key_pem),
+        ["cert: not a valid TLS key pair: tls: failed to find any PEM data in certificate input"]
+    );
+    assert_eq!(
+        text(&ca.cert_pem, "x"),
+        ["cert: not a valid TLS key pair: tls: failed to find any PEM data in key input"]
+    );
     let leaf = backend(&Ca::from_pair(ca).unwrap());
     assert_eq!(
         text(&leaf.chain_pem, &leaf.key_pem),
         [
-            "cert[0]: basic constraint 'CA' must be set to 'true' (see X509-SVID: 4.1. Basic Constraints)",
-            "cert[0]: key usage extension 'keyCertSign' must be set (see X509-SVID: 4.3. Key Usage)",
-            "cert[0]: key usage extension 'keyAgreement' must NOT be set (see X509-SVID: Appendix A. X.509 Field Reference)",
+            "cert[0]: basic constraint 'CA' must be set to 'true' (see X509-SVID: 4.1. Basic \
+             Constraints)",
+            "cert[0]: key usage extension 'keyCertSign' must be set (see X509-SVID: 4.3. Key \
+             Usage)",
+            "cert[0]: key usage extension 'keyAgreement' must NOT be set (see X509-SVID: Appendix \
+             A. X.509 Field Reference)",
         ]
     );
     // The second certificate of a chain is looked at too.
     let chain = format!("{}{}", ca.cert_pem, leaf.chain_pem);
-    assert!(text(&chain, &ca.key_pem).iter().all(|line| line.starts_with("cert[1]: ")));
+    assert!(
+        text(&chain, &ca.key_pem)
+            .iter()
+            .all(|line| line.starts_with("cert[1]: "))
+    );
     assert_eq!(text(&chain, &ca.key_pem).len(), 3);
 }
 
@@ -414,19 +635,30 @@ fn provided_ca_with_ec_key_issues() {
     let leaf = backend(&Ca::from_pair(&pair).unwrap());
     let (leaf, root) = (der(&leaf.chain_pem), der(&pair.cert_pem));
     let (_, root) = X509Certificate::from_der(&root).unwrap();
-    X509Certificate::from_der(&leaf).unwrap().1.verify_signature(Some(root.public_key())).unwrap();
+    X509Certificate::from_der(&leaf)
+        .unwrap()
+        .1
+        .verify_signature(Some(root.public_key()))
+        .unwrap();
 }
 
 #[test]
 fn a_wrong_key_or_damaged_text_is_an_error() {
     let other = self_signed_server(&[], &[], now()).unwrap();
-    assert_eq!(Ca::from_pem(&ca_pair().cert_pem, &other.key_pem).unwrap_err(), Error::Mismatch);
-    assert_eq!(Ca::from_pem("", "").unwrap_err(), Error::NoPem("private key"));
+    assert_eq!(
+        Ca::from_pem(&ca_pair().cert_pem, &other.key_pem).unwrap_err(),
+        Error::Mismatch
+    );
+    assert_eq!(
+        Ca::from_pem("", "").unwrap_err(),
+        Error::NoPem("private key")
+    );
     assert!(!format!("{:?}", ca_pair()).contains("PRIVATE KEY"));
     assert!(!format!("{:?}", Ca::from_pair(&other).unwrap()).contains("PRIVATE KEY"));
 }
 
-/// Ten thousand proxies need one leaf each at start: with a parsed CA that has to be seconds, not minutes. Prints the rate.
+/// Ten thousand proxies need one leaf each at start: with a parsed CA that has to be seconds, not
+/// minutes. Prints the rate.
 #[test]
 fn leaves_are_cheap() {
     let ca = Ca::from_pair(ca_pair()).unwrap();

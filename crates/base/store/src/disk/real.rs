@@ -16,7 +16,8 @@ pub struct RealDisk;
 
 struct RealFile(File);
 
-/// Repeats a call that a signal interrupted. The standard library does so with its own calls; others come back with the error.
+/// Repeats a call that a signal interrupted. The standard library does so with its own calls;
+/// others come back with the error.
 fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -32,7 +33,10 @@ impl DiskLock for FileLock {}
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
@@ -72,7 +76,13 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(path)?;
         match uninterrupted(|| fs4::fs_std::FileExt::try_lock_exclusive(&file)) {
             Ok(true) => Ok(Some(Box::new(FileLock(file)))),
             Ok(false) => Ok(None),
@@ -133,7 +143,11 @@ mod tests {
         let mut signals = 3;
         let done = uninterrupted(|| {
             signals -= 1;
-            if signals > 0 { Err(io::ErrorKind::Interrupted.into()) } else { Ok(signals) }
+            if signals > 0 {
+                Err(io::ErrorKind::Interrupted.into())
+            } else {
+                Ok(signals)
+            }
         });
         assert_eq!(done.unwrap(), 0);
         let full = uninterrupted(|| Err::<(), _>(io::ErrorKind::StorageFull.into()));

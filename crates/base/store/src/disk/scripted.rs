@@ -13,12 +13,14 @@ use std::{
 /// Unit in which an unsynced write may reach the platter or not, in bytes.
 const SECTOR: usize = 512;
 
-/// A disk in memory. What was not synced is lost at [`ScriptedDisk::power_cycle`], in part: of every file written since its last sync each
-/// sector is the old or the new one, of every directory changed since its last sync each name is the old or the new one, decided by a
-/// seeded generator. So a run is repeated by its seed. Clones are the same disk.
+/// A disk in memory. What was not synced is lost at [`ScriptedDisk::power_cycle`], in part: of
+/// every file written since its last sync each sector is the old or the new one, of every directory
+/// changed since its last sync each name is the old or the new one, decided by a seeded generator.
+/// So a run is repeated by its seed. Clones are the same disk.
 ///
-/// A failed sync is as on Linux: the system takes what it could not write for written. It is read back as if it were there, no later sync
-/// writes it, and a power loss shows that it never reached the platter, unless it was written again.
+/// A failed sync is as on Linux: the system takes what it could not write for written. It is read
+/// back as if it were there, no later sync writes it, and a power loss shows that it never reached
+/// the platter, unless it was written again.
 #[derive(Clone)]
 pub struct ScriptedDisk(Arc<Mutex<State>>);
 
@@ -74,7 +76,8 @@ impl Drop for Lock {
 }
 
 impl FileState {
-    /// Sets the length. That, and that what was cut off reads as zero, is kept by the file system itself: a failed sync does not lose it.
+    /// Sets the length. That, and that what was cut off reads as zero, is kept by the file system
+    /// itself: a failed sync does not lose it.
     fn resize(&mut self, len: usize) {
         if len < self.live.len() {
             self.written.split_off(&(len / SECTOR));
@@ -91,7 +94,13 @@ impl FileState {
     fn sync(&mut self) {
         let mut durable = self.live.clone();
         for i in &self.lost {
-            let old = self.durable.get(i * SECTOR..).unwrap_or_default().iter().copied().chain(std::iter::repeat(0));
+            let old = self
+                .durable
+                .get(i * SECTOR..)
+                .unwrap_or_default()
+                .iter()
+                .copied()
+                .chain(std::iter::repeat(0));
             for (to, from) in durable.iter_mut().skip(i * SECTOR).take(SECTOR).zip(old) {
                 *to = from;
             }
@@ -126,18 +135,26 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        self.names.values().filter_map(|id| self.files.get(id)).map(|f| f.live.len() as u64).sum()
+        self.names
+            .values()
+            .filter_map(|id| self.files.get(id))
+            .map(|f| f.live.len() as u64)
+            .sum()
     }
 
     fn room_for(&self, more: usize) -> io::Result<()> {
         match self.capacity {
-            Some(capacity) if self.used() + more as u64 > capacity => Err(io::ErrorKind::StorageFull.into()),
+            Some(capacity) if self.used() + more as u64 > capacity => {
+                Err(io::ErrorKind::StorageFull.into())
+            }
             _ => Ok(()),
         }
     }
 
     fn file(&mut self, id: u64) -> io::Result<&mut FileState> {
-        self.files.get_mut(&id).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.files
+            .get_mut(&id)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
@@ -161,37 +178,72 @@ impl ScriptedDisk {
         })))
     }
 
-    /// The power goes off after so many more operations that change something; that one and all later ones fail.
+    /// The power goes off after so many more operations that change something; that one and all
+    /// later ones fail.
     pub fn lose_power_after(&self, operations: u64) {
         let mut state = self.0.lock();
         state.off_at = Some(state.operations + operations);
     }
 
-    /// Loses what was not synced (see the type), drops all locks and handles, and turns the power on.
+    /// Loses what was not synced (see the type), drops all locks and handles, and turns the power
+    /// on.
     pub fn power_cycle(&self) {
         let mut state = self.0.lock();
         let state = &mut *state;
-        let paths: BTreeSet<PathBuf> = state.names.keys().chain(state.durable_names.keys()).cloned().collect();
+        let paths: BTreeSet<PathBuf> = state
+            .names
+            .keys()
+            .chain(state.durable_names.keys())
+            .cloned()
+            .collect();
         let mut names = BTreeMap::new();
         for path in paths {
-            let (new, old) = (state.names.get(&path).copied(), state.durable_names.get(&path).copied());
+            let (new, old) = (
+                state.names.get(&path).copied(),
+                state.durable_names.get(&path).copied(),
+            );
             if let Some(id) = if new == old || state.coin() { new } else { old } {
                 names.insert(path, id);
             }
         }
-        let ids: Vec<u64> = state.files.iter().filter(|(_, f)| f.dirty || !f.lost.is_empty()).map(|(id, _)| *id).collect();
+        let ids: Vec<u64> = state
+            .files
+            .iter()
+            .filter(|(_, f)| f.dirty || !f.lost.is_empty())
+            .map(|(id, _)| *id)
+            .collect();
         for id in ids {
-            let FileState { live, durable, lost, .. } = state.files.get(&id).cloned().unwrap_or_default();
-            let len = if state.coin() { live.len() } else { durable.len() };
+            let FileState {
+                live,
+                durable,
+                lost,
+                ..
+            } = state.files.get(&id).cloned().unwrap_or_default();
+            let len = if state.coin() {
+                live.len()
+            } else {
+                durable.len()
+            };
             let mut after = vec![0; len];
             for (i, sector) in after.chunks_mut(SECTOR).enumerate() {
-                let from = if state.coin() && !lost.contains(&i) { &live } else { &durable };
+                let from = if state.coin() && !lost.contains(&i) {
+                    &live
+                } else {
+                    &durable
+                };
                 let source = from.get(i * SECTOR..).unwrap_or_default();
                 for (to, from) in sector.iter_mut().zip(source) {
                     *to = *from;
                 }
             }
-            state.files.insert(id, FileState { live: after.clone(), durable: after, ..FileState::default() });
+            state.files.insert(
+                id,
+                FileState {
+                    live: after.clone(),
+                    durable: after,
+                    ..FileState::default()
+                },
+            );
         }
         state.durable_names = names.clone();
         state.names = names;
@@ -278,7 +330,11 @@ impl ScriptedDisk {
     /// Names and contents of all files.
     pub fn contents(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let state = self.0.lock();
-        state.names.iter().filter_map(|(path, id)| Some((path.clone(), state.files.get(id)?.live.clone()))).collect()
+        state
+            .names
+            .iter()
+            .filter_map(|(path, id)| Some((path.clone(), state.files.get(id)?.live.clone())))
+            .collect()
     }
 }
 
@@ -316,7 +372,11 @@ impl Disk for ScriptedDisk {
             (_, Some(id)) => id,
             (_, None) => return Err(io::ErrorKind::NotFound.into()),
         };
-        Ok(Arc::new(Handle { disk: self.clone(), id, life: state.life }))
+        Ok(Arc::new(Handle {
+            disk: self.clone(),
+            id,
+            life: state.life,
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -330,7 +390,11 @@ impl Disk for ScriptedDisk {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.0.lock();
         state.step()?;
-        state.names.remove(path).map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
+        state
+            .names
+            .remove(path)
+            .map(|_| ())
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -339,8 +403,14 @@ impl Disk for ScriptedDisk {
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let entries = state.names.keys().chain(state.dirs.iter()).filter(|p| p.parent() == Some(dir));
-        let names: BTreeSet<String> = entries.filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect();
+        let entries = state
+            .names
+            .keys()
+            .chain(state.dirs.iter())
+            .filter(|p| p.parent() == Some(dir));
+        let names: BTreeSet<String> = entries
+            .filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned()))
+            .collect();
         Ok(names.into_iter().collect())
     }
 
@@ -349,7 +419,11 @@ impl Disk for ScriptedDisk {
         state.step()?;
         let state = &mut *state;
         state.durable_names.retain(|p, _| p.parent() != Some(dir));
-        let synced = state.names.iter().filter(|(p, _)| p.parent() == Some(dir)).map(|(p, id)| (p.clone(), *id));
+        let synced = state
+            .names
+            .iter()
+            .filter(|(p, _)| p.parent() == Some(dir))
+            .map(|(p, id)| (p.clone(), *id));
         state.durable_names.extend(synced);
         Ok(())
     }
@@ -361,12 +435,20 @@ impl Disk for ScriptedDisk {
         let mut state = self.0.lock();
         state.alive()?;
         let free = state.locks.insert(path.to_path_buf());
-        Ok(free.then(|| Box::new(Lock { disk: self.clone(), path: path.to_path_buf(), life: state.life }) as Box<dyn DiskLock>))
+        Ok(free.then(|| {
+            Box::new(Lock {
+                disk: self.clone(),
+                path: path.to_path_buf(),
+                life: state.life,
+            }) as Box<dyn DiskLock>
+        }))
     }
 
     fn free_space(&self, _path: &Path) -> io::Result<u64> {
         let state = self.0.lock();
-        Ok(state.capacity.map_or(u64::MAX, |c| c.saturating_sub(state.used())))
+        Ok(state
+            .capacity
+            .map_or(u64::MAX, |c| c.saturating_sub(state.used())))
     }
 
     fn sync_delay(&self) -> Duration {
@@ -378,12 +460,19 @@ impl Handle {
     fn change<T>(&self, f: impl FnOnce(&mut State, u64) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.disk.0.lock();
         if state.life != self.life {
-            return Err(io::Error::other("the file was open before the power went off"));
+            return Err(io::Error::other(
+                "the file was open before the power went off",
+            ));
         }
-        // A write that meets the end of power may be on the platter in part: it is done, then reported as failed.
+        // A write that meets the end of power may be on the platter in part: it is done, then
+        // reported as failed.
         let was_on = state.alive().is_ok();
         let off = state.step();
-        let done = if was_on { f(&mut state, self.id) } else { Err(io::Error::other("the power is off")) };
+        let done = if was_on {
+            f(&mut state, self.id)
+        } else {
+            Err(io::Error::other("the power is off"))
+        };
         off.and(done)
     }
 }
@@ -399,7 +488,10 @@ impl DiskFile for Handle {
         let mut state = self.disk.0.lock();
         state.alive()?;
         let file = state.file(self.id)?;
-        let source = usize::try_from(offset).ok().and_then(|o| file.live.get(o..)).unwrap_or_default();
+        let source = usize::try_from(offset)
+            .ok()
+            .and_then(|o| file.live.get(o..))
+            .unwrap_or_default();
         let n = source.len().min(buf.len());
         for (to, from) in buf.iter_mut().zip(source) {
             *to = *from;
@@ -444,7 +536,9 @@ impl DiskFile for Handle {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.change(|state, id| {
-            state.file(id)?.resize(usize::try_from(len).map_err(io::Error::other)?);
+            state
+                .file(id)?
+                .resize(usize::try_from(len).map_err(io::Error::other)?);
             Ok(())
         })
     }

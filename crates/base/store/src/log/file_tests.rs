@@ -6,13 +6,21 @@ use crate::{
 };
 use proptest::prelude::*;
 
-const SMALL: FileLogOptions = FileLogOptions { segment_bytes: 2048 };
+const SMALL: FileLogOptions = FileLogOptions {
+    segment_bytes: 2048,
+};
 
 fn id() -> Identity {
-    Identity { cluster: ClusterId([5; 16]), node: 1 }
+    Identity {
+        cluster: ClusterId([5; 16]),
+        node: 1,
+    }
 }
 fn record(index: u64, term: u64, size: usize) -> LogRecord {
-    LogRecord { mark: Mark { index, term }, payload: Bytes::from(vec![index as u8; size]) }
+    LogRecord {
+        mark: Mark { index, term },
+        payload: Bytes::from(vec![index as u8; size]),
+    }
 }
 fn scripted(seed: u64) -> ScriptedDisk {
     let disk = ScriptedDisk::new(seed);
@@ -23,10 +31,20 @@ fn open(disk: &ScriptedDisk) -> Result<FileLog> {
     open_with(disk, None)
 }
 fn open_with(disk: &ScriptedDisk, keyring: Option<Arc<Keyring>>) -> Result<FileLog> {
-    FileLog::open(Arc::new(disk.clone()), Path::new("/log"), id(), SMALL, keyring)
+    FileLog::open(
+        Arc::new(disk.clone()),
+        Path::new("/log"),
+        id(),
+        SMALL,
+        keyring,
+    )
 }
 fn indices(log: &FileLog) -> Vec<(u64, u64)> {
-    log.read(0..10_000, usize::MAX).unwrap().iter().map(|r| (r.mark.index, r.mark.term)).collect()
+    log.read(0..10_000, usize::MAX)
+        .unwrap()
+        .iter()
+        .map(|r| (r.mark.index, r.mark.term))
+        .collect()
 }
 fn first_index(log: &FileLog) -> u64 {
     log.state().purged.map_or(0, |p| p.index + 1)
@@ -42,7 +60,11 @@ fn everything_is_found_again() {
     let open = || FileLog::open(Arc::new(RealDisk), tmp.path(), id(), SMALL, None).unwrap();
     let log = open();
     assert_eq!(log.state(), LogState::default());
-    let hard = HardState { term: 3, voted_for: 1, committed: true };
+    let hard = HardState {
+        term: 3,
+        voted_for: 1,
+        committed: true,
+    };
     log.save_hard_state(hard).unwrap();
     for i in 0..100 {
         log.append(&[record(i, 3, 100)]).unwrap();
@@ -58,7 +80,13 @@ fn everything_is_found_again() {
     log.sync().unwrap();
     assert!(files() < before, "{} of {before} segments left", files());
     let state = log.state();
-    assert_eq!(state.last, Some(Mark { index: 100, term: 5 }));
+    assert_eq!(
+        state.last,
+        Some(Mark {
+            index: 100,
+            term: 5
+        })
+    );
     let entries = all(&log);
     assert_eq!(entries.len(), 50);
     drop(log);
@@ -86,7 +114,10 @@ fn the_newest_entries_by_their_bytes() {
     assert_eq!(log.before_newest(9500), Some(Mark { index: 0, term: 1 }));
     assert_eq!(log.before_newest(1 << 20), None);
     log.purge_to(Mark { index: 7, term: 2 }).unwrap();
-    assert_eq!((log.before_newest(1500), log.before_newest(3500)), (Some(Mark { index: 8, term: 2 }), None));
+    assert_eq!(
+        (log.before_newest(1500), log.before_newest(3500)),
+        (Some(Mark { index: 8, term: 2 }), None)
+    );
 }
 
 #[test]
@@ -107,11 +138,23 @@ fn purge_beyond_the_end_restarts_the_log() {
 #[test]
 fn order_and_size_are_checked() {
     let log = open(&scripted(1)).unwrap();
-    assert!(matches!(log.append(&[record(1, 1, 1)]), Err(StoreError::Invalid(_))));
+    assert!(matches!(
+        log.append(&[record(1, 1, 1)]),
+        Err(StoreError::Invalid(_))
+    ));
     log.append(&[record(0, 2, 1)]).unwrap();
-    assert!(matches!(log.append(&[record(1, 1, 1)]), Err(StoreError::Invalid(_))));
-    assert!(matches!(log.append(&[record(1, 2, 1), record(3, 2, 1)]), Err(StoreError::Invalid(_))));
-    assert!(matches!(log.append(&[record(1, 2, MAX_RECORD_BYTES + 1)]), Err(StoreError::TooLarge { .. })));
+    assert!(matches!(
+        log.append(&[record(1, 1, 1)]),
+        Err(StoreError::Invalid(_))
+    ));
+    assert!(matches!(
+        log.append(&[record(1, 2, 1), record(3, 2, 1)]),
+        Err(StoreError::Invalid(_))
+    ));
+    assert!(matches!(
+        log.append(&[record(1, 2, MAX_RECORD_BYTES + 1)]),
+        Err(StoreError::TooLarge { .. })
+    ));
     log.append(&[record(1, 2, MAX_RECORD_BYTES)]).unwrap();
     assert_eq!(indices(&log), [(0, 2), (1, 2)]);
 }
@@ -126,8 +169,15 @@ struct Model {
 
 impl Model {
     fn of(log: &FileLog) -> Model {
-        let entries = all(log).iter().map(|r| (r.mark.index, r.mark.term)).collect();
-        Model { entries, hard: log.state().hard, purged: log.state().purged }
+        let entries = all(log)
+            .iter()
+            .map(|r| (r.mark.index, r.mark.term))
+            .collect();
+        Model {
+            entries,
+            hard: log.state().hard,
+            purged: log.state().purged,
+        }
     }
 }
 
@@ -149,14 +199,20 @@ fn damage_before_the_durable_index_is_refused_and_left_alone() {
             disk.corrupt(file, at, 0x40).unwrap();
             let damaged = disk.contents();
             let err = open().err();
-            assert!(matches!(err, Some(StoreError::Damaged { .. })), "byte {at}: {err:?}");
+            assert!(
+                matches!(err, Some(StoreError::Damaged { .. })),
+                "byte {at}: {err:?}"
+            );
             assert_eq!(disk.contents(), damaged, "byte {at}");
             disk.corrupt(file, at, 0x40).unwrap();
         }
         for at in 0..HEADER_BYTES {
             disk.corrupt(file, at, 0x40).unwrap();
             let err = open().err().map(|e| e.to_string()).unwrap_or_default();
-            assert!(err.contains("damaged") || err.contains("has format"), "byte {at}: {err}");
+            assert!(
+                err.contains("damaged") || err.contains("has format"),
+                "byte {at}: {err}"
+            );
             disk.corrupt(file, at, 0x40).unwrap();
         }
         assert_eq!(indices(&open().unwrap()).len(), 5);
@@ -175,11 +231,16 @@ fn an_entry_that_cannot_be_read_any_more_is_damage() {
         log.sync().unwrap();
         let at = log.inner.lock().slots[2].offset as usize;
         for byte in [8, 16, 24, 32, 40, 48, 60, 100] {
-            disk.corrupt(Path::new("/log/0000000000000000.log"), at + byte, 2).unwrap();
+            disk.corrupt(Path::new("/log/0000000000000000.log"), at + byte, 2)
+                .unwrap();
             assert_eq!(log.read(0..2, usize::MAX).unwrap().len(), 2);
             let err = log.read(2..3, usize::MAX).unwrap_err();
-            assert!(matches!(&err, StoreError::Damaged { offset, .. } if *offset == at as u64), "byte {byte}: {err}");
-            disk.corrupt(Path::new("/log/0000000000000000.log"), at + byte, 2).unwrap();
+            assert!(
+                matches!(&err, StoreError::Damaged { offset, .. } if *offset == at as u64),
+                "byte {byte}: {err}"
+            );
+            disk.corrupt(Path::new("/log/0000000000000000.log"), at + byte, 2)
+                .unwrap();
         }
         assert_eq!(log.read(2..3, usize::MAX).unwrap()[0], record(2, 1, 64));
     }
@@ -196,7 +257,10 @@ fn damage_in_a_completed_segment_and_a_missing_segment() {
     drop(log);
     let first = Path::new("/log/0000000000000000.log");
     disk.corrupt(first, 700, 1).unwrap();
-    assert!(matches!(open(&disk).err(), Some(StoreError::Damaged { .. })));
+    assert!(matches!(
+        open(&disk).err(),
+        Some(StoreError::Damaged { .. })
+    ));
     disk.corrupt(first, 700, 1).unwrap();
     disk.remove_file(first).unwrap();
     let err = open(&disk).err().map(|e| e.to_string()).unwrap_or_default();
@@ -211,16 +275,28 @@ fn a_missing_segment_before_one_without_entries_is_refused() {
     log.append(&[record(0, 1, 200), record(1, 1, 200)]).unwrap();
     log.save_committed(Mark { index: 1, term: 1 }).unwrap();
     for term in 1..150 {
-        log.save_hard_state(HardState { term, voted_for: 1, committed: true }).unwrap();
+        log.save_hard_state(HardState {
+            term,
+            voted_for: 1,
+            committed: true,
+        })
+        .unwrap();
     }
     log.sync().unwrap();
     drop(log);
-    let names = || disk.list(Path::new("/log")).unwrap().into_iter().filter(|n| n.ends_with(".log")).collect::<Vec<_>>();
+    let names = || {
+        disk.list(Path::new("/log"))
+            .unwrap()
+            .into_iter()
+            .filter(|n| n.ends_with(".log"))
+            .collect::<Vec<_>>()
+    };
     let mut before = names();
     before.sort();
     assert!(before.len() > 2, "{before:?}");
     assert_eq!(indices(&open(&disk).unwrap()), [(0, 1), (1, 1)]);
-    disk.remove_file(&Path::new("/log").join(&before[before.len() - 2])).unwrap();
+    disk.remove_file(&Path::new("/log").join(&before[before.len() - 2]))
+        .unwrap();
     let err = open(&disk).err().map(|e| e.to_string()).unwrap_or_default();
     assert!(err.contains("were committed and are gone"), "{err}");
     assert_eq!(names().len(), before.len() - 1, "what is left stays");
@@ -265,10 +341,14 @@ fn full_disk_is_not_fatal_and_a_failed_sync_is() {
     assert!(matches!(log.sync(), Err(StoreError::Poisoned { .. })));
     disk.fail_syncs(false);
     assert!(matches!(log.sync(), Err(StoreError::Poisoned { .. })));
-    assert!(matches!(log.append(&[record(next + 2, 1, 1)]), Err(StoreError::Poisoned { .. })));
+    assert!(matches!(
+        log.append(&[record(next + 2, 1, 1)]),
+        Err(StoreError::Poisoned { .. })
+    ));
 }
 
-/// What a log shows when it is opened it keeps, whatever the process before it left undone: votes and acknowledgements rest on it.
+/// What a log shows when it is opened it keeps, whatever the process before it left undone: votes
+/// and acknowledgements rest on it.
 #[test]
 fn what_is_found_after_a_failed_sync_or_a_sudden_end_stays() {
     for ring in [None, Some(keyring(&["a"]))] {
@@ -293,7 +373,11 @@ fn what_is_found_after_a_failed_sync_or_a_sudden_end_stays() {
             disk.process_exit();
             let found = Model::of(&open().unwrap());
             disk.power_cycle();
-            assert_eq!(Model::of(&open().unwrap()), found, "the process ended at operation {end}");
+            assert_eq!(
+                Model::of(&open().unwrap()),
+                found,
+                "the process ended at operation {end}"
+            );
         }
     }
 }
@@ -347,13 +431,20 @@ fn step() -> impl Strategy<Value = Step> {
 
 impl Model {
     fn last(&self) -> Option<Mark> {
-        self.entries.last().map(|(index, term)| Mark { index: *index, term: *term }).or(self.purged)
+        self.entries
+            .last()
+            .map(|(index, term)| Mark {
+                index: *index,
+                term: *term,
+            })
+            .or(self.purged)
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
-    /// After a power loss at any point of any run the log is exactly what it was after some change that was not before the last sync.
+    /// After a power loss at any point of any run the log is exactly what it was after some change
+    /// that was not before the last sync.
     #[test]
     fn a_power_loss_keeps_a_prefix_of_the_changes(
         steps in proptest::collection::vec(step(), 1..40), stop in 0u64..90, seed in any::<u64>(),

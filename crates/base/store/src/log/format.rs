@@ -1,7 +1,8 @@
 //! Bytes of a segment file.
 //!
-//! A segment starts with a header that names format, cluster, node and its number. Records follow, each with its own header and
-//! aligned to eight bytes; the space after the last one reads as zero. All numbers are little endian.
+//! A segment starts with a header that names format, cluster, node and its number. Records follow,
+//! each with its own header and aligned to eight bytes; the space after the last one reads as zero.
+//! All numbers are little endian.
 //!
 //! | header offset | field |
 //! |---|---|
@@ -27,10 +28,12 @@
 //! | 40 | crc32c, seeded with cluster and node, of bytes 0..40 and the payload; then zeroes |
 //! | 48 | payload, padded to eight bytes |
 //!
-//! In a sealed segment the payload of every record, also of one that has none, is a nonce, the sealed payload and its tag; bytes 0..40
-//! are the associated data. Checksums are of what is stored, so that a torn tail is told from damage without any key.
+//! In a sealed segment the payload of every record, also of one that has none, is a nonce, the
+//! sealed payload and its tag; bytes 0..40 are the associated data. Checksums are of what is
+//! stored, so that a torn tail is told from damage without any key.
 //!
-//! `synced` is what tells a torn tail from damage: a record that cannot be read was acknowledged if and only if a later record says so.
+//! `synced` is what tells a torn tail from damage: a record that cannot be read was acknowledged if
+//! and only if a later record says so.
 
 use crate::{
     error::StoreError,
@@ -85,7 +88,11 @@ pub(super) fn record_bytes(stored_payload: usize) -> usize {
 
 /// Length of a payload as it is stored.
 pub(super) fn stored_len(payload: usize, sealed: bool) -> usize {
-    if sealed { payload + SEAL_BYTES } else { payload }
+    if sealed {
+        payload + SEAL_BYTES
+    } else {
+        payload
+    }
 }
 
 /// Where the text of an opened payload is in its record.
@@ -124,7 +131,12 @@ fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
 }
 
 /// The header, without the block of a sealed segment.
-pub(super) fn segment_header(id: Identity, number: u64, first_seq: u64, sealed: bool) -> [u8; HEADER_BYTES] {
+pub(super) fn segment_header(
+    id: Identity,
+    number: u64,
+    first_seq: u64,
+    sealed: bool,
+) -> [u8; HEADER_BYTES] {
     let mut h = [0; HEADER_BYTES];
     h[..8].copy_from_slice(SEGMENT_MAGIC);
     h[8..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -139,22 +151,42 @@ pub(super) fn segment_header(id: Identity, number: u64, first_seq: u64, sealed: 
 }
 
 /// Checks a segment header; its key is not looked at.
-pub(super) fn check_segment_header(path: &Path, bytes: &[u8], id: Identity, number: u64) -> Result<Head, StoreError> {
+pub(super) fn check_segment_header(
+    path: &Path,
+    bytes: &[u8],
+    id: Identity,
+    number: u64,
+) -> Result<Head, StoreError> {
     let damaged = |what: &str| StoreError::damaged(path, 0, what);
     if bytes.get(..8) != Some(SEGMENT_MAGIC) {
         return Err(damaged("the header is not one of a log"));
     }
     let found = u16_at(bytes, 8).unwrap_or(0);
     if found > FORMAT_VERSION {
-        return Err(StoreError::NewerFormat { path: path.to_path_buf(), found, supported: FORMAT_VERSION, by: None });
+        return Err(StoreError::NewerFormat {
+            path: path.to_path_buf(),
+            found,
+            supported: FORMAT_VERSION,
+            by: None,
+        });
     }
     if u32_at(bytes, 60) != bytes.get(..60).map(crc32c::crc32c) {
         return Err(damaged("the checksum of the header does not match"));
     }
-    let cluster: [u8; 16] = bytes.get(16..32).and_then(|b| b.try_into().ok()).unwrap_or_default();
-    let owner = Identity { cluster: ClusterId(cluster), node: u64_at(bytes, 32).unwrap_or(0) };
+    let cluster: [u8; 16] = bytes
+        .get(16..32)
+        .and_then(|b| b.try_into().ok())
+        .unwrap_or_default();
+    let owner = Identity {
+        cluster: ClusterId(cluster),
+        node: u64_at(bytes, 32).unwrap_or(0),
+    };
     if owner != id {
-        return Err(StoreError::Foreign { path: path.to_path_buf(), found: owner.to_string(), expected: id.to_string() });
+        return Err(StoreError::Foreign {
+            path: path.to_path_buf(),
+            found: owner.to_string(),
+            expected: id.to_string(),
+        });
     }
     if u64_at(bytes, 40) != Some(number) {
         return Err(damaged("the file was renamed"));
@@ -163,7 +195,9 @@ pub(super) fn check_segment_header(path: &Path, bytes: &[u8], id: Identity, numb
     let block = match bytes.get(10) {
         Some(0) => None,
         Some(1) => {
-            let block = bytes.get(HEADER_BYTES..).and_then(|rest| rest.first_chunk::<BLOCK_BYTES>());
+            let block = bytes
+                .get(HEADER_BYTES..)
+                .and_then(|rest| rest.first_chunk::<BLOCK_BYTES>());
             Some(*block.ok_or_else(|| damaged("the header is cut"))?)
         }
         _ => return Err(damaged("the header has an unknown flag")),
@@ -189,7 +223,11 @@ pub(super) fn write_record(
     };
     let mut head = [0; RECORD_HEADER_BYTES];
     let stored = stored_len(payload.len(), sealer.is_some());
-    let version = if sealer.is_some() { SEALED_VERSION } else { RECORD_VERSION };
+    let version = if sealer.is_some() {
+        SEALED_VERSION
+    } else {
+        RECORD_VERSION
+    };
     head[..2].copy_from_slice(&[RECORD_MAGIC, code]);
     head[2..4].copy_from_slice(&version.to_le_bytes());
     head[4..8].copy_from_slice(&(stored as u32).to_le_bytes());
@@ -208,7 +246,10 @@ pub(super) fn write_record(
     } else {
         out.extend(payload);
     }
-    let crc = crc32c::crc32c_append(crc32c::crc32c_append(seed, &head[..40]), out.get(payload_at..).unwrap_or_default());
+    let crc = crc32c::crc32c_append(
+        crc32c::crc32c_append(seed, &head[..40]),
+        out.get(payload_at..).unwrap_or_default(),
+    );
     if let Some(field) = out.get_mut(start + 40..start + 44) {
         field.copy_from_slice(&crc.to_le_bytes());
     }
@@ -216,15 +257,21 @@ pub(super) fn write_record(
     Ok(())
 }
 
-/// The payload of a record whose first bytes these are, opened in place when it is sealed. `None` when its seal does not match.
-pub(super) fn open_payload<'a>(record: &'a mut [u8], parsed: &Parsed, seal: Option<&Seal>) -> Option<&'a [u8]> {
+/// The payload of a record whose first bytes these are, opened in place when it is sealed. `None`
+/// when its seal does not match.
+pub(super) fn open_payload<'a>(
+    record: &'a mut [u8],
+    parsed: &Parsed,
+    seal: Option<&Seal>,
+) -> Option<&'a [u8]> {
     let (head, rest) = record.split_at_mut_checked(RECORD_HEADER_BYTES)?;
     let stored = rest.get_mut(..parsed.payload_len)?;
     match (parsed.sealed, seal) {
         (false, None) => Some(stored),
         (true, Some(seal)) => {
             let (nonce, sealed) = stored.split_first_chunk_mut::<NONCE_BYTES>()?;
-            seal.open(*nonce, head.get(..40)?, sealed).map(|text| &*text)
+            seal.open(*nonce, head.get(..40)?, sealed)
+                .map(|text| &*text)
         }
         // A record of another segment.
         _ => None,
@@ -245,7 +292,11 @@ pub(super) fn parse_record(bytes: &[u8], seed: u32) -> Option<Parsed> {
     let total = record_bytes(payload_len);
     let payload = bytes.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + payload_len)?;
     let crc = crc32c::crc32c_append(crc32c::crc32c_append(seed, bytes.get(..40)?), payload);
-    let padding = bytes.get(44..RECORD_HEADER_BYTES).into_iter().chain(bytes.get(RECORD_HEADER_BYTES + payload_len..total)).flatten();
+    let padding = bytes
+        .get(44..RECORD_HEADER_BYTES)
+        .into_iter()
+        .chain(bytes.get(RECORD_HEADER_BYTES + payload_len..total))
+        .flatten();
     if u32_at(bytes, 40)? != crc || bytes.len() < total || padding.into_iter().any(|b| *b != 0) {
         return None;
     }
@@ -253,13 +304,24 @@ pub(super) fn parse_record(bytes: &[u8], seed: u32) -> Option<Parsed> {
     let mark = Mark { index, term };
     let kind = match bytes.get(1)? {
         1 => Kind::Entry(mark),
-        code @ (2 | 3) => Kind::Hard(HardState { term, voted_for: index, committed: *code == 3 }),
+        code @ (2 | 3) => Kind::Hard(HardState {
+            term,
+            voted_for: index,
+            committed: *code == 3,
+        }),
         4 => Kind::Committed(mark),
         5 => Kind::Truncate(index),
         6 => Kind::Purge(mark),
         _ => return None,
     };
-    Some(Parsed { kind, seq: u64_at(bytes, 8)?, synced: u64_at(bytes, 16)?, sealed, payload_len, total })
+    Some(Parsed {
+        kind,
+        seq: u64_at(bytes, 8)?,
+        synced: u64_at(bytes, 16)?,
+        sealed,
+        payload_len,
+        total,
+    })
 }
 
 #[cfg(test)]

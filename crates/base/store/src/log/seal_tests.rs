@@ -15,13 +15,21 @@ fn set(ids: &[Option<&str>]) -> BTreeSet<Option<String>> {
 }
 
 fn text(index: u64) -> LogRecord {
-    LogRecord { mark: Mark { index, term: 1 }, payload: Bytes::from(format!("a clear text {index:>60}")) }
+    LogRecord {
+        mark: Mark { index, term: 1 },
+        payload: Bytes::from(format!("a clear text {index:>60}")),
+    }
 }
 
 fn fill(log: &FileLog, range: Range<u64>) {
     for i in range {
         log.append(&[text(i)]).unwrap();
-        log.save_hard_state(HardState { term: 1, voted_for: 1, committed: i % 2 == 0 }).unwrap();
+        log.save_hard_state(HardState {
+            term: 1,
+            voted_for: 1,
+            committed: i % 2 == 0,
+        })
+        .unwrap();
     }
     log.sync().unwrap();
 }
@@ -36,15 +44,22 @@ fn records(bytes: &[u8]) -> Vec<Range<usize>> {
     found
 }
 
-/// Makes the checksum of the record at `at` right again, as somebody who changes a file on purpose would.
+/// Makes the checksum of the record at `at` right again, as somebody who changes a file on purpose
+/// would.
 fn fix(bytes: &mut [u8], at: usize) {
     let len = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
-    let crc = crc32c::crc32c_append(crc32c::crc32c_append(seed(id()), &bytes[at..at + 40]), &bytes[at + 48..at + 48 + len]);
+    let crc = crc32c::crc32c_append(
+        crc32c::crc32c_append(seed(id()), &bytes[at..at + 40]),
+        &bytes[at + 48..at + 48 + len],
+    );
     bytes[at + 40..at + 44].copy_from_slice(&crc.to_le_bytes());
 }
 
 fn overwrite(disk: &ScriptedDisk, path: &str, bytes: &[u8]) {
-    disk.open(Path::new(path), OpenMode::Create).unwrap().write_at(bytes, 0).unwrap();
+    disk.open(Path::new(path), OpenMode::Create)
+        .unwrap()
+        .write_at(bytes, 0)
+        .unwrap();
 }
 
 fn bytes_of(disk: &ScriptedDisk, path: &str) -> Vec<u8> {
@@ -60,7 +75,11 @@ fn nothing_can_be_read_in_the_files_and_everything_is_found_again() {
     let before = all(&log);
     assert!(disk.contents().len() > 3, "several segments");
     for (path, bytes) in disk.contents() {
-        assert!(!bytes.windows(10).any(|w| w == b"clear text"), "{}", path.display());
+        assert!(
+            !bytes.windows(10).any(|w| w == b"clear text"),
+            "{}",
+            path.display()
+        );
     }
     assert_eq!(log.key_ids(), set(&[Some("a")]));
     let state = log.state();
@@ -88,13 +107,23 @@ fn changed_swapped_and_replayed_records_are_noticed() {
         overwrite(&disk, SEGMENT, bytes);
         let before = disk.contents();
         let err = open_with(&disk, ring.clone()).err();
-        assert!(matches!(&err, Some(StoreError::Damaged { what, .. }) if what.contains("encryption")), "{what}: {err:?}");
+        assert!(
+            matches!(&err, Some(StoreError::Damaged { what, .. }) if what.contains("encryption")),
+            "{what}: {err:?}"
+        );
         assert_eq!(disk.contents(), before);
     };
-    for byte in (at[2].start..at[2].end).filter(|b| ![0, 2, 3, 4, 5, 6, 7].contains(&(b - at[2].start))) {
-        // Magic, version and length decide where a record is; sequence and checksum whether it is one; the rest is padding.
+    for byte in
+        (at[2].start..at[2].end).filter(|b| ![0, 2, 3, 4, 5, 6, 7].contains(&(b - at[2].start)))
+    {
+        // Magic, version and length decide where a record is; sequence and checksum whether it is
+        // one; the rest is padding.
         let within = byte - at[2].start;
-        if (8..16).contains(&within) || (40..48).contains(&within) || within >= 48 + 28 + 73 || within == 1 {
+        if (8..16).contains(&within)
+            || (40..48).contains(&within)
+            || within >= 48 + 28 + 73
+            || within == 1
+        {
             continue;
         }
         let mut bad = good.clone();
@@ -115,13 +144,22 @@ fn changed_swapped_and_replayed_records_are_noticed() {
     // A whole record in another place, with the sequence number that is expected there.
     let mut bad = good.clone();
     bad.copy_within(at[0].clone(), at[2].start);
-    bad[at[2].start + 8..at[2].start + 16].copy_from_slice(&good[at[2].start + 8..at[2].start + 16]);
+    bad[at[2].start + 8..at[2].start + 16]
+        .copy_from_slice(&good[at[2].start + 8..at[2].start + 16]);
     fix(&mut bad, at[2].start);
     refused(&bad, "another record");
     // A record of an unsealed log in a sealed segment.
     let mut plain = Vec::new();
     let parsed = parse_record(&good[at[2].clone()], seed(id())).unwrap();
-    write_record(&mut plain, seed(id()), (parsed.seq, parsed.synced), parsed.kind, &[7; 101], None).unwrap();
+    write_record(
+        &mut plain,
+        seed(id()),
+        (parsed.seq, parsed.synced),
+        parsed.kind,
+        &[7; 101],
+        None,
+    )
+    .unwrap();
     assert_eq!(plain.len(), at[2].len());
     let mut bad = good.clone();
     bad[at[2].clone()].copy_from_slice(&plain);
@@ -148,11 +186,24 @@ fn a_segment_of_another_place_is_refused() {
     let block = crc32c::crc32c_append(crc32c::crc32c(&bad[..64]), &bad[64..188]);
     bad[188..192].copy_from_slice(&block.to_le_bytes());
     overwrite(&disk, second, &bad);
-    let err = open_with(&disk, ring.clone()).err().map(|e| e.to_string()).unwrap_or_default();
-    assert!(err.contains("the configured key of that id is another one"), "{err}");
+    let err = open_with(&disk, ring.clone())
+        .err()
+        .map(|e| e.to_string())
+        .unwrap_or_default();
+    assert!(
+        err.contains("the configured key of that id is another one"),
+        "{err}"
+    );
     overwrite(&disk, second, &good);
     let other = Identity { node: 2, ..id() };
-    let err = FileLog::open(Arc::new(disk.clone()), Path::new("/log"), other, SMALL, ring.clone()).err();
+    let err = FileLog::open(
+        Arc::new(disk.clone()),
+        Path::new("/log"),
+        other,
+        SMALL,
+        ring.clone(),
+    )
+    .err();
     assert!(matches!(err, Some(StoreError::Foreign { .. })), "{err:?}");
     open_with(&disk, ring).unwrap();
 }
@@ -167,17 +218,27 @@ fn a_missing_or_wrong_key_is_neither_damage_nor_a_torn_tail_and_changes_nothing(
     drop(log);
     disk.power_cycle();
     let before = disk.contents();
-    for (ids, expected) in [(&[][..], "no keys are configured"), (&["b", "c"], "not among the configured keys (b, c)")] {
+    for (ids, expected) in [
+        (&[][..], "no keys are configured"),
+        (&["b", "c"], "not among the configured keys (b, c)"),
+    ] {
         let err = open_with(&disk, ring(ids)).err();
-        assert!(matches!(&err, Some(StoreError::Locked { id, .. }) if id == "a"), "{err:?}");
+        assert!(
+            matches!(&err, Some(StoreError::Locked { id, .. }) if id == "a"),
+            "{err:?}"
+        );
         let message = err.map(|e| e.to_string()).unwrap_or_default();
-        assert!(message.contains(expected) && message.contains(SEGMENT) && !message.contains("damaged"), "{message}");
+        assert!(
+            message.contains(expected) && message.contains(SEGMENT) && !message.contains("damaged"),
+            "{message}"
+        );
         assert_eq!(disk.contents(), before);
     }
     assert!(all(&open_with(&disk, ring(&["b", "a"])).unwrap()).len() >= 30);
 }
 
-/// Keys of the starts after the first one, which has none: encryption is turned on, then the key is changed, then the old key goes.
+/// Keys of the starts after the first one, which has none: encryption is turned on, then the key is
+/// changed, then the old key goes.
 const LIVES: [&[&str]; 4] = [&["a"], &["b", "a"], &["b"], &["c", "b"]];
 
 #[test]
@@ -199,16 +260,32 @@ fn encryption_is_turned_on_and_keys_rotate() {
         assert_eq!(log.key_ids(), mixed);
         let (entries, state) = (all(&log), log.state());
         assert_eq!(entries.len() as u64, next);
-        assert_eq!(log.reseal().unwrap() > 0, old != set(&[Some(ids[0])]), "{ids:?}");
+        assert_eq!(
+            log.reseal().unwrap() > 0,
+            old != set(&[Some(ids[0])]),
+            "{ids:?}"
+        );
         assert_eq!(log.key_ids(), set(&[Some(ids[0])]));
-        assert_eq!((all(&log), log.state()), (entries.clone(), state), "from the new files");
+        assert_eq!(
+            (all(&log), log.state()),
+            (entries.clone(), state),
+            "from the new files"
+        );
         assert_eq!(log.reseal().unwrap(), 0);
         for (path, bytes) in disk.contents() {
-            assert!(!bytes.windows(10).any(|w| w == b"clear text"), "{}", path.display());
+            assert!(
+                !bytes.windows(10).any(|w| w == b"clear text"),
+                "{}",
+                path.display()
+            );
         }
         drop(log);
         disk.power_cycle();
-        assert_eq!(all(&open_with(&disk, ring(&ids[..1])).unwrap()), entries, "{ids:?}: the first key is enough");
+        assert_eq!(
+            all(&open_with(&disk, ring(&ids[..1])).unwrap()),
+            entries,
+            "{ids:?}: the first key is enough"
+        );
     }
 }
 
@@ -228,9 +305,17 @@ fn a_rotation_that_loses_power_at_any_operation_loses_nothing_and_is_done_by_the
             let done = open_with(&disk, ring(&keys)).and_then(|log| log.reseal());
             disk.power_cycle();
             let log = open_with(&disk, ring(&keys)).unwrap_or_else(|e| panic!("stop {stop}: {e}"));
-            assert_eq!((all(&log), log.state()), (entries.clone(), state), "stop {stop}");
+            assert_eq!(
+                (all(&log), log.state()),
+                (entries.clone(), state),
+                "stop {stop}"
+            );
             log.reseal().unwrap();
-            assert_eq!((all(&log), log.key_ids()), (entries.clone(), set(&[Some("b")])), "stop {stop}");
+            assert_eq!(
+                (all(&log), log.key_ids()),
+                (entries.clone(), set(&[Some("b")])),
+                "stop {stop}"
+            );
             log.append(&[text(30)]).unwrap();
             log.sync().unwrap();
             drop(log);
@@ -282,7 +367,14 @@ fn a_place_that_is_written_twice_gets_two_nonces() {
     let (one, two) = (bytes_of(&disk, SEGMENT), bytes_of(&empty, SEGMENT));
     let at = records(&one)[2].clone();
     assert_eq!(records(&two)[2], at);
-    assert_eq!(one[at.start..at.start + 40], two[at.start..at.start + 40], "the same header");
-    assert_ne!(one[at.start + 48..at.start + 60], two[at.start + 48..at.start + 60]);
+    assert_eq!(
+        one[at.start..at.start + 40],
+        two[at.start..at.start + 40],
+        "the same header"
+    );
+    assert_ne!(
+        one[at.start + 48..at.start + 60],
+        two[at.start + 48..at.start + 60]
+    );
     assert_ne!(one[at.start + 60..at.end], two[at.start + 60..at.end]);
 }

@@ -19,14 +19,22 @@ pub(super) struct Spare {
 }
 
 impl FileLog {
-    /// What entries leave to votes, purges and marks: these are small, and a node without them cannot follow anybody.
+    /// What entries leave to votes, purges and marks: these are small, and a node without them
+    /// cannot follow anybody.
     fn kept_back(&self) -> u64 {
         (self.options.segment_bytes / 8).min(1 << 20)
     }
 
     fn left(&self, inner: &Inner) -> u64 {
         let current = inner.segments.back().is_some_and(|s| self.is_current(s));
-        if current { inner.capacity.saturating_sub(inner.tail).saturating_sub(self.kept_back()) } else { 0 }
+        if current {
+            inner
+                .capacity
+                .saturating_sub(inner.tail)
+                .saturating_sub(self.kept_back())
+        } else {
+            0
+        }
     }
 
     /// Makes a file with reserved space. Nothing is left behind when there is none.
@@ -43,7 +51,11 @@ impl FileLog {
     }
 
     /// The file for a segment of at least so many bytes, and how many it has.
-    pub(super) fn next_file(&self, inner: &mut Inner, needed: u64) -> Result<(Arc<dyn DiskFile>, u64)> {
+    pub(super) fn next_file(
+        &self,
+        inner: &mut Inner,
+        needed: u64,
+    ) -> Result<(Arc<dyn DiskFile>, u64)> {
         match inner.spare.take() {
             Some(spare) if spare.bytes >= needed => Ok((spare.file, spare.bytes)),
             _ => {
@@ -55,28 +67,45 @@ impl FileLog {
 
     /// See [`super::LogStore::prepare`].
     pub(super) fn prepare_for(&self, bytes: u64) -> Result<()> {
-        let wanted = self.options.segment_bytes.max(bytes.saturating_add(HEAD_BYTES + self.kept_back()));
+        let wanted = self
+            .options
+            .segment_bytes
+            .max(bytes.saturating_add(HEAD_BYTES + self.kept_back()));
         let path = self.dir.join(SPARE);
         let (enough, spare) = {
             let inner = self.inner.lock();
-            (self.left(&inner) >= bytes, inner.spare.as_ref().map(|spare| (spare.file.clone(), spare.bytes)))
+            (
+                self.left(&inner) >= bytes,
+                inner
+                    .spare
+                    .as_ref()
+                    .map(|spare| (spare.file.clone(), spare.bytes)),
+            )
         };
         let file = match spare {
             Some((_, has)) if enough || has >= wanted => return Ok(()),
             Some((file, _)) => {
-                file.allocate(wanted).and_then(|()| file.sync_data()).map_err(|e| StoreError::io("write to", &path, e))?;
+                file.allocate(wanted)
+                    .and_then(|()| file.sync_data())
+                    .map_err(|e| StoreError::io("write to", &path, e))?;
                 file
             }
             None => self.reserve(&path, wanted)?,
         };
-        self.inner.lock().spare = Some(Spare { file, bytes: wanted });
+        self.inner.lock().spare = Some(Spare {
+            file,
+            bytes: wanted,
+        });
         Ok(())
     }
 
-    /// See [`super::LogStore::room`]. What does not fit into the rest of a segment goes into the next one as a whole.
+    /// See [`super::LogStore::room`]. What does not fit into the rest of a segment goes into the
+    /// next one as a whole.
     pub(super) fn reserved(&self) -> u64 {
         let inner = self.inner.lock();
-        let next = inner.spare.as_ref().map_or(0, |spare| spare.bytes.saturating_sub(HEAD_BYTES + self.kept_back()));
+        let next = inner.spare.as_ref().map_or(0, |spare| {
+            spare.bytes.saturating_sub(HEAD_BYTES + self.kept_back())
+        });
         self.left(&inner).max(next)
     }
 }

@@ -1,5 +1,5 @@
-//! A snapshot that cannot be read counts as absent. What it had is in memory, or in an older one and the log, or lost: that is for the
-//! caller to know.
+//! A snapshot that cannot be read counts as absent. What it had is in memory, or in an older one
+//! and the log, or lost: that is for the caller to know.
 
 use super::SnapshotStore;
 use crate::{
@@ -9,11 +9,14 @@ use crate::{
 use std::io;
 
 impl StoreError {
-    /// The file is damaged, gone, or on a part of the disk that fails: nothing that another key or version would help against.
+    /// The file is damaged, gone, or on a part of the disk that fails: nothing that another key or
+    /// version would help against.
     pub fn is_unreadable(&self) -> bool {
         match self {
             StoreError::Damaged { .. } | StoreError::Io { op: "read", .. } => true,
-            StoreError::Io { op: "open", kind, .. } => *kind == io::ErrorKind::NotFound,
+            StoreError::Io {
+                op: "open", kind, ..
+            } => *kind == io::ErrorKind::NotFound,
             _ => false,
         }
     }
@@ -21,24 +24,32 @@ impl StoreError {
     /// What is wrong, without what to do about it: for damage that is mended.
     pub fn cause(&self) -> String {
         match self {
-            StoreError::Damaged { path, offset, what } => format!("{} at byte {offset}: {what}", path.display()),
+            StoreError::Damaged { path, offset, what } => {
+                format!("{} at byte {offset}: {what}", path.display())
+            }
             other => other.to_string(),
         }
     }
 }
 
 impl SnapshotStore {
-    /// Counts a snapshot as absent, and says so in the log. Its file stays until a new one is durable, or it is removed.
+    /// Counts a snapshot as absent, and says so in the log. Its file stays until a new one is
+    /// durable, or it is removed.
     pub fn forget(&self, mark: Mark, why: &StoreError) {
         let mut marks = self.marks.lock();
         if marks.contains(&mark) {
-            tracing::error!("the snapshot at {mark} cannot be read and counts as absent, a new one takes its place: {}", why.cause());
+            tracing::error!(
+                "the snapshot at {mark} cannot be read and counts as absent, a new one takes its \
+                 place: {}",
+                why.cause()
+            );
             marks.retain(|m| *m != mark);
             self.unreadable.lock().insert(mark, why.clone());
         }
     }
 
-    /// Forgets the snapshots of which header or description cannot be read. The rest of a file is looked at when it is needed.
+    /// Forgets the snapshots of which header or description cannot be read. The rest of a file is
+    /// looked at when it is needed.
     ///
     /// # Errors
     /// One is of another node, a later version, or under a key that is not there.

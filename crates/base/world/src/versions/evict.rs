@@ -1,7 +1,9 @@
-//! Decides what a full history drops, so that no writer and no single revision can evict the records of others.
+//! Decides what a full history drops, so that no writer and no single revision can evict the
+//! records of others.
 //!
-//! Oversized revisions go first. Then the writer who holds the most loses its oldest revision, in the mesh in which it holds the most.
-//! A writer who holds less than an equal share of the history therefore loses nothing to others.
+//! Oversized revisions go first. Then the writer who holds the most loses its oldest revision, in
+//! the mesh in which it holds the most. A writer who holds less than an equal share of the history
+//! therefore loses nothing to others.
 
 use super::{After, Edit, Versions, mesh_of};
 use crate::author::Via;
@@ -11,14 +13,16 @@ use std::{
     sync::Arc,
 };
 
-/// A revision that takes more than one part in this many of the history is kept only while there is room for it.
+/// A revision that takes more than one part in this many of the history is kept only while there is
+/// room for it.
 const OVERSIZED: u64 = 2;
 /// An eviction reads the whole history, so it frees one part in this many for the next writes.
 const HEADROOM: u64 = 32;
 /// The meshes whose dropped revisions are told apart. Beyond that, they count for every mesh.
 const MAX_INCOMPLETE_MESHES: usize = 4096;
 
-/// Which revisions a full history drops. It is part of the log entry, because all nodes must drop the same ones.
+/// Which revisions a full history drops. It is part of the log entry, because all nodes must drop
+/// the same ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Eviction {
     /// The oldest ones. A cluster uses this rule while one of its members knows no other.
@@ -31,7 +35,9 @@ pub enum Eviction {
 type Writer<'a> = Option<(bool, &'a str)>;
 
 fn writer(edit: &Edit) -> Writer<'_> {
-    edit.author.as_ref().map(|author| (author.via == Via::Sync, author.name.as_str()))
+    edit.author
+        .as_ref()
+        .map(|author| (author.via == Via::Sync, author.name.as_str()))
 }
 
 /// The kept edits of one log entry. A revision that spans meshes is charged to the first of them.
@@ -40,16 +46,23 @@ struct Revision<'a> {
     bytes: u64,
 }
 
-/// The total size and the numbers and sizes, oldest first, of one writer's revisions in one mesh. A heap yields the largest first.
+/// The total size and the numbers and sizes, oldest first, of one writer's revisions in one mesh. A
+/// heap yields the largest first.
 type Share = (u64, VecDeque<(u64, u64)>);
 
 /// Returns revisions that together hold at least `excess` bytes.
 fn choose(edits: &Vector<Arc<Edit>>, max_bytes: u64, mut excess: u64) -> BTreeSet<u64> {
     let mut revisions: Vec<Revision<'_>> = Vec::new();
     for edit in edits {
-        match revisions.last_mut().filter(|last| last.first.revision == edit.revision) {
+        match revisions
+            .last_mut()
+            .filter(|last| last.first.revision == edit.revision)
+        {
             Some(last) => last.bytes += edit.bytes(),
-            None => revisions.push(Revision { first: edit, bytes: edit.bytes() }),
+            None => revisions.push(Revision {
+                first: edit,
+                bytes: edit.bytes(),
+            }),
         }
     }
     let mut chosen = BTreeSet::new();
@@ -61,14 +74,26 @@ fn choose(edits: &Vector<Arc<Edit>>, max_bytes: u64, mut excess: u64) -> BTreeSe
             chosen.insert(first.revision);
             excess = excess.saturating_sub(bytes);
         } else {
-            let (total, revisions) = shares.entry(writer(first)).or_default().entry(mesh_of(&first.key)).or_default();
+            let (total, revisions) = shares
+                .entry(writer(first))
+                .or_default()
+                .entry(mesh_of(&first.key))
+                .or_default();
             *total += bytes;
             revisions.push_back((first.revision, bytes));
         }
     }
-    // Revision numbers are unique, so no two entries of a heap are equal, and every node takes the same one.
-    let mut shares: Vec<BinaryHeap<Share>> = shares.into_values().map(|meshes| meshes.into_values().collect()).collect();
-    let mut writers: BinaryHeap<(u64, usize)> = shares.iter().map(|meshes| meshes.iter().map(|share| share.0).sum()).zip(0..).collect();
+    // Revision numbers are unique, so no two entries of a heap are equal, and every node takes the
+    // same one.
+    let mut shares: Vec<BinaryHeap<Share>> = shares
+        .into_values()
+        .map(|meshes| meshes.into_values().collect())
+        .collect();
+    let mut writers: BinaryHeap<(u64, usize)> = shares
+        .iter()
+        .map(|meshes| meshes.iter().map(|share| share.0).sum())
+        .zip(0..)
+        .collect();
     while excess > 0
         && let Some((held, writer)) = writers.pop()
         && let Some((total, mut revisions)) = shares[writer].pop()
@@ -90,17 +115,29 @@ impl Versions {
 
     /// Drops revisions until the history fits into `max_bytes`.
     pub(super) fn evict_by_writer(&mut self, max_bytes: u64) {
-        // A pass can free less than it chose, because it hands versions back to the writers who wrote them.
+        // A pass can free less than it chose, because it hands versions back to the writers who
+        // wrote them.
         while self.bytes > max_bytes {
-            let chosen = choose(&self.edits, max_bytes, self.bytes - max_bytes + max_bytes / HEADROOM);
+            let chosen = choose(
+                &self.edits,
+                max_bytes,
+                self.bytes - max_bytes + max_bytes / HEADROOM,
+            );
             self.drop_revisions(&chosen);
         }
     }
 
     fn drop_revisions(&mut self, revisions: &BTreeSet<u64>) {
-        // The edits after the last dropped revision stay as they are, and they are most of the history.
-        let affected = self.edits.iter().take_while(|edit| Some(&edit.revision) <= revisions.last()).count();
-        let edits: Vec<Arc<Edit>> = std::iter::from_fn(|| self.edits.pop_front()).take(affected).collect();
+        // The edits after the last dropped revision stay as they are, and they are most of the
+        // history.
+        let affected = self
+            .edits
+            .iter()
+            .take_while(|edit| Some(&edit.revision) <= revisions.last())
+            .count();
+        let edits: Vec<Arc<Edit>> = std::iter::from_fn(|| self.edits.pop_front())
+            .take(affected)
+            .collect();
         let mut kept: Vec<Arc<Edit>> = Vec::with_capacity(edits.len());
         let mut newest_kept = BTreeMap::new();
         for edit in &edits {
@@ -114,25 +151,47 @@ impl Versions {
             } else {
                 self.mark_incomplete(mesh_of(&edit.key), edit.revision);
             }
-            if let Some(earlier) = newest_kept.remove(&edit.key).map(|at| &mut kept[at]).filter(|earlier| earlier.after == After::Next) {
+            if let Some(earlier) = newest_kept
+                .remove(&edit.key)
+                .map(|at| &mut kept[at])
+                .filter(|earlier| earlier.after == After::Next)
+            {
                 let is_kept = edit.before.is_none() || writer(earlier) != writer(edit);
-                let after = if is_kept { After::Kept(edit.before.clone()) } else { After::Dropped };
-                *earlier = Arc::new(Edit { after, ..Edit::clone(earlier) });
+                let after = if is_kept {
+                    After::Kept(edit.before.clone())
+                } else {
+                    After::Dropped
+                };
+                *earlier = Arc::new(Edit {
+                    after,
+                    ..Edit::clone(earlier)
+                });
             }
         }
         let bytes = |edits: &[Arc<Edit>]| edits.iter().map(|edit| edit.bytes()).sum::<u64>();
         self.bytes = self.bytes + bytes(&kept) - bytes(&edits);
-        kept.into_iter().rev().for_each(|edit| self.edits.push_front(edit));
+        kept.into_iter()
+            .rev()
+            .for_each(|edit| self.edits.push_front(edit));
         self.forget_losses_below_floor();
     }
 
     pub(super) fn forget_losses_below_floor(&mut self) {
-        self.incomplete = self.incomplete.iter().filter(|(_, at)| Some(**at) > self.floor).map(|(mesh, at)| (mesh.clone(), *at)).collect();
+        self.incomplete = self
+            .incomplete
+            .iter()
+            .filter(|(_, at)| Some(**at) > self.floor)
+            .map(|(mesh, at)| (mesh.clone(), *at))
+            .collect();
     }
 
     fn mark_incomplete(&mut self, mesh: &str, revision: u64) {
-        let has_room = self.incomplete.len() < MAX_INCOMPLETE_MESHES || self.incomplete.contains_key(mesh);
-        let newest = self.incomplete.entry(if has_room { mesh } else { super::EVERY_MESH }.to_owned()).or_default();
+        let has_room =
+            self.incomplete.len() < MAX_INCOMPLETE_MESHES || self.incomplete.contains_key(mesh);
+        let newest = self
+            .incomplete
+            .entry(if has_room { mesh } else { super::EVERY_MESH }.to_owned())
+            .or_default();
         *newest = revision.max(*newest);
     }
 }

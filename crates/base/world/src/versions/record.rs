@@ -1,4 +1,5 @@
-//! The version history in snapshots and in the state cache. These layouts are a disk format: a change needs a new struct.
+//! The version history in snapshots and in the state cache. These layouts are a disk format: a
+//! change needs a new struct.
 
 use super::{After, Edit, Versions};
 use crate::{
@@ -43,10 +44,17 @@ impl<'a> EditRecordV2<'a> {
     pub fn new(edit: &'a Edit) -> Option<Self> {
         let after = match &edit.after {
             After::Next => return None,
-            After::Kept(version) => Some(version.as_deref().map(|version| ResourceRecordV1::new(false, version))),
+            After::Kept(version) => Some(
+                version
+                    .as_deref()
+                    .map(|version| ResourceRecordV1::new(false, version)),
+            ),
             After::Dropped => None,
         };
-        Some(EditRecordV2 { edit: EditRecordV1::new(edit), after })
+        Some(EditRecordV2 {
+            edit: EditRecordV1::new(edit),
+            after,
+        })
     }
 }
 
@@ -76,16 +84,30 @@ impl<'a> EditRecordV1<'a> {
             time: edit.time.0,
             author: edit.author.as_deref().map(AuthorRecordV1::new),
             key: key_record(&edit.key),
-            before: edit.before.as_deref().map(|before| ResourceRecordV1::new(false, before)),
+            before: edit
+                .before
+                .as_deref()
+                .map(|before| ResourceRecordV1::new(false, before)),
         }
     }
 }
 
 impl Versions {
-    /// The record of what is covered. A history that has not started has none, so that older programs can read the snapshot.
+    /// The record of what is covered. A history that has not started has none, so that older
+    /// programs can read the snapshot.
     pub fn head_record(&self) -> Option<VersionsRecordV2> {
-        let incomplete = self.incomplete.iter().map(|(mesh, revision)| (mesh.clone(), *revision)).collect();
-        Some(VersionsRecordV2 { head: VersionsRecordV1 { floor: self.floor?, gaps: self.gaps.to_vec() }, incomplete })
+        let incomplete = self
+            .incomplete
+            .iter()
+            .map(|(mesh, revision)| (mesh.clone(), *revision))
+            .collect();
+        Some(VersionsRecordV2 {
+            head: VersionsRecordV1 {
+                floor: self.floor?,
+                gaps: self.gaps.to_vec(),
+            },
+            incomplete,
+        })
     }
 }
 
@@ -104,22 +126,46 @@ impl World {
     /// [`World::restore_edit`] for an edit whose successor was dropped.
     pub fn restore_edit_v2(&mut self, record: &EditRecordV2<'_>) -> Result<(), RecordError> {
         let after = match &record.after {
-            Some(version) => After::Kept(version.as_ref().map(ResourceRecordV1::resource).transpose()?.map(Arc::new)),
+            Some(version) => After::Kept(
+                version
+                    .as_ref()
+                    .map(ResourceRecordV1::resource)
+                    .transpose()?
+                    .map(Arc::new),
+            ),
             None => After::Dropped,
         };
         self.push_edit(&record.edit, after)
     }
 
     fn push_edit(&mut self, record: &EditRecordV1<'_>, after: After) -> Result<(), RecordError> {
-        if self.versions.edits.back().is_some_and(|newest| newest.revision > record.revision) {
-            return Err(RecordError(format!("the edit of revision {} is out of order", record.revision)));
+        if self
+            .versions
+            .edits
+            .back()
+            .is_some_and(|newest| newest.revision > record.revision)
+        {
+            return Err(RecordError(format!(
+                "the edit of revision {} is out of order",
+                record.revision
+            )));
         }
         self.versions.push(Edit {
             revision: record.revision,
             time: Timestamp(record.time),
-            author: record.author.as_ref().map(AuthorRecordV1::author).transpose()?.map(Arc::new),
+            author: record
+                .author
+                .as_ref()
+                .map(AuthorRecordV1::author)
+                .transpose()?
+                .map(Arc::new),
             key: key(&record.key)?,
-            before: record.before.as_ref().map(ResourceRecordV1::resource).transpose()?.map(Arc::new),
+            before: record
+                .before
+                .as_ref()
+                .map(ResourceRecordV1::resource)
+                .transpose()?
+                .map(Arc::new),
             after,
         });
         Ok(())

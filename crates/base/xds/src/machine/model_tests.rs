@@ -1,5 +1,5 @@
-//! An honest client in arbitrary interleavings: it ends with what the last snapshot says, and on the way no listener refers to a cluster without
-//! endpoints.
+//! An honest client in arbitrary interleavings: it ends with what the last snapshot says, and on
+//! the way no listener refers to a cluster without endpoints.
 
 use super::*;
 use crate::{
@@ -12,7 +12,8 @@ use proptest::prelude::*;
 use prost::Message;
 use std::collections::{HashMap, VecDeque};
 
-/// Longer than any test: the client always asks for endpoints, its clusters always warm up, and what it rejects stays invalid.
+/// Longer than any test: the client always asks for endpoints, its clusters always warm up, and
+/// what it rejects stays invalid.
 const NEVER: Duration = Duration::from_secs(100_000);
 const LIMITS: Limits = Limits {
     max_names: 100,
@@ -28,7 +29,8 @@ const LISTENERS: [&str; 3] = ["la", "lb", "lc"];
 /// Content that the client rejects.
 const BAD: u8 = 3;
 
-/// One state of the world of a proxy: contents of clusters; content and clusters (a mask over the present ones) of listeners; a secret.
+/// One state of the world of a proxy: contents of clusters; content and clusters (a mask over the
+/// present ones) of listeners; a secret.
 #[derive(Debug, Clone)]
 struct World {
     clusters: Vec<Option<u8>>,
@@ -41,20 +43,43 @@ impl World {
         let table = Interner::default();
         let mut b = SnapshotBuilder::new(&table);
         let mut put = |url, name: &str, body: Vec<u8>| {
-            b.insert(Resource { name: name.into(), type_url: url, version: crate::content_hash([body.as_slice()]), body: body.into() });
+            b.insert(Resource {
+                name: name.into(),
+                type_url: url,
+                version: crate::content_hash([body.as_slice()]),
+                body: body.into(),
+            });
         };
         for (name, content) in CLUSTERS.iter().zip(&self.clusters) {
             if let Some(c) = content {
                 let eds = Some(EdsClusterConfig::default());
-                put(CLUSTER, name, Cluster { alt_stat_name: format!("v{c}"), eds_cluster_config: eds, ..Default::default() }.encode_to_vec());
+                put(
+                    CLUSTER,
+                    name,
+                    Cluster {
+                        alt_stat_name: format!("v{c}"),
+                        eds_cluster_config: eds,
+                        ..Default::default()
+                    }
+                    .encode_to_vec(),
+                );
                 put(ENDPOINTS, name, b"endpoints".to_vec());
             }
         }
         for (name, listener) in LISTENERS.iter().zip(&self.listeners) {
             if let Some((content, mask)) = listener {
-                let refers = CLUSTERS.iter().enumerate().filter(|(i, _)| mask & (1 << i) != 0 && self.clusters[*i].is_some()).map(|(_, c)| *c);
+                let refers = CLUSTERS
+                    .iter()
+                    .enumerate()
+                    .filter(|(i, _)| mask & (1 << i) != 0 && self.clusters[*i].is_some())
+                    .map(|(_, c)| *c);
                 // Each name follows its length, as in a protobuf string.
-                put(LISTENER, name, format!("v{content}:\x02{}", refers.collect::<Vec<_>>().join("\x02")).into_bytes());
+                put(
+                    LISTENER,
+                    name,
+                    format!("v{content}:\x02{}", refers.collect::<Vec<_>>().join("\x02"))
+                        .into_bytes(),
+                );
             }
         }
         if let Some(s) = self.secret {
@@ -74,20 +99,33 @@ enum Step {
 
 fn world() -> impl Strategy<Value = World> {
     let clusters = prop::collection::vec(prop::option::weighted(0.7, 0..BAD), CLUSTERS.len());
-    let listeners = prop::collection::vec(prop::option::weighted(0.8, (0..BAD, any::<u8>())), LISTENERS.len());
-    (clusters, listeners, prop::option::of(0..BAD)).prop_map(|(clusters, listeners, secret)| World { clusters, listeners, secret })
+    let listeners = prop::collection::vec(
+        prop::option::weighted(0.8, (0..BAD, any::<u8>())),
+        LISTENERS.len(),
+    );
+    (clusters, listeners, prop::option::of(0..BAD)).prop_map(|(clusters, listeners, secret)| {
+        World {
+            clusters,
+            listeners,
+            secret,
+        }
+    })
 }
 
 /// As `world`, with rejected listeners.
 fn bad_world() -> impl Strategy<Value = World> {
-    (world(), prop::collection::vec(any::<bool>(), LISTENERS.len())).prop_map(|(mut w, bad)| {
-        for (l, bad) in w.listeners.iter_mut().zip(bad) {
-            if let (Some(l), true) = (l, bad) {
-                l.0 = BAD;
+    (
+        world(),
+        prop::collection::vec(any::<bool>(), LISTENERS.len()),
+    )
+        .prop_map(|(mut w, bad)| {
+            for (l, bad) in w.listeners.iter_mut().zip(bad) {
+                if let (Some(l), true) = (l, bad) {
+                    l.0 = BAD;
+                }
             }
-        }
-        w
-    })
+            w
+        })
 }
 
 fn steps(world: impl Strategy<Value = World>) -> impl Strategy<Value = Vec<Step>> {
@@ -139,15 +177,39 @@ impl Sim {
         sim
     }
 
-    fn ask(&mut self, url: &str, all: Vec<String>, subscribe: Vec<String>, unsubscribe: Vec<String>, nonce: &str, error: Option<String>) {
+    fn ask(
+        &mut self,
+        url: &str,
+        all: Vec<String>,
+        subscribe: Vec<String>,
+        unsubscribe: Vec<String>,
+        nonce: &str,
+        error: Option<String>,
+    ) {
         let update = match self.variant {
-            Variant::Delta => Update::Difference { subscribe, unsubscribe, initial: HashMap::new() },
+            Variant::Delta => Update::Difference {
+                subscribe,
+                unsubscribe,
+                initial: HashMap::new(),
+            },
             Variant::StateOfTheWorld => {
-                let version_info = self.accepted.get(url).map(|v| format!("{v:016x}")).unwrap_or_default();
-                Update::Full { names: all, version_info }
+                let version_info = self
+                    .accepted
+                    .get(url)
+                    .map(|v| format!("{v:016x}"))
+                    .unwrap_or_default();
+                Update::Full {
+                    names: all,
+                    version_info,
+                }
             }
         };
-        self.to_server.push_back(Request { type_url: url.into(), response_nonce: nonce.to_owned(), error, update });
+        self.to_server.push_back(Request {
+            type_url: url.into(),
+            response_nonce: nonce.to_owned(),
+            error,
+            update,
+        });
     }
 
     fn names_of(&self, url: &str) -> Vec<String> {
@@ -166,10 +228,17 @@ impl Sim {
     }
 
     fn client(&mut self) -> Result<(), TestCaseError> {
-        let Some(out) = self.to_client.pop_front() else { return Ok(()) };
+        let Some(out) = self.to_client.pop_front() else {
+            return Ok(());
+        };
         let (url, nonce) = (out.type_url.clone(), out.nonce.to_string());
         self.nonces.insert(url.clone(), nonce.clone());
-        let bad: Vec<String> = out.resources.iter().filter(|e| is_bad(e.body())).map(|e| e.name().to_string()).collect();
+        let bad: Vec<String> = out
+            .resources
+            .iter()
+            .filter(|e| is_bad(e.body()))
+            .map(|e| e.name().to_string())
+            .collect();
         let has = self.has.entry(url.clone()).or_default();
         let before = has.clone();
         if self.variant == Variant::StateOfTheWorld && (&*url == CLUSTER || &*url == LISTENER) {
@@ -179,11 +248,26 @@ impl Sim {
             has.remove(&**n);
         }
         // As Envoy: the removals and the valid resources of a rejected response are applied.
-        has.extend(out.resources.iter().filter(|e| !is_bad(e.body())).map(|e| (e.name().to_string(), e.body().to_vec())));
+        has.extend(
+            out.resources
+                .iter()
+                .filter(|e| !is_bad(e.body()))
+                .map(|e| (e.name().to_string(), e.body().to_vec())),
+        );
         let after = has.clone();
         if !bad.is_empty() {
-            let message = format!("Error adding/updating listener(s) {}: rejected", bad.join(": rejected, "));
-            self.ask(&url, self.names_of(&url), vec![], vec![], &nonce, Some(message));
+            let message = format!(
+                "Error adding/updating listener(s) {}: rejected",
+                bad.join(": rejected, ")
+            );
+            self.ask(
+                &url,
+                self.names_of(&url),
+                vec![],
+                vec![],
+                &nonce,
+                Some(message),
+            );
             return self.check();
         }
         self.accepted.insert(url.clone(), out.version);
@@ -203,7 +287,10 @@ impl Sim {
             _ => {}
         }
         // As Envoy: clusters are acknowledged when all of them are warm.
-        let warm = self.has.get(CLUSTER).is_none_or(|c| c.keys().all(|c| self.warm.contains(c)));
+        let warm = self
+            .has
+            .get(CLUSTER)
+            .is_none_or(|c| c.keys().all(|c| self.warm.contains(c)));
         if warm && let Some(nonce) = self.unanswered.take() {
             self.ask(CLUSTER, vec![], vec![], vec![], &nonce, None);
         }
@@ -211,7 +298,11 @@ impl Sim {
     }
 
     /// As Envoy: the assignments of all clusters are subscribed to by name.
-    fn clusters_changed(&mut self, before: &BTreeMap<String, Vec<u8>>, after: &BTreeMap<String, Vec<u8>>) {
+    fn clusters_changed(
+        &mut self,
+        before: &BTreeMap<String, Vec<u8>>,
+        after: &BTreeMap<String, Vec<u8>>,
+    ) {
         self.warm.retain(|c| before.get(c) == after.get(c));
         self.served.retain(|c| after.contains_key(c));
         let names: BTreeSet<String> = after.keys().cloned().collect();
@@ -219,10 +310,22 @@ impl Sim {
         let unsubscribe: Vec<String> = self.endpoint_names.difference(&names).cloned().collect();
         self.endpoint_names = names;
         if !subscribe.is_empty() || !unsubscribe.is_empty() {
-            // A full request carries the nonce of the last response of its type, though it was answered.
+            // A full request carries the nonce of the last response of its type, though it was
+            // answered.
             let full = self.variant == Variant::StateOfTheWorld;
-            let nonce = if full { self.nonces.get(ENDPOINTS).cloned().unwrap_or_default() } else { String::new() };
-            self.ask(ENDPOINTS, self.names_of(ENDPOINTS), subscribe, unsubscribe, &nonce, None);
+            let nonce = if full {
+                self.nonces.get(ENDPOINTS).cloned().unwrap_or_default()
+            } else {
+                String::new()
+            };
+            self.ask(
+                ENDPOINTS,
+                self.names_of(ENDPOINTS),
+                subscribe,
+                unsubscribe,
+                &nonce,
+                None,
+            );
         }
     }
 
@@ -231,10 +334,20 @@ impl Sim {
         let listeners = self.has.get(LISTENER).into_iter().flatten();
         for (name, body) in listeners {
             let text = String::from_utf8_lossy(body);
-            let refers = text.split_once(':').map_or("", |(_, r)| r).split('\x02').filter(|c| !c.is_empty());
+            let refers = text
+                .split_once(':')
+                .map_or("", |(_, r)| r)
+                .split('\x02')
+                .filter(|c| !c.is_empty());
             for cluster in refers {
-                let there = self.has.get(CLUSTER).is_some_and(|c| c.contains_key(cluster));
-                prop_assert!(there && self.served.contains(cluster), "listener {name} refers to cluster {cluster}, there: {there}");
+                let there = self
+                    .has
+                    .get(CLUSTER)
+                    .is_some_and(|c| c.contains_key(cluster));
+                prop_assert!(
+                    there && self.served.contains(cluster),
+                    "listener {name} refers to cluster {cluster}, there: {there}"
+                );
             }
         }
         Ok(())
@@ -246,7 +359,9 @@ impl Sim {
             Step::ToClient => self.client()?,
             Step::ToServer => {
                 if let Some(r) = self.to_server.pop_front() {
-                    self.machine.on_request(r, self.now).map_err(|e| TestCaseError::fail(e.to_string()))?;
+                    self.machine
+                        .on_request(r, self.now)
+                        .map_err(|e| TestCaseError::fail(e.to_string()))?;
                 }
             }
             Step::Wait => self.now += Duration::from_secs(1),
@@ -268,14 +383,21 @@ impl Sim {
                 return Ok(());
             }
         }
-        Err(TestCaseError::fail(format!("does not come to rest, {} responses", self.responses)))
+        Err(TestCaseError::fail(format!(
+            "does not come to rest, {} responses",
+            self.responses
+        )))
     }
 
     fn expect(&self, world: &World) -> Result<(), TestCaseError> {
         let target = world.snapshot();
         let mut want = resources(&target, LISTENER);
         let mut have = self.has.get(LISTENER).cloned().unwrap_or_default();
-        let rejected: Vec<String> = want.iter().filter(|(_, body)| is_bad(body)).map(|(n, _)| n.clone()).collect();
+        let rejected: Vec<String> = want
+            .iter()
+            .filter(|(_, body)| is_bad(body))
+            .map(|(n, _)| n.clone())
+            .collect();
         for name in &rejected {
             // It is whatever it was before.
             want.remove(name);
@@ -290,10 +412,16 @@ impl Sim {
         }
         prop_assert_eq!(have, want);
         for cluster in resources(&target, CLUSTER).keys() {
-            prop_assert!(self.warm.contains(cluster), "cluster {cluster} waits for endpoints");
+            prop_assert!(
+                self.warm.contains(cluster),
+                "cluster {cluster} waits for endpoints"
+            );
         }
         if let Some(s) = world.secret {
-            prop_assert_eq!(self.has.get(SECRET).and_then(|all| all.get("s")).cloned(), Some(format!("v{s}").into_bytes()));
+            prop_assert_eq!(
+                self.has.get(SECRET).and_then(|all| all.get("s")).cloned(),
+                Some(format!("v{s}").into_bytes())
+            );
         }
         Ok(())
     }
@@ -304,7 +432,12 @@ fn is_bad(body: &[u8]) -> bool {
 }
 
 fn resources(snapshot: &Snapshot, url: &str) -> BTreeMap<String, Vec<u8>> {
-    snapshot.typed(url).into_iter().flat_map(|t| t.iter()).map(|e| (e.name().to_string(), e.body().to_vec())).collect()
+    snapshot
+        .typed(url)
+        .into_iter()
+        .flat_map(|t| t.iter())
+        .map(|e| (e.name().to_string(), e.body().to_vec()))
+        .collect()
 }
 
 fn converge(variant: Variant, steps: Vec<Step>, last: World) -> Result<(), TestCaseError> {

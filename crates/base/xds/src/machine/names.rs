@@ -1,4 +1,5 @@
-//! The names of a type on one stream: 32 bytes each, in order, with the texts shared with the snapshot's resources.
+//! The names of a type on one stream: 32 bytes each, in order, with the texts shared with the
+//! snapshot's resources.
 
 use crate::{resource::Encoded, snapshot::Typed};
 use std::{cell::Cell, sync::Arc};
@@ -21,7 +22,11 @@ pub(super) struct Slot {
 
 impl Slot {
     fn new(name: Arc<str>) -> Self {
-        Slot { name, version: 0, flags: 0 }
+        Slot {
+            name,
+            version: 0,
+            flags: 0,
+        }
     }
     /// Version that the client has.
     pub fn known(&self) -> Option<u64> {
@@ -46,7 +51,11 @@ impl Slot {
         self.set(ASKED, on);
     }
     fn set(&mut self, flag: u8, on: bool) {
-        self.flags = if on { self.flags | flag } else { self.flags & !flag };
+        self.flags = if on {
+            self.flags | flag
+        } else {
+            self.flags & !flag
+        };
     }
     /// Nobody needs it.
     fn is_idle(&self) -> bool {
@@ -69,12 +78,21 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// The names of a response are asked for in order, mostly by the very texts that the slots have: then no text is compared. Clusters name
-    /// their endpoints in order too, by texts of their own.
+    /// The names of a response are asked for in order, mostly by the very texts that the slots
+    /// have: then no text is compared. Clusters name their endpoints in order too, by texts of
+    /// their own.
     fn find(&self, name: &str) -> Result<usize, usize> {
-        let near = (self.last.get()..self.last.get() + 2).find(|at| self.slots.get(*at).is_some_and(|s| std::ptr::eq(&*s.name, name)));
-        let near = near.or_else(|| Some(self.last.get() + 1).filter(|at| self.slots.get(*at).is_some_and(|s| *s.name == *name)));
-        near.map_or_else(|| self.slots.binary_search_by(|s| (*s.name).cmp(name)), Ok).inspect(|at| self.last.set(*at))
+        let near = (self.last.get()..self.last.get() + 2).find(|at| {
+            self.slots
+                .get(*at)
+                .is_some_and(|s| std::ptr::eq(&*s.name, name))
+        });
+        let near = near.or_else(|| {
+            Some(self.last.get() + 1)
+                .filter(|at| self.slots.get(*at).is_some_and(|s| *s.name == *name))
+        });
+        near.map_or_else(|| self.slots.binary_search_by(|s| (*s.name).cmp(name)), Ok)
+            .inspect(|at| self.last.set(*at))
     }
     pub fn get(&self, name: &str) -> Option<&Slot> {
         self.slots.get(self.find(name).ok()?)
@@ -92,8 +110,13 @@ impl Names {
     pub fn len(&self) -> usize {
         self.slots.len()
     }
-    /// Does `with` to the slots of these names; new ones are put in at once, so that many names cost no more than sorting them.
-    pub fn each(&mut self, names: impl IntoIterator<Item = Arc<str>>, mut with: impl FnMut(&mut Slot)) {
+    /// Does `with` to the slots of these names; new ones are put in at once, so that many names
+    /// cost no more than sorting them.
+    pub fn each(
+        &mut self,
+        names: impl IntoIterator<Item = Arc<str>>,
+        mut with: impl FnMut(&mut Slot),
+    ) {
         let mut new: Vec<Slot> = Vec::new();
         for name in names {
             match self.find(&name) {
@@ -116,7 +139,11 @@ impl Names {
         for e in resources {
             match self.get_mut(e.name()) {
                 Some(slot) if any || slot.is_subscribed() => slot.set_known(Some(e.version())),
-                None if any => new.push(Slot { name: e.name().clone(), version: e.version(), flags: KNOWN }),
+                None if any => new.push(Slot {
+                    name: e.name().clone(),
+                    version: e.version(),
+                    flags: KNOWN,
+                }),
                 _ => {}
             }
         }
@@ -142,7 +169,9 @@ impl Names {
 
 /// The text of a name: the snapshot's, if it has one.
 pub(super) fn text(typed: Option<&Typed>, name: &str) -> Arc<str> {
-    typed.and_then(|t| t.get(name)).map_or_else(|| name.into(), |e| e.name().clone())
+    typed
+        .and_then(|t| t.get(name))
+        .map_or_else(|| name.into(), |e| e.name().clone())
 }
 
 /// A slot beside a resource of the target, in order of name. Either may be missing.
@@ -156,7 +185,11 @@ pub(super) enum Pair<'s, 't> {
 }
 
 /// Walks slots and target side by side.
-pub(super) fn walk<'s, 't>(slots: &'s mut [Slot], target: &'t [Arc<Encoded>], mut with: impl FnMut(Pair<'s, 't>)) {
+pub(super) fn walk<'s, 't>(
+    slots: &'s mut [Slot],
+    target: &'t [Arc<Encoded>],
+    mut with: impl FnMut(Pair<'s, 't>),
+) {
     let (mut slots, mut target) = (slots.iter_mut().peekable(), target.iter().peekable());
     loop {
         let order = match (slots.peek(), target.peek()) {

@@ -9,19 +9,25 @@ use std::collections::HashMap;
 
 const VARIANTS: [Variant; 2] = [Variant::Delta, Variant::StateOfTheWorld];
 
-/// A client that applies every response to `has`, except for the resources that a test has it reject.
+/// A client that applies every response to `has`, except for the resources that a test has it
+/// reject.
 struct Client {
     machine: Machine,
     now: Instant,
     has: BTreeMap<(Arc<str>, Arc<str>), Vec<u8>>,
 }
 
-/// Type, name and content. The content of a listener names a cluster when it has the length of the name before it.
+/// Type, name and content. The content of a listener names a cluster when it has the length of the
+/// name before it.
 type Entry = (&'static str, &'static str, &'static str);
 
 impl Client {
     fn subscribed(variant: Variant, version: &str) -> Client {
-        let mut client = Client { machine: Machine::new(variant, Limits::from(&Options::default())), now: Instant::now(), has: BTreeMap::new() };
+        let mut client = Client {
+            machine: Machine::new(variant, Limits::from(&Options::default())),
+            now: Instant::now(),
+            has: BTreeMap::new(),
+        };
         client.request(CLUSTER, String::new(), None, "");
         client.request(LISTENER, String::new(), None, version);
         client
@@ -38,27 +44,60 @@ impl Client {
         let interner = Interner::default();
         let mut builder = SnapshotBuilder::new(&interner);
         for &(type_url, name, content) in entries {
-            builder.insert(Resource { name: name.into(), type_url, version: content_hash([content.as_bytes()]), body: content.as_bytes().into() });
+            builder.insert(Resource {
+                name: name.into(),
+                type_url,
+                version: content_hash([content.as_bytes()]),
+                body: content.as_bytes().into(),
+            });
         }
         self.machine.on_snapshot(Arc::new(builder.build().unwrap()));
     }
 
-    fn request(&mut self, type_url: &str, response_nonce: String, error: Option<&str>, version: &str) -> Option<Verdict> {
+    fn request(
+        &mut self,
+        type_url: &str,
+        response_nonce: String,
+        error: Option<&str>,
+        version: &str,
+    ) -> Option<Verdict> {
         let update = match self.machine.variant() {
-            Variant::Delta => Update::Difference { subscribe: vec![], unsubscribe: vec![], initial: HashMap::new() },
-            Variant::StateOfTheWorld => Update::Full { names: vec![], version_info: version.to_owned() },
+            Variant::Delta => Update::Difference {
+                subscribe: vec![],
+                unsubscribe: vec![],
+                initial: HashMap::new(),
+            },
+            Variant::StateOfTheWorld => Update::Full {
+                names: vec![],
+                version_info: version.to_owned(),
+            },
         };
-        self.machine.on_request(Request { type_url: type_url.into(), response_nonce, error: error.map(str::to_owned), update }, self.now).unwrap()
+        self.machine
+            .on_request(
+                Request {
+                    type_url: type_url.into(),
+                    response_nonce,
+                    error: error.map(str::to_owned),
+                    update,
+                },
+                self.now,
+            )
+            .unwrap()
     }
 
     /// Applies the next response but for the resource `invalid`, and does not answer it.
     fn receive(&mut self, invalid: &str) -> Option<Outgoing> {
         let out = self.machine.next(self.now)?;
         let is_whole = self.machine.variant() == Variant::StateOfTheWorld;
-        let is_removed = |name: &Arc<str>| out.removed.contains(name) || (is_whole && out.resources.iter().all(|e| e.name() != name));
-        self.has.retain(|(type_url, name), _| *type_url != out.type_url || !is_removed(name));
+        let is_removed = |name: &Arc<str>| {
+            out.removed.contains(name)
+                || (is_whole && out.resources.iter().all(|e| e.name() != name))
+        };
+        self.has
+            .retain(|(type_url, name), _| *type_url != out.type_url || !is_removed(name));
         let valid = out.resources.iter().filter(|e| **e.name() != *invalid);
-        self.has.extend(valid.map(|e| ((out.type_url.clone(), e.name().clone()), e.body().to_vec())));
+        self.has
+            .extend(valid.map(|e| ((out.type_url.clone(), e.name().clone()), e.body().to_vec())));
         Some(out)
     }
 
@@ -95,22 +134,37 @@ impl Client {
     }
 
     fn contents(&self, type_url: &str) -> Vec<String> {
-        self.has.iter().filter(|((t, _), _)| **t == *type_url).map(|(_, body)| String::from_utf8_lossy(body).into_owned()).collect()
+        self.has
+            .iter()
+            .filter(|((t, _), _)| **t == *type_url)
+            .map(|(_, body)| String::from_utf8_lossy(body).into_owned())
+            .collect()
     }
 }
 
 #[test]
 fn a_reverted_change_undoes_the_applied_part_of_a_rejected_response() {
-    for (variant, type_url) in VARIANTS.into_iter().flat_map(|v| [(v, LISTENER), (v, CLUSTER)]) {
+    for (variant, type_url) in VARIANTS
+        .into_iter()
+        .flat_map(|v| [(v, LISTENER), (v, CLUSTER)])
+    {
         for message in ["bad: invalid", "no resource is named"] {
             let before = [(type_url, "changed", "c1"), (type_url, "removed", "r1")];
             let mut client = Client::synced(variant, &before);
-            client.publish(&[(type_url, "added", "a1"), (type_url, "bad", "b1"), (type_url, "changed", "c2")]);
+            client.publish(&[
+                (type_url, "added", "a1"),
+                (type_url, "bad", "b1"),
+                (type_url, "changed", "c2"),
+            ]);
             client.reject("bad", message);
             assert_eq!(client.contents(type_url), ["a1", "c2"]);
             client.publish(&before);
             client.settle();
-            assert_eq!(client.contents(type_url), ["c1", "r1"], "{variant:?} {type_url} {message}");
+            assert_eq!(
+                client.contents(type_url),
+                ["c1", "r1"],
+                "{variant:?} {type_url} {message}"
+            );
             assert!(client.machine.synced().is_some());
         }
     }
@@ -121,12 +175,21 @@ fn a_rejected_listener_is_retried_until_its_port_is_free() {
     for variant in VARIANTS {
         let mut client = Client::synced(variant, &[]);
         client.publish(&[(LISTENER, "web", "w1")]);
-        assert!(matches!(client.reject("web", "web: cannot bind"), Some(Verdict::Nack { is_retry: false, .. })));
+        assert!(matches!(
+            client.reject("web", "web: cannot bind"),
+            Some(Verdict::Nack {
+                is_retry: false,
+                ..
+            })
+        ));
         let rejected_at = client.now;
         while client.now - rejected_at < Duration::from_secs(15) {
             client.sleep();
         }
-        assert!(matches!(client.reject("web", "web: cannot bind"), Some(Verdict::Nack { is_retry: true, .. })));
+        assert!(matches!(
+            client.reject("web", "web: cannot bind"),
+            Some(Verdict::Nack { is_retry: true, .. })
+        ));
         assert_eq!(client.machine.synced(), None);
         // A change after a failed retry goes out at once, without the rejected listener.
         client.publish(&[(LISTENER, "other", "o1"), (LISTENER, "web", "w1")]);
@@ -150,7 +213,10 @@ fn a_new_proxy_gets_nothing_to_ack_while_it_rejects_one_of_its_listeners() {
         for _ in 0..8 {
             client.sleep();
             if let Some(out) = client.receive("inbound") {
-                assert!(out.resources.iter().any(|e| &**e.name() == "inbound"), "{variant:?}");
+                assert!(
+                    out.resources.iter().any(|e| &**e.name() == "inbound"),
+                    "{variant:?}"
+                );
                 client.answer(&out, Some("inbound: cannot bind"));
             }
         }
@@ -163,7 +229,10 @@ fn a_new_proxy_gets_nothing_to_ack_while_it_rejects_one_of_its_listeners() {
 #[test]
 fn a_valid_resource_of_a_response_that_was_dropped_whole_arrives_after_the_fix() {
     for variant in VARIANTS {
-        let mut client = Client::synced(variant, &[(LISTENER, "inbound", "allow"), (LISTENER, "other", "o1")]);
+        let mut client = Client::synced(
+            variant,
+            &[(LISTENER, "inbound", "allow"), (LISTENER, "other", "o1")],
+        );
         client.publish(&[(LISTENER, "inbound", "deny"), (LISTENER, "other", "o2")]);
         let dropped = client.machine.next(client.now).unwrap();
         client.answer(&dropped, Some("cannot decode"));
@@ -176,7 +245,9 @@ fn a_valid_resource_of_a_response_that_was_dropped_whole_arrives_after_the_fix()
 #[test]
 fn a_rejection_after_a_reconnect_does_not_delete_the_running_listener() {
     let mut client = Client::subscribed(Variant::StateOfTheWorld, "of-an-earlier-stream");
-    client.has.insert((LISTENER.into(), "web".into()), b"w1".to_vec());
+    client
+        .has
+        .insert((LISTENER.into(), "web".into()), b"w1".to_vec());
     client.publish(&[(LISTENER, "other", "o1"), (LISTENER, "web", "w2")]);
     let clusters = client.receive("").unwrap();
     client.answer(&clusters, None);
@@ -193,9 +264,20 @@ fn a_rejection_after_a_reconnect_does_not_delete_the_running_listener() {
 #[test]
 fn a_warming_cluster_holds_back_only_its_own_listeners_and_not_for_long() {
     for variant in VARIANTS {
-        let mut client = Client::synced(variant, &[(CLUSTER, "app", "app"), (LISTENER, "inbound", "allow \x03app")]);
+        let mut client = Client::synced(
+            variant,
+            &[
+                (CLUSTER, "app", "app"),
+                (LISTENER, "inbound", "allow \x03app"),
+            ],
+        );
         client.settle();
-        client.publish(&[(CLUSTER, "app", "app"), (CLUSTER, "db", "db"), (LISTENER, "inbound", "deny \x03app"), (LISTENER, "outbound", "\x02db")]);
+        client.publish(&[
+            (CLUSTER, "app", "app"),
+            (CLUSTER, "db", "db"),
+            (LISTENER, "inbound", "deny \x03app"),
+            (LISTENER, "outbound", "\x02db"),
+        ]);
         assert_eq!(&*client.receive("").unwrap().type_url, CLUSTER);
         assert_eq!(client.sleep(), Duration::from_secs(1));
         client.accept_all();

@@ -20,9 +20,16 @@ pub(crate) struct Request {
 #[derive(Debug, Clone)]
 pub(crate) enum Update {
     /// State of the world: the whole list.
-    Full { names: Vec<String>, version_info: String },
+    Full {
+        names: Vec<String>,
+        version_info: String,
+    },
     /// Delta.
-    Difference { subscribe: Vec<String>, unsubscribe: Vec<String>, initial: HashMap<String, String> },
+    Difference {
+        subscribe: Vec<String>,
+        unsubscribe: Vec<String>,
+        initial: HashMap<String, String>,
+    },
 }
 
 impl Update {
@@ -39,7 +46,9 @@ impl Update {
         const UNKNOWN: &str = "unknown";
         match self {
             Update::Full { version_info, .. } => UNKNOWN.clone_into(version_info),
-            Update::Difference { initial, .. } => initial.values_mut().for_each(|version| UNKNOWN.clone_into(version)),
+            Update::Difference { initial, .. } => initial
+                .values_mut()
+                .for_each(|version| UNKNOWN.clone_into(version)),
         }
     }
 }
@@ -75,15 +84,27 @@ impl Request {
         }
         let (count, longest) = match &self.update {
             Update::Full { names, .. } => (names.len(), longest(names.iter())),
-            Update::Difference { subscribe, unsubscribe, initial } => {
-                (subscribe.len().max(unsubscribe.len()).max(initial.len()), longest(subscribe.iter().chain(unsubscribe).chain(initial.keys())))
-            }
+            Update::Difference {
+                subscribe,
+                unsubscribe,
+                initial,
+            } => (
+                subscribe.len().max(unsubscribe.len()).max(initial.len()),
+                longest(subscribe.iter().chain(unsubscribe).chain(initial.keys())),
+            ),
         };
         if count > max_names {
-            return Err(Refusal::TooManyNames { type_url: self.type_url.clone(), limit: max_names });
+            return Err(Refusal::TooManyNames {
+                type_url: self.type_url.clone(),
+                limit: max_names,
+            });
         }
         let longest = longest.max(self.type_url.len());
-        if longest > MAX_NAME_BYTES { Err(Refusal::LongName(longest)) } else { Ok(()) }
+        if longest > MAX_NAME_BYTES {
+            Err(Refusal::LongName(longest))
+        } else {
+            Ok(())
+        }
     }
 }
 

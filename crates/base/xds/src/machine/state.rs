@@ -17,7 +17,8 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Stands for the version of a resource that the client may have in any version, or not at all. No content has it.
+/// Stands for the version of a resource that the client may have in any version, or not at all. No
+/// content has it.
 const UNKNOWN_VERSION: u64 = 0;
 
 /// A response that was sent and not answered.
@@ -42,9 +43,11 @@ struct Rare {
     /// A response made of this target was rejected as a whole.
     rejected_target: Option<u64>,
     retry_at: Option<Instant>,
-    /// State of the world: the client has resources from an earlier stream that are not in `kept`. A response that leaves one out deletes it.
+    /// State of the world: the client has resources from an earlier stream that are not in `kept`.
+    /// A response that leaves one out deletes it.
     has_unknown_state: bool,
-    /// `version_info` that the client came with (state of the world), until a snapshot is there to compare.
+    /// `version_info` that the client came with (state of the world), until a snapshot is there to
+    /// compare.
     claimed: Option<u64>,
     /// State of the world: what the client has, since the next full response may have to repeat it.
     kept: BTreeMap<Arc<str>, Arc<Encoded>>,
@@ -102,29 +105,44 @@ impl TypeState {
 
     /// Whether the client refused something of the current target.
     pub fn has_rejected(&self) -> bool {
-        self.rare.as_ref().is_some_and(|r| !r.rejected.is_empty() || r.rejected_target.is_some())
+        self.rare
+            .as_ref()
+            .is_some_and(|r| !r.rejected.is_empty() || r.rejected_target.is_some())
     }
 
-    /// Whether a response must not leave out any resource that the client lacks. This also holds for the listeners of a new proxy: it counts as
-    /// ready once it has ACKed listeners, so it must not get a set that is valid only because the rejected ones are missing.
+    /// Whether a response must not leave out any resource that the client lacks. This also holds
+    /// for the listeners of a new proxy: it counts as ready once it has ACKed listeners, so it must
+    /// not get a set that is valid only because the rejected ones are missing.
     pub fn needs_complete_responses(&self) -> bool {
-        self.rare.as_ref().is_some_and(|r| r.has_unknown_state) || (!self.has_accepted && &*self.type_url == LISTENER)
+        self.rare.as_ref().is_some_and(|r| r.has_unknown_state)
+            || (!self.has_accepted && &*self.type_url == LISTENER)
     }
 
     /// Whether the client wants this version of a resource and has neither ACKed nor rejected it.
     pub fn lacks(&self, e: &Encoded) -> bool {
-        let is_rejected = self.rare.as_ref().is_some_and(|r| r.rejected.get(e.name()) == Some(&Some(e.version())));
-        self.wants(e.name()) && !is_rejected && self.names.get(e.name()).and_then(|s| s.known()) != Some(e.version())
+        let is_rejected = self
+            .rare
+            .as_ref()
+            .is_some_and(|r| r.rejected.get(e.name()) == Some(&Some(e.version())));
+        self.wants(e.name())
+            && !is_rejected
+            && self.names.get(e.name()).and_then(|s| s.known()) != Some(e.version())
     }
 
     /// When the rejected resources are sent again.
     pub fn retry_at(&self) -> Option<Instant> {
-        self.rare.as_ref().and_then(|r| r.retry_at).filter(|_| self.has_rejected())
+        self.rare
+            .as_ref()
+            .and_then(|r| r.retry_at)
+            .filter(|_| self.has_rejected())
     }
 
-    /// Forgets the rejections when their retry is due. A retry is never mixed with a change, which would be rejected along with it.
+    /// Forgets the rejections when their retry is due. A retry is never mixed with a change, which
+    /// would be rejected along with it.
     pub fn begin_retry(&mut self, now: Instant) -> bool {
-        let is_due = self.retry_at().is_some_and(|at| at <= now) && self.pending.is_none() && self.diff.as_ref().is_some_and(|d| !d.adds());
+        let is_due = self.retry_at().is_some_and(|at| at <= now)
+            && self.pending.is_none()
+            && self.diff.as_ref().is_some_and(|d| !d.adds());
         if is_due {
             let rare = self.rare();
             rare.rejected.clear();
@@ -145,8 +163,16 @@ impl TypeState {
     /// Notes that the client may have applied any part of a response.
     fn forget_outcome(&mut self, pending: &Pending) {
         self.diff = None;
-        let names: Vec<_> = pending.upserts.iter().map(|e| e.name()).chain(&pending.removals).filter(|n| self.wants(n)).cloned().collect();
-        self.names.each(names, |s| s.set_known(Some(UNKNOWN_VERSION)));
+        let names: Vec<_> = pending
+            .upserts
+            .iter()
+            .map(|e| e.name())
+            .chain(&pending.removals)
+            .filter(|n| self.wants(n))
+            .cloned()
+            .collect();
+        self.names
+            .each(names, |s| s.set_known(Some(UNKNOWN_VERSION)));
         if let Some(rare) = &mut self.rare {
             for name in &pending.removals {
                 rare.kept.remove(name);
@@ -161,7 +187,12 @@ impl TypeState {
 
     /// Whether the client has this resource, or is being sent it.
     pub fn has_or_is_sent(&self, name: &str) -> bool {
-        self.names.get(name).is_some_and(|s| s.known().is_some()) || self.pending.iter().flat_map(|p| &p.upserts).any(|e| **e.name() == *name)
+        self.names.get(name).is_some_and(|s| s.known().is_some())
+            || self
+                .pending
+                .iter()
+                .flat_map(|p| &p.upserts)
+                .any(|e| **e.name() == *name)
     }
 
     /// Has wanted names answered once more.
@@ -180,10 +211,19 @@ impl TypeState {
     pub fn check(&self, max_names: usize) -> Result<(), Refusal> {
         // Asked are only subscribed names and names of one request.
         let too_many = self.names.len() > max_names && {
-            let count = |of: fn(&super::names::Slot) -> bool| self.names.iter().filter(|s| of(s)).count();
-            count(super::names::Slot::is_subscribed) > max_names || count(super::names::Slot::is_asked) > 2 * max_names
+            let count =
+                |of: fn(&super::names::Slot) -> bool| self.names.iter().filter(|s| of(s)).count();
+            count(super::names::Slot::is_subscribed) > max_names
+                || count(super::names::Slot::is_asked) > 2 * max_names
         };
-        if too_many { Err(Refusal::TooManyNames { type_url: self.type_url.clone(), limit: max_names }) } else { Ok(()) }
+        if too_many {
+            Err(Refusal::TooManyNames {
+                type_url: self.type_url.clone(),
+                limit: max_names,
+            })
+        } else {
+            Ok(())
+        }
     }
 
     /// Takes the pending response when the request answers it.
@@ -214,51 +254,83 @@ impl TypeState {
         if let Some(rare) = &mut self.rare {
             rare.rejected_target = None;
             rare.has_unknown_state = false;
-            pending.removals.iter().chain(pending.upserts.iter().map(|e| e.name())).for_each(|n| {
-                rare.rejected.remove(n);
-            });
+            pending
+                .removals
+                .iter()
+                .chain(pending.upserts.iter().map(|e| e.name()))
+                .for_each(|n| {
+                    rare.rejected.remove(n);
+                });
             pending.removals.iter().for_each(|n| {
                 rare.kept.remove(n);
             });
         }
         if variant == Variant::StateOfTheWorld {
-            let wanted: Vec<_> = pending.upserts.iter().filter(|e| self.wants(e.name())).collect();
-            self.rare().kept.extend(wanted.iter().map(|e| (e.name().clone(), (*e).clone())));
+            let wanted: Vec<_> = pending
+                .upserts
+                .iter()
+                .filter(|e| self.wants(e.name()))
+                .collect();
+            self.rare()
+                .kept
+                .extend(wanted.iter().map(|e| (e.name().clone(), (*e).clone())));
         }
         self.names.learn(&pending.upserts, self.wildcard);
     }
 
-    /// Remembers what must not be sent again. When the message names some of the resources, only those are at fault: the others go out again without
-    /// them. Otherwise the whole response is.
-    pub fn reject(&mut self, variant: Variant, pending: &Pending, message: &str, retry_at: Instant) -> Vec<(Arc<str>, u64)> {
+    /// Remembers what must not be sent again. When the message names some of the resources, only
+    /// those are at fault: the others go out again without them. Otherwise the whole response is.
+    pub fn reject(
+        &mut self,
+        variant: Variant,
+        pending: &Pending,
+        message: &str,
+        retry_at: Instant,
+    ) -> Vec<(Arc<str>, u64)> {
         self.forget_outcome(pending);
         let blamed = |e: &&Arc<Encoded>| names_it(message, e.name());
         let any = pending.upserts.iter().any(|e| blamed(&e));
-        let at_fault: Vec<_> = pending.upserts.iter().filter(|e| !any || blamed(e)).map(|e| (e.name().clone(), e.version())).collect();
-        let is_rejected_whole = self.needs_complete_responses() || (variant == Variant::StateOfTheWorld && !any);
+        let at_fault: Vec<_> = pending
+            .upserts
+            .iter()
+            .filter(|e| !any || blamed(e))
+            .map(|e| (e.name().clone(), e.version()))
+            .collect();
+        let is_rejected_whole =
+            self.needs_complete_responses() || (variant == Variant::StateOfTheWorld && !any);
         let rare = self.rare();
         rare.retry_at = Some(retry_at);
         if is_rejected_whole {
             rare.rejected_target = Some(pending.target);
             return at_fault;
         }
-        rare.rejected.extend(at_fault.iter().map(|(n, v)| (n.clone(), Some(*v))));
+        rare.rejected
+            .extend(at_fault.iter().map(|(n, v)| (n.clone(), Some(*v))));
         if !any {
-            rare.rejected.extend(pending.removals.iter().map(|n| (n.clone(), None)));
+            rare.rejected
+                .extend(pending.removals.iter().map(|n| (n.clone(), None)));
         }
         at_fault
     }
 
-    /// State of the world: the names of a request. `first` = the version that a new stream came with.
+    /// State of the world: the names of a request. `first` = the version that a new stream came
+    /// with.
     pub fn subscribe_full(&mut self, typed: Option<&Typed>, names: &[String], first: Option<&str>) {
         let had_names = self.names.iter().any(|s| s.is_subscribed());
         let was_wildcard = self.wildcard;
-        let mut wanted: Vec<&str> = names.iter().map(String::as_str).filter(|n| *n != "*").collect();
+        let mut wanted: Vec<&str> = names
+            .iter()
+            .map(String::as_str)
+            .filter(|n| *n != "*")
+            .collect();
         wanted.sort_unstable();
         wanted.dedup();
         let star = names.iter().any(|n| n == "*");
         // An empty list means all as long as no names were ever given, and none afterwards.
-        let wildcard = star || (wanted.is_empty() && legacy_wildcard(&self.type_url) && (first.is_some() || (was_wildcard && !had_names)));
+        let wildcard = star
+            || (wanted.is_empty()
+                && legacy_wildcard(&self.type_url)
+                && (first.is_some() || (was_wildcard && !had_names)));
         if let Some(version) = first {
             if !version.is_empty() {
                 self.rare().claimed = Some(text_version(version));
@@ -266,7 +338,13 @@ impl TypeState {
             }
             self.due = wildcard;
         } else {
-            let same = wildcard == was_wildcard && self.names.iter().filter(|s| s.is_subscribed()).map(|s| &*s.name).eq(wanted.iter().copied());
+            let same = wildcard == was_wildcard
+                && self
+                    .names
+                    .iter()
+                    .filter(|s| s.is_subscribed())
+                    .map(|s| &*s.name)
+                    .eq(wanted.iter().copied());
             if same {
                 return;
             }
@@ -297,8 +375,12 @@ impl TypeState {
     ) {
         let star = |names: &[String]| names.iter().any(|n| n == "*");
         if first {
-            self.names.each(initial.keys().map(|n| text(typed, n)), |s| s.set_known(initial.get(&*s.name).map(|v| text_version(v))));
-            self.wildcard = star(subscribe) || (subscribe.is_empty() && legacy_wildcard(&self.type_url));
+            self.names
+                .each(initial.keys().map(|n| text(typed, n)), |s| {
+                    s.set_known(initial.get(&*s.name).map(|v| text_version(v)))
+                });
+            self.wildcard =
+                star(subscribe) || (subscribe.is_empty() && legacy_wildcard(&self.type_url));
             self.due = self.wildcard && initial.is_empty();
             self.has_accepted = !initial.is_empty();
         } else if subscribe.is_empty() && unsubscribe.is_empty() {
@@ -308,11 +390,17 @@ impl TypeState {
             self.wildcard = true;
         }
         self.diff = None;
-        self.names.each(subscribe.iter().filter(|n| *n != "*").map(|n| text(typed, n)), |s| {
-            // The client may have forgotten it. On a new stream it says itself what it has.
-            s.set_asked(s.is_asked() || !first || s.known().is_none());
-            s.set_subscribed(true);
-        });
+        self.names.each(
+            subscribe
+                .iter()
+                .filter(|n| *n != "*")
+                .map(|n| text(typed, n)),
+            |s| {
+                // The client may have forgotten it. On a new stream it says itself what it has.
+                s.set_asked(s.is_asked() || !first || s.known().is_none());
+                s.set_subscribed(true);
+            },
+        );
         if star(unsubscribe) {
             self.wildcard = false;
             self.due = false;
@@ -337,8 +425,12 @@ impl TypeState {
         }
     }
 
-    /// The part of a snapshot and of what is retained beside it that the client may want, in order of name.
-    fn target<'s>(typed: Option<&'s Typed>, retained: &BTreeMap<Arc<str>, Arc<Encoded>>) -> Cow<'s, [Arc<Encoded>]> {
+    /// The part of a snapshot and of what is retained beside it that the client may want, in order
+    /// of name.
+    fn target<'s>(
+        typed: Option<&'s Typed>,
+        retained: &BTreeMap<Arc<str>, Arc<Encoded>>,
+    ) -> Cow<'s, [Arc<Encoded>]> {
         let entries = typed.map_or(&[][..], |t| t.as_slice());
         if retained.is_empty() {
             return Cow::Borrowed(entries);
@@ -355,30 +447,56 @@ impl TypeState {
         if self.wildcard {
             return digest(target);
         }
-        let wanted: Vec<_> = target.iter().filter(|e| self.wants(e.name())).cloned().collect();
+        let wanted: Vec<_> = target
+            .iter()
+            .filter(|e| self.wants(e.name()))
+            .cloned()
+            .collect();
         digest(&wanted)
     }
 
     /// State of the world: what the client came with is the target, if the versions say so.
     fn honour_claim(&mut self, target: &[Arc<Encoded>], whole: u64) {
-        let Some(claimed) = self.rare.as_mut().and_then(|r| r.claimed.take()) else { return };
+        let Some(claimed) = self.rare.as_mut().and_then(|r| r.claimed.take()) else {
+            return;
+        };
         if claimed != whole {
             return;
         }
-        let wanted: Vec<_> = target.iter().filter(|e| self.wants(e.name())).cloned().collect();
-        let pending = Pending { nonce: 0, sent_at: Instant::now(), overdue_told: true, upserts: wanted, removals: Vec::new(), target: whole };
+        let wanted: Vec<_> = target
+            .iter()
+            .filter(|e| self.wants(e.name()))
+            .cloned()
+            .collect();
+        let pending = Pending {
+            nonce: 0,
+            sent_at: Instant::now(),
+            overdue_told: true,
+            upserts: wanted,
+            removals: Vec::new(),
+            target: whole,
+        };
         self.accept(Variant::StateOfTheWorld, &pending);
         self.due = false;
     }
 
     /// Computes `diff` when something changed.
-    pub fn refresh(&mut self, variant: Variant, typed: Option<&Typed>, retained: &BTreeMap<Arc<str>, Arc<Encoded>>) {
+    pub fn refresh(
+        &mut self,
+        variant: Variant,
+        typed: Option<&Typed>,
+        retained: &BTreeMap<Arc<str>, Arc<Encoded>>,
+    ) {
         if self.diff.is_some() || self.pending.is_some() {
             return;
         }
         let target = Self::target(typed, retained);
         let full = variant == Variant::StateOfTheWorld;
-        let whole = if full { self.digest_of_wanted(&target) } else { typed.map_or(0, Typed::digest) };
+        let whole = if full {
+            self.digest_of_wanted(&target)
+        } else {
+            typed.map_or(0, Typed::digest)
+        };
         self.honour_claim(&target, whole);
         let wildcard = self.wildcard;
         if let Some(rare) = &mut self.rare {
@@ -389,12 +507,23 @@ impl TypeState {
             };
             rare.rejected.retain(|n, v| version(n) == *v);
         }
-        let rejected = self.rare.as_ref().map(|r| &r.rejected).filter(|r| !r.is_empty());
-        let bad = |e: &Encoded| rejected.is_some_and(|r| r.get(e.name()) == Some(&Some(e.version())));
+        let rejected = self
+            .rare
+            .as_ref()
+            .map(|r| &r.rejected)
+            .filter(|r| !r.is_empty());
+        let bad =
+            |e: &Encoded| rejected.is_some_and(|r| r.get(e.name()) == Some(&Some(e.version())));
         let removal_rejected = |n: &Arc<str>| rejected.is_some_and(|r| r.get(n) == Some(&None));
-        // A full response says nothing of names it leaves out, but for the two types that are whole by nature.
-        let silent = !wildcard && (absence_is_silent(&self.type_url) || (full && !legacy_wildcard(&self.type_url)));
-        let mut diff = Diff { due: self.due, target: whole, ..Diff::default() };
+        // A full response says nothing of names it leaves out, but for the two types that are whole
+        // by nature.
+        let silent = !wildcard
+            && (absence_is_silent(&self.type_url) || (full && !legacy_wildcard(&self.type_url)));
+        let mut diff = Diff {
+            due: self.due,
+            target: whole,
+            ..Diff::default()
+        };
         let mut forgotten = Vec::new();
         walk(self.names.as_mut_slice(), &target, |pair| match pair {
             Pair::New(e) if e.is_undecided() => {}
@@ -410,7 +539,8 @@ impl TypeState {
                     diff.upsert(e);
                 }
             }
-            // The client is not told; when the resource comes back it is sent, because it is not known any more.
+            // The client is not told; when the resource comes back it is sent, because it is not
+            // known any more.
             Pair::Slot(slot) if silent => {
                 if slot.known().is_some() && !removal_rejected(&slot.name) {
                     slot.set_known(None);
@@ -425,7 +555,8 @@ impl TypeState {
                     None if slot.is_asked() && !full => Some(&mut diff.absent),
                     None => None,
                 };
-                // What is not there and not told needs no answer any more: it is sent when it appears.
+                // What is not there and not told needs no answer any more: it is sent when it
+                // appears.
                 slot.set_asked(slot.is_asked() && told.is_some() && !full);
                 if let Some(told) = told {
                     told.push(slot.name.clone());
@@ -458,7 +589,10 @@ impl TypeState {
                 }
             }
         } else {
-            self.names.as_mut_slice().iter_mut().for_each(|s| s.set_asked(false));
+            self.names
+                .as_mut_slice()
+                .iter_mut()
+                .for_each(|s| s.set_asked(false));
         }
         self.names.retain(|_| true);
         self.due = false;
@@ -467,7 +601,8 @@ impl TypeState {
         let (resources, version) = match variant {
             Variant::Delta => (diff.upserts.clone(), diff.target),
             Variant::StateOfTheWorld => {
-                let mut all: BTreeMap<&Arc<str>, &Arc<Encoded>> = self.rare.iter().flat_map(|r| &r.kept).collect();
+                let mut all: BTreeMap<&Arc<str>, &Arc<Encoded>> =
+                    self.rare.iter().flat_map(|r| &r.kept).collect();
                 for n in &removed {
                     all.remove(n);
                 }
@@ -477,10 +612,27 @@ impl TypeState {
                 (all, version)
             }
         };
-        let pending = Pending { nonce, sent_at: now, overdue_told: false, upserts: diff.upserts, removals: removed.clone(), target: diff.target };
+        let pending = Pending {
+            nonce,
+            sent_at: now,
+            overdue_told: false,
+            upserts: diff.upserts,
+            removals: removed.clone(),
+            target: diff.target,
+        };
         self.pending = Some(Box::new(pending));
-        let removed = if variant == Variant::Delta { removed.into_iter().chain(diff.absent).collect() } else { Vec::new() };
-        Outgoing { type_url: self.type_url.clone(), nonce, version, resources, removed }
+        let removed = if variant == Variant::Delta {
+            removed.into_iter().chain(diff.absent).collect()
+        } else {
+            Vec::new()
+        };
+        Outgoing {
+            type_url: self.type_url.clone(),
+            nonce,
+            version,
+            resources,
+            removed,
+        }
     }
 }
 
@@ -495,7 +647,11 @@ fn names_it(message: &str, name: &str) -> bool {
     !name.is_empty()
         && message.match_indices(name).any(|(at, _)| {
             let before = message.get(..at).and_then(|s| s.chars().next_back());
-            let mut rest = message.get(at + name.len()..).unwrap_or_default().trim_start_matches('.').chars();
+            let mut rest = message
+                .get(at + name.len()..)
+                .unwrap_or_default()
+                .trim_start_matches('.')
+                .chars();
             !before.is_some_and(word) && !rest.next().is_some_and(word)
         })
 }
@@ -510,13 +666,21 @@ mod tests {
         assert!(names_it(message, "web") && names_it(message, "web-2"));
         assert!(!names_it(message, "we") && !names_it(message, "2") && !names_it(message, ""));
         assert!(!names_it("web.default: bad", "web"));
-        assert!(names_it("rejected: inbound:10.0.0.1:80.", "inbound:10.0.0.1:80"));
+        assert!(names_it(
+            "rejected: inbound:10.0.0.1:80.",
+            "inbound:10.0.0.1:80"
+        ));
     }
 
     #[test]
     fn versions() {
         assert_eq!(text_version(&format!("{:016x}", u64::MAX)), u64::MAX);
         let foreign = ["1", "+123456789abcdef", "zzzzzzzzzzzzzzzz", ""].map(text_version);
-        assert!(foreign.iter().all(|v| *v > 0xffff && *v != 0x0123_4567_89ab_cdef), "{foreign:x?}");
+        assert!(
+            foreign
+                .iter()
+                .all(|v| *v > 0xffff && *v != 0x0123_4567_89ab_cdef),
+            "{foreign:x?}"
+        );
     }
 }

@@ -19,8 +19,8 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use ikada_xds::{
-    CloseReason, Encoded, Interner, Nack, Options, PeerAddr, Resource, Sent, Session, Snapshot, SnapshotBuilder, Source, StreamHandle, StreamOpen,
-    Unacknowledged, content_hash, service,
+    CloseReason, Encoded, Interner, Nack, Options, PeerAddr, Resource, Sent, Session, Snapshot,
+    SnapshotBuilder, Source, StreamHandle, StreamOpen, Unacknowledged, content_hash, service,
     type_url::{CLUSTER, ENDPOINTS},
 };
 use prost::Message;
@@ -98,10 +98,19 @@ impl Source for Fake {
             return Err(Status::unauthenticated("authentication failed: bad token"));
         }
         assert!(open.peer.is_some() && open.node.extensions.is_empty());
-        if let Some(old) = self.active.lock().unwrap().insert(open.node.id.clone(), open.handle) {
+        if let Some(old) = self
+            .active
+            .lock()
+            .unwrap()
+            .insert(open.node.id.clone(), open.handle)
+        {
             old.end(Status::aborted("a newer stream of this proxy took over"));
         }
-        Ok(FakeSession { target: self.target.subscribe(), journal: self.journal.clone(), outdated: self.outdated.clone() })
+        Ok(FakeSession {
+            target: self.target.subscribe(),
+            journal: self.journal.clone(),
+            outdated: self.outdated.clone(),
+        })
     }
 }
 
@@ -115,7 +124,11 @@ impl Session for FakeSession {
         }
     }
     fn rejected_before(&self) -> bool {
-        self.journal.lock().unwrap().iter().any(|entry| entry.starts_with("nack"))
+        self.journal
+            .lock()
+            .unwrap()
+            .iter()
+            .any(|entry| entry.starts_with("nack"))
     }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         self.note(format!("missing {} {}", short(type_url), names.join(",")));
@@ -124,18 +137,35 @@ impl Session for FakeSession {
         self.outdated.lock().unwrap().take()
     }
     fn on_sent(&self, s: &Sent<'_>) {
-        self.note(format!("sent {} +{} -{}", short(s.type_url), s.resources, s.removed));
+        self.note(format!(
+            "sent {} +{} -{}",
+            short(s.type_url),
+            s.resources,
+            s.removed
+        ));
     }
     fn on_ack(&self, type_url: &str, _: &str) {
         self.note(format!("ack {}", short(type_url)));
     }
     fn on_nack(&self, n: &Nack<'_>) {
         let names: Vec<_> = n.rejected.iter().map(|(n, _)| n.to_string()).collect();
-        self.note(format!("nack {} {}: {}", short(n.type_url), names.join(","), n.message));
+        self.note(format!(
+            "nack {} {}: {}",
+            short(n.type_url),
+            names.join(","),
+            n.message
+        ));
     }
     fn on_synced(&self, digest: u64) {
         let published = self.target.borrow().as_ref().map(|s| s.digest());
-        self.note(format!("synced {}", if Some(digest) == published { "newest" } else { "older" }));
+        self.note(format!(
+            "synced {}",
+            if Some(digest) == published {
+                "newest"
+            } else {
+                "older"
+            }
+        ));
     }
     fn on_unacknowledged(&self, late: &Unacknowledged<'_>) {
         self.note(format!("late {}", short(late.type_url)));
@@ -148,7 +178,12 @@ impl Session for FakeSession {
 /// A resource whose content is `content`.
 pub fn resource(type_url: &'static str, name: &str, content: &str) -> Resource {
     let body = content.as_bytes().to_vec();
-    Resource { name: name.into(), type_url, version: content_hash([body.as_slice()]), body: body.into() }
+    Resource {
+        name: name.into(),
+        type_url,
+        version: content_hash([body.as_slice()]),
+        body: body.into(),
+    }
 }
 
 /// A cluster with endpoints from EDS, and its assignment.
@@ -161,7 +196,12 @@ pub fn eds_cluster(name: &str, content: &str, endpoints: &str) -> [Resource; 2] 
     };
     let body = cluster.encode_to_vec();
     [
-        Resource { name: name.into(), type_url: CLUSTER, version: content_hash([body.as_slice()]), body: body.into() },
+        Resource {
+            name: name.into(),
+            type_url: CLUSTER,
+            version: content_hash([body.as_slice()]),
+            body: body.into(),
+        },
         resource(ENDPOINTS, name, endpoints),
     ]
 }
@@ -186,15 +226,30 @@ pub fn marked(resources: impl IntoIterator<Item = Arc<Encoded>>) -> Snapshot {
 }
 
 pub fn options() -> Options {
-    // The timers that end a wait for warming clusters are tested with a simulated clock; here they must not fire on a busy machine.
-    let patient = Options { warming_grace: 6 * SOON, warming_limit: 6 * SOON, nack_retry: 6 * SOON, ..Options::default() };
-    Options { identifier: "cp-1".into(), endpoint_grace: Duration::from_millis(100), nack_backoff: Duration::from_millis(50), ..patient }
+    // The timers that end a wait for warming clusters are tested with a simulated clock; here they
+    // must not fire on a busy machine.
+    let patient = Options {
+        warming_grace: 6 * SOON,
+        warming_limit: 6 * SOON,
+        nack_retry: 6 * SOON,
+        ..Options::default()
+    };
+    Options {
+        identifier: "cp-1".into(),
+        endpoint_grace: Duration::from_millis(100),
+        nack_backoff: Duration::from_millis(50),
+        ..patient
+    }
 }
 
 /// A server; it ends with the test's runtime.
 pub async fn serve(options: Options) -> (Arc<Fake>, SocketAddr) {
-    let fake =
-        Arc::new(Fake { target: watch::channel(None).0, journal: Journal::default(), outdated: Outdated::default(), active: Mutex::default() });
+    let fake = Arc::new(Fake {
+        target: watch::channel(None).0,
+        journal: Journal::default(),
+        outdated: Outdated::default(),
+        active: Mutex::default(),
+    });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let svc = service(fake.clone(), options);
@@ -202,32 +257,52 @@ pub async fn serve(options: Options) -> (Arc<Fake>, SocketAddr) {
     tokio::spawn(async move {
         while let Ok((stream, peer)) = listener.accept().await {
             let svc = svc.clone();
-            let routed = hyper::service::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
-                request.extensions_mut().insert(PeerAddr(peer));
-                svc.clone().call(request)
-            });
+            let routed = hyper::service::service_fn(
+                move |mut request: http::Request<hyper::body::Incoming>| {
+                    request.extensions_mut().insert(PeerAddr(peer));
+                    svc.clone().call(request)
+                },
+            );
             tokio::spawn(async move {
-                let _ = Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), routed).await;
+                let _ = Builder::new(TokioExecutor::new())
+                    .serve_connection(TokioIo::new(stream), routed)
+                    .await;
             });
         }
     });
     (fake, address)
 }
 
-pub async fn connect(address: SocketAddr) -> AggregatedDiscoveryServiceClient<tonic::transport::Channel> {
-    AggregatedDiscoveryServiceClient::connect(format!("http://{address}")).await.unwrap()
+pub async fn connect(
+    address: SocketAddr,
+) -> AggregatedDiscoveryServiceClient<tonic::transport::Channel> {
+    AggregatedDiscoveryServiceClient::connect(format!("http://{address}"))
+        .await
+        .unwrap()
 }
 
 pub fn node(id: &str) -> Option<Node> {
-    Some(Node { id: id.to_owned(), extensions: vec![Default::default()], ..Default::default() })
+    Some(Node {
+        id: id.to_owned(),
+        extensions: vec![Default::default()],
+        ..Default::default()
+    })
 }
 
 fn detail(message: &str) -> Option<rpc::Status> {
-    Some(rpc::Status { code: 3, message: message.to_owned(), details: Vec::new() })
+    Some(rpc::Status {
+        code: 3,
+        message: message.to_owned(),
+        details: Vec::new(),
+    })
 }
 
 async fn receive<T>(stream: &mut Streaming<T>) -> T {
-    tokio::time::timeout(SOON, stream.message()).await.expect("no response").expect("stream failed").expect("stream ended")
+    tokio::time::timeout(SOON, stream.message())
+        .await
+        .expect("no response")
+        .expect("stream failed")
+        .expect("stream ended")
 }
 
 /// A client of the delta variant.
@@ -243,8 +318,17 @@ pub type Content = (Vec<String>, Vec<String>);
 impl DeltaClient {
     pub async fn new(address: SocketAddr, id: &str) -> Self {
         let (requests, rx) = mpsc::channel(64);
-        let responses = connect(address).await.delta_aggregated_resources(ReceiverStream::new(rx)).await.unwrap().into_inner();
-        DeltaClient { requests, responses, node: node(id) }
+        let responses = connect(address)
+            .await
+            .delta_aggregated_resources(ReceiverStream::new(rx))
+            .await
+            .unwrap()
+            .into_inner();
+        DeltaClient {
+            requests,
+            responses,
+            node: node(id),
+        }
     }
     pub async fn send(&mut self, mut r: DeltaDiscoveryRequest) {
         r.node = self.node.take();
@@ -257,24 +341,43 @@ impl DeltaClient {
         self.send(DeltaDiscoveryRequest {
             type_url: type_url.to_owned(),
             resource_names_subscribe: names.iter().map(|s| s.to_string()).collect(),
-            initial_resource_versions: initial.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect(),
+            initial_resource_versions: initial
+                .iter()
+                .map(|(n, v)| (n.to_string(), v.to_string()))
+                .collect(),
             ..Default::default()
         })
         .await;
     }
     pub async fn unsubscribe(&mut self, type_url: &str, names: &[&str]) {
         let resource_names_unsubscribe = names.iter().map(|s| s.to_string()).collect();
-        self.send(DeltaDiscoveryRequest { type_url: type_url.to_owned(), resource_names_unsubscribe, ..Default::default() }).await;
+        self.send(DeltaDiscoveryRequest {
+            type_url: type_url.to_owned(),
+            resource_names_unsubscribe,
+            ..Default::default()
+        })
+        .await;
     }
     pub async fn next(&mut self) -> DeltaDiscoveryResponse {
         receive(&mut self.responses).await
     }
     pub async fn ack(&mut self, r: &DeltaDiscoveryResponse) {
-        self.send(DeltaDiscoveryRequest { type_url: r.type_url.clone(), response_nonce: r.nonce.clone(), ..Default::default() }).await;
+        self.send(DeltaDiscoveryRequest {
+            type_url: r.type_url.clone(),
+            response_nonce: r.nonce.clone(),
+            ..Default::default()
+        })
+        .await;
     }
     pub async fn nack(&mut self, r: &DeltaDiscoveryResponse, message: &str) {
         let error_detail = detail(message);
-        self.send(DeltaDiscoveryRequest { type_url: r.type_url.clone(), response_nonce: r.nonce.clone(), error_detail, ..Default::default() }).await;
+        self.send(DeltaDiscoveryRequest {
+            type_url: r.type_url.clone(),
+            response_nonce: r.nonce.clone(),
+            error_detail,
+            ..Default::default()
+        })
+        .await;
     }
     /// The next response must be of this type; it is acknowledged.
     pub async fn expect(&mut self, type_url: &str) -> Content {
@@ -291,7 +394,10 @@ impl DeltaClient {
     /// The stream must end with an error.
     pub async fn end(&mut self) -> Status {
         loop {
-            match tokio::time::timeout(SOON, self.responses.message()).await.expect("the stream goes on") {
+            match tokio::time::timeout(SOON, self.responses.message())
+                .await
+                .expect("the stream goes on")
+            {
                 Ok(Some(_)) => {}
                 Ok(None) => panic!("ended without a status"),
                 Err(status) => return status,
@@ -301,11 +407,17 @@ impl DeltaClient {
 }
 
 pub fn content(r: &DeltaDiscoveryResponse) -> Content {
-    (r.resources.iter().map(|r| r.name.clone()).collect(), r.removed_resources.clone())
+    (
+        r.resources.iter().map(|r| r.name.clone()).collect(),
+        r.removed_resources.clone(),
+    )
 }
 
 pub fn versions(r: &DeltaDiscoveryResponse) -> Vec<(String, String)> {
-    r.resources.iter().map(|r| (r.name.clone(), r.version.clone())).collect()
+    r.resources
+        .iter()
+        .map(|r| (r.name.clone(), r.version.clone()))
+        .collect()
 }
 
 /// A client of the state-of-the-world variant.
@@ -319,10 +431,26 @@ impl FullClient {
     pub async fn new(address: SocketAddr, id: &str) -> Self {
         let (requests, rx) = mpsc::channel(64);
         let request = Request::new(ReceiverStream::new(rx));
-        let responses = connect(address).await.stream_aggregated_resources(request).await.unwrap().into_inner();
-        FullClient { requests, responses, node: node(id) }
+        let responses = connect(address)
+            .await
+            .stream_aggregated_resources(request)
+            .await
+            .unwrap()
+            .into_inner();
+        FullClient {
+            requests,
+            responses,
+            node: node(id),
+        }
     }
-    pub async fn request(&mut self, type_url: &str, names: &[&str], version: &str, nonce: &str, error: Option<&str>) {
+    pub async fn request(
+        &mut self,
+        type_url: &str,
+        names: &[&str],
+        version: &str,
+        nonce: &str,
+        error: Option<&str>,
+    ) {
         let r = DiscoveryRequest {
             node: self.node.take(),
             type_url: type_url.to_owned(),
@@ -337,11 +465,13 @@ impl FullClient {
     pub async fn next(&mut self) -> DiscoveryResponse {
         receive(&mut self.responses).await
     }
-    /// The next response must be of this type; it is acknowledged with these names. Gives the contents.
+    /// The next response must be of this type; it is acknowledged with these names. Gives the
+    /// contents.
     pub async fn expect(&mut self, type_url: &str, names: &[&str]) -> Vec<String> {
         let r = self.next().await;
         assert_eq!(r.type_url, type_url);
-        self.request(type_url, names, &r.version_info, &r.nonce, None).await;
+        self.request(type_url, names, &r.version_info, &r.nonce, None)
+            .await;
         bodies(&r)
     }
     pub async fn silence(&mut self) {
@@ -353,5 +483,8 @@ impl FullClient {
 
 /// The resources' contents as text.
 pub fn bodies(r: &DiscoveryResponse) -> Vec<String> {
-    r.resources.iter().map(|a| String::from_utf8_lossy(&a.value).into_owned()).collect()
+    r.resources
+        .iter()
+        .map(|a| String::from_utf8_lossy(&a.value).into_owned())
+        .collect()
 }

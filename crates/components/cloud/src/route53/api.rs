@@ -63,21 +63,45 @@ fn plain(name: &str) -> String {
 
 impl From<Set> for Record {
     fn from(set: Set) -> Record {
-        let only = <[Value; 1]>::try_from(set.resource_records.all).ok().filter(|_| set.set_identifier.is_none());
-        Record { name: plain(&set.name), kind: set.r#type, ttl: set.ttl, value: only.map(|[only]| only.value).unwrap_or_default() }
+        let only = <[Value; 1]>::try_from(set.resource_records.all)
+            .ok()
+            .filter(|_| set.set_identifier.is_none());
+        Record {
+            name: plain(&set.name),
+            kind: set.r#type,
+            ttl: set.ttl,
+            value: only.map(|[only]| only.value).unwrap_or_default(),
+        }
     }
 }
 
-fn xml((action, Record { name, kind, ttl, value }): &Change) -> String {
+fn xml(
+    (
+        action,
+        Record {
+            name,
+            kind,
+            ttl,
+            value,
+        },
+    ): &Change,
+) -> String {
     let [name, value] = [name, value].map(|text| text.replace('&', "&amp;").replace('<', "&lt;"));
     format!(
-        "<Change><Action>{action}</Action><ResourceRecordSet><Name>{name}.</Name><Type>{kind}</Type><TTL>{ttl}</TTL>\
-         <ResourceRecords><ResourceRecord><Value>{value}</Value></ResourceRecord></ResourceRecords></ResourceRecordSet></Change>"
+        "<Change><Action>{action}</Action><ResourceRecordSet><Name>{name}.</Name><Type>{kind}</\
+         Type><TTL>{ttl}</TTL><ResourceRecords><ResourceRecord><Value>{value}</Value></\
+         ResourceRecord></ResourceRecords></ResourceRecordSet></Change>"
     )
 }
 
 impl HostedZone<'_> {
-    async fn call(&self, method: Method, path: &str, query: &[(&str, String)], body: String) -> Result<Response> {
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        query: &[(&str, String)],
+        body: String,
+    ) -> Result<Response> {
         tokio::time::sleep(PAUSE).await;
         let (mut url, region) = self.aws.global(Global::Route53)?;
         url.set_path(&format!("/2013-04-01/hostedzone/{}{path}", self.id));
@@ -88,7 +112,15 @@ impl HostedZone<'_> {
             url.set_query(encoded.as_deref());
         }
         let request = Request::new(method, url, body).header("content-type", "application/xml");
-        self.aws.client.send(&request.sign(&self.aws.own.credentials().await?, region, "route53", SystemTime::now())).await
+        self.aws
+            .client
+            .send(&request.sign(
+                &self.aws.own.credentials().await?,
+                region,
+                "route53",
+                SystemTime::now(),
+            ))
+            .await
     }
 
     /// Its domain, without the final dot.
@@ -103,19 +135,36 @@ impl HostedZone<'_> {
             #[serde(rename = "Name")]
             name: String,
         }
-        Ok(plain(&self.call(Method::GET, "", &[], String::new()).await?.xml::<Answer>()?.zone.name))
+        Ok(plain(
+            &self
+                .call(Method::GET, "", &[], String::new())
+                .await?
+                .xml::<Answer>()?
+                .zone
+                .name,
+        ))
     }
 
     pub async fn records(&self) -> Result<Vec<Record>> {
         let (mut all, mut query) = (Vec::new(), Vec::new());
         for _ in 0..MAX_PAGES {
-            let page: Page = self.call(Method::GET, "/rrset", &query, String::new()).await?.xml()?;
+            let page: Page = self
+                .call(Method::GET, "/rrset", &query, String::new())
+                .await?
+                .xml()?;
             all.extend(page.resource_record_sets.all.into_iter().map(Record::from));
             if !page.is_truncated {
                 return Ok(all);
             }
-            let next = [("name", page.next_record_name), ("type", page.next_record_type), ("identifier", page.next_record_identifier)];
-            query = next.into_iter().filter_map(|(field, value)| Some((field, value?))).collect();
+            let next = [
+                ("name", page.next_record_name),
+                ("type", page.next_record_type),
+                ("identifier", page.next_record_identifier),
+            ];
+            query = next
+                .into_iter()
+                .filter_map(|(field, value)| Some((field, value?)))
+                .collect();
         }
         bail!("the hosted zone has more than {MAX_PAGES} pages of records")
     }
@@ -127,6 +176,9 @@ impl HostedZone<'_> {
              </ChangeBatch></ChangeResourceRecordSetsRequest>",
             changes.iter().map(xml).collect::<String>()
         );
-        self.call(Method::POST, "/rrset/", &[], body).await?.text().map(drop)
+        self.call(Method::POST, "/rrset/", &[], body)
+            .await?
+            .text()
+            .map(drop)
     }
 }

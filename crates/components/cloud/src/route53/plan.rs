@@ -1,5 +1,6 @@
-//! Decides which records to change. Beside each address record, a TXT record at `_ikada.NAME` has the owner and the address that it wrote.
-//! A record without that mark, or with another address, is somebody else's.
+//! Decides which records to change. Beside each address record, a TXT record at `_ikada.NAME` has
+//! the owner and the address that it wrote. A record without that mark, or with another address, is
+//! somebody else's.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,45 +26,99 @@ pub struct Record {
 
 #[derive(Default)]
 pub struct Plan {
-    /// The changes of each name, which must be applied together. They only create and delete, and Route 53 rejects both if the record has
-    /// changed since it was read.
+    /// The changes of each name, which must be applied together. They only create and delete, and
+    /// Route 53 rejects both if the record has changed since it was read.
     pub changes: Vec<Vec<Change>>,
     /// The wanted names that somebody else has.
     pub taken: BTreeSet<String>,
 }
 
-/// Whether a name can be written below this domain. Route 53 would reject a whole batch for one that cannot.
+/// Whether a name can be written below this domain. Route 53 would reject a whole batch for one
+/// that cannot.
 pub fn fits(name: &str, domain: &str) -> bool {
-    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
-    let is_below = name.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
-    is_below && name.len() + MARK.len() <= 253 && name.split('.').all(is_label) && !name.starts_with(MARK)
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    let is_below = name
+        .strip_suffix(domain)
+        .is_some_and(|rest| rest.ends_with('.'));
+    is_below
+        && name.len() + MARK.len() <= 253
+        && name.split('.').all(is_label)
+        && !name.starts_with(MARK)
 }
 
 fn records(name: &str, address: IpAddr, owner: &str) -> [Record; 2] {
-    let record = |name: String, kind: &str, value: String| Record { name, kind: kind.to_owned(), ttl: TTL, value };
+    let record = |name: String, kind: &str, value: String| Record {
+        name,
+        kind: kind.to_owned(),
+        ttl: TTL,
+        value,
+    };
     let kind = if address.is_ipv4() { "A" } else { "AAAA" };
-    [record(name.to_owned(), kind, address.to_string()), record(format!("{MARK}{name}"), "TXT", format!("\"{owner} {address}\""))]
+    [
+        record(name.to_owned(), kind, address.to_string()),
+        record(
+            format!("{MARK}{name}"),
+            "TXT",
+            format!("\"{owner} {address}\""),
+        ),
+    ]
 }
 
 pub fn plan(wanted: &Names, present: &[Record], domain: &str, owner: &str) -> Plan {
-    let mut by_name: BTreeMap<&str, Vec<&Record>> = wanted.keys().map(|name| (name.as_str(), Vec::new())).collect();
+    let mut by_name: BTreeMap<&str, Vec<&Record>> = wanted
+        .keys()
+        .map(|name| (name.as_str(), Vec::new()))
+        .collect();
     // Other types, such as MX, can stand beside an address.
-    let matters = |record: &&Record| record.name.starts_with(MARK) || ["A", "AAAA", "CNAME", "NS"].contains(&record.kind.as_str());
+    let matters = |record: &&Record| {
+        record.name.starts_with(MARK)
+            || ["A", "AAAA", "CNAME", "NS"].contains(&record.kind.as_str())
+    };
     for record in present.iter().filter(matters) {
-        by_name.entry(record.name.strip_prefix(MARK).unwrap_or(&record.name)).or_default().push(record);
+        by_name
+            .entry(record.name.strip_prefix(MARK).unwrap_or(&record.name))
+            .or_default()
+            .push(record);
     }
-    let same = |a: &Record, b: &Record| (&a.name, &a.kind, &a.value) == (&b.name, &b.kind, &b.value);
+    let same =
+        |a: &Record, b: &Record| (&a.name, &a.kind, &a.value) == (&b.name, &b.kind, &b.value);
     let mut plan = Plan::default();
     for (name, found) in by_name.into_iter().filter(|(name, _)| fits(name, domain)) {
-        let marked = found.iter().find_map(|record| record.value.trim_matches('"').strip_prefix(owner)?.strip_prefix(' ')?.parse().ok());
-        let [own, new] = [marked, wanted.get(name).copied()].map(|address| address.map_or(Vec::new(), |ip| records(name, ip, owner).to_vec()));
-        if !found.iter().all(|record| own.iter().any(|own| same(own, record))) {
-            plan.taken.extend(wanted.contains_key(name).then(|| name.to_owned()));
+        let marked = found.iter().find_map(|record| {
+            record
+                .value
+                .trim_matches('"')
+                .strip_prefix(owner)?
+                .strip_prefix(' ')?
+                .parse()
+                .ok()
+        });
+        let [own, new] = [marked, wanted.get(name).copied()]
+            .map(|address| address.map_or(Vec::new(), |ip| records(name, ip, owner).to_vec()));
+        if !found
+            .iter()
+            .all(|record| own.iter().any(|own| same(own, record)))
+        {
+            plan.taken
+                .extend(wanted.contains_key(name).then(|| name.to_owned()));
             continue;
         }
-        let deleted = found.iter().filter(|record| !new.iter().any(|new| same(new, record))).map(|record| ("DELETE", (*record).clone()));
-        let created = new.iter().filter(|new| !found.iter().any(|record| same(new, record))).map(|record| ("CREATE", record.clone()));
-        plan.changes.extend(Some(deleted.chain(created).collect::<Vec<_>>()).filter(|changes| !changes.is_empty()));
+        let deleted = found
+            .iter()
+            .filter(|record| !new.iter().any(|new| same(new, record)))
+            .map(|record| ("DELETE", (*record).clone()));
+        let created = new
+            .iter()
+            .filter(|new| !found.iter().any(|record| same(new, record)))
+            .map(|record| ("CREATE", record.clone()));
+        plan.changes.extend(
+            Some(deleted.chain(created).collect::<Vec<_>>()).filter(|changes| !changes.is_empty()),
+        );
     }
     plan
 }
@@ -79,7 +134,15 @@ mod tests {
 
     #[test]
     fn only_plain_names_below_the_domain_fit() {
-        let fitting = ["a_b.x.test", "x.test", "ax.test", "*.x.test", "a..x.test", "_ikada.a.x.test"].map(|name| fits(name, "x.test"));
+        let fitting = [
+            "a_b.x.test",
+            "x.test",
+            "ax.test",
+            "*.x.test",
+            "a..x.test",
+            "_ikada.a.x.test",
+        ]
+        .map(|name| fits(name, "x.test"));
         assert_eq!(fitting, [true, false, false, false, false, false]);
     }
 

@@ -7,29 +7,67 @@ async fn a_node_alone_is_a_whole_cluster() {
     let mut lab = Lab::new();
     let node = lab.start("a").await;
     let status = node.status().await.unwrap();
-    assert!(status.health.healthy && status.warnings.is_empty(), "{status:#?}");
-    assert_eq!((status.node, status.leader, status.health.voters, status.health.tolerates), (1, Some(1), 1, 0));
+    assert!(
+        status.health.healthy && status.warnings.is_empty(),
+        "{status:#?}"
+    );
+    assert_eq!(
+        (
+            status.node,
+            status.leader,
+            status.health.voters,
+            status.health.tolerates
+        ),
+        (1, Some(1), 1, 0)
+    );
     let me = &status.members[0];
-    assert!(me.voter && me.reachable && me.role == crate::NodeRole::Leader && me.certificate_expires.is_some(), "{me:?}");
-    assert_eq!((me.name.as_str(), &me.address), ("a", &format!("127.0.0.1:{}", lab.ports["a"])));
+    assert!(
+        me.voter
+            && me.reachable
+            && me.role == crate::NodeRole::Leader
+            && me.certificate_expires.is_some(),
+        "{me:?}"
+    );
+    assert_eq!(
+        (me.name.as_str(), &me.address),
+        ("a", &format!("127.0.0.1:{}", lab.ports["a"]))
+    );
     let file = lab.dir("a").join("peer/node.pem");
-    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let id = status.cluster;
-    assert!(node.remove(1, true).await.is_err_and(|e| one_line(&e).contains("only voter")));
-    assert!(node.transfer_leader(None).await.is_err_and(|e| !one_line(&e).is_empty()));
+    assert!(
+        node.remove(1, true)
+            .await
+            .is_err_and(|e| one_line(&e).contains("only voter"))
+    );
+    assert!(
+        node.transfer_leader(None)
+            .await
+            .is_err_and(|e| !one_line(&e).is_empty())
+    );
     node.shutdown().await.unwrap();
     drop(node);
 
-    // Settings for joining do not matter to a member, and a lost or expired certificate is made anew.
+    // Settings for joining do not matter to a member, and a lost or expired certificate is made
+    // anew.
     for spoil in [false, true] {
         if spoil {
             std::fs::write(&file, "garbage").unwrap();
         } else {
             lab.clock.forward(crate::CERTIFICATE_LIFE * 2);
         }
-        let node = lab.try_join("a", vec!["127.0.0.1:1".to_owned()], "nonsense").await.unwrap();
+        let node = lab
+            .try_join("a", vec!["127.0.0.1:1".to_owned()], "nonsense")
+            .await
+            .unwrap();
         let status = node.status().await.unwrap();
-        assert!(status.health.healthy && status.cluster == id && status.warnings.is_empty(), "{status:#?}");
+        assert!(
+            status.health.healthy && status.cluster == id && status.warnings.is_empty(),
+            "{status:#?}"
+        );
         node.shutdown().await.unwrap();
     }
 }
@@ -40,7 +78,10 @@ async fn a_certificate_with_a_short_life_is_renewed() {
     lab.life = Duration::from_secs(3);
     let node = lab.start("a").await;
     let first = node.shared.tls.validity().unwrap().not_after;
-    eventually("a renewal", || async { node.shared.tls.validity().unwrap().not_after > first }).await;
+    eventually("a renewal", || async {
+        node.shared.tls.validity().unwrap().not_after > first
+    })
+    .await;
     let stored = lab.peer_dir("a").credentials().unwrap().unwrap();
     assert!(stored.info.not_after > first);
     node.shutdown().await.unwrap();
@@ -49,7 +90,15 @@ async fn a_certificate_with_a_short_life_is_renewed() {
 #[tokio::test]
 async fn addresses_that_cannot_be_reached_are_refused() {
     let mut lab = Lab::new();
-    for advertise in ["", "host", ":5690", "0.0.0.0:5690", "[::]:5690", "host:99999", "a b:1"] {
+    for advertise in [
+        "",
+        "host",
+        ":5690",
+        "0.0.0.0:5690",
+        "[::]:5690",
+        "host:99999",
+        "a b:1",
+    ] {
         let mut options = lab.options("a");
         options.advertise = advertise.to_owned();
         let e = start(options).await.err().unwrap();
@@ -68,8 +117,17 @@ async fn the_cluster_is_measured() {
     let mut lab = Lab::new();
     let node = lab.start("a").await;
     let report = node.tune(false).await.unwrap();
-    assert!(report.measured[0].fsync_p99_ms.is_some_and(|ms| ms > 0.0), "{report:?}");
-    assert!(report.settings.iter().any(|s| s.name == "heartbeat" && s.current == "100ms"), "{report:?}");
+    assert!(
+        report.measured[0].fsync_p99_ms.is_some_and(|ms| ms > 0.0),
+        "{report:?}"
+    );
+    assert!(
+        report
+            .settings
+            .iter()
+            .any(|s| s.name == "heartbeat" && s.current == "100ms"),
+        "{report:?}"
+    );
     assert!(!report.reasons.is_empty() && !report.apply.is_empty());
     node.shutdown().await.unwrap();
 }
@@ -83,11 +141,20 @@ async fn applied_settings_are_there_for_the_next_start_and_for_joiners() {
     let e = node.untune().await.unwrap_err();
     assert!(matches!(e, ClusterError::NotFound(_)), "{e}");
     let cluster = node.shared.cluster();
-    node.shared.propose(vec![records::put_tuned(Some(&Tuned::of(cluster, &wan)))]).await.unwrap();
-    let (dir, next) =
-        (lab.peer_dir("a"), |dir: &PeerDir, cluster| crate::applied_settings::tuned(dir, cluster, &lan, &lan).unwrap().map(|s| times(&s)));
+    node.shared
+        .propose(vec![records::put_tuned(Some(&Tuned::of(cluster, &wan)))])
+        .await
+        .unwrap();
+    let (dir, next) = (lab.peer_dir("a"), |dir: &PeerDir, cluster| {
+        crate::applied_settings::tuned(dir, cluster, &lan, &lan)
+            .unwrap()
+            .map(|s| times(&s))
+    });
     eventually("a copy", || async { next(&dir, cluster).is_some() }).await;
-    assert_eq!((next(&dir, cluster), next(&dir, ClusterId([9; 16]))), (Some(times(&wan)), None));
+    assert_eq!(
+        (next(&dir, cluster), next(&dir, ClusterId([9; 16]))),
+        (Some(times(&wan)), None)
+    );
     // Who joins has them before it starts Raft.
     let token = token(&node, 1).await;
     let other = lab.join("b", &token).await;
@@ -111,6 +178,9 @@ async fn applied_settings_are_there_for_the_next_start_and_for_joiners() {
     node.untune().await.unwrap();
     let e = node.untune().await.unwrap_err();
     assert!(matches!(e, ClusterError::NotFound(_)), "{e}");
-    eventually("that they are gone", || async { next(&dir, cluster).is_none() }).await;
+    eventually("that they are gone", || async {
+        next(&dir, cluster).is_none()
+    })
+    .await;
     node.shutdown().await.unwrap();
 }

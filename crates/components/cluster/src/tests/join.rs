@@ -3,13 +3,30 @@ use crate::join::join;
 
 async fn ask(lab: &Lab, name: &str, token: &NewToken) -> Result<u64, StartError> {
     let clock: Arc<dyn Clock> = lab.clock.clone();
-    let how = Join { addresses: token.addresses.clone(), token: token.token.clone(), learner: false };
-    join(&Tcp, &clock, &lab.peer_dir(name), &how, "127.0.0.1:9", name, &Default::default()).await.map(|w| w.node)
+    let how = Join {
+        addresses: token.addresses.clone(),
+        token: token.token.clone(),
+        learner: false,
+    };
+    join(
+        &Tcp,
+        &clock,
+        &lab.peer_dir(name),
+        &how,
+        "127.0.0.1:9",
+        name,
+        &Default::default(),
+    )
+    .await
+    .map(|w| w.node)
 }
 
 fn refused(result: Result<u64, StartError>, why: &str) {
     let e = one_line(&result.unwrap_err());
-    assert!(e.contains("cannot join the cluster") && e.contains(why), "{e}");
+    assert!(
+        e.contains("cannot join the cluster") && e.contains(why),
+        "{e}"
+    );
 }
 
 #[tokio::test]
@@ -31,14 +48,27 @@ async fn a_token_is_used_up_and_a_retry_is_not_another_use() {
     a.remove(id_of_d, false).await.unwrap();
     let listed = a.join_tokens().await.unwrap();
     let first = listed.iter().find(|t| t.id == once.info.id).unwrap();
-    assert_eq!((listed.len(), &first.joined, first.spent), (2, &vec![id], true));
+    assert_eq!(
+        (listed.len(), &first.joined, first.spent),
+        (2, &vec![id], true)
+    );
     // It never came up: shown with what to do, and removable.
     let status = a.status().await.unwrap();
-    assert!(!status.health.healthy && status.warnings.iter().any(|w| w.contains(&format!("remove {id}"))), "{status:#?}");
+    assert!(
+        !status.health.healthy
+            && status
+                .warnings
+                .iter()
+                .any(|w| w.contains(&format!("remove {id}"))),
+        "{status:#?}"
+    );
     a.remove(id, false).await.unwrap();
     refused(ask(&lab, "b", &once).await, "was removed");
     let status = a.status().await.unwrap();
-    assert!(status.health.healthy && status.members.len() == 1, "{status:#?}");
+    assert!(
+        status.health.healthy && status.members.len() == 1,
+        "{status:#?}"
+    );
     a.shutdown().await.unwrap();
 }
 
@@ -47,23 +77,40 @@ async fn tokens_that_are_wrong_say_so() {
     let mut lab = Lab::new();
     let a = lab.start("a").await;
     let good = token(&a, 2).await;
-    let with = |text: String| NewToken { token: text, ..good.clone() };
+    let with = |text: String| NewToken {
+        token: text,
+        ..good.clone()
+    };
     refused(ask(&lab, "b", &with(String::new())).await, "empty");
-    refused(ask(&lab, "b", &with(good.token[..50].to_owned())).await, "incomplete");
+    refused(
+        ask(&lab, "b", &with(good.token[..50].to_owned())).await,
+        "incomplete",
+    );
     let mut parsed = crate::token::JoinToken::parse(&good.token).unwrap();
     parsed.secret = [9; 32];
     refused(ask(&lab, "b", &with(parsed.text())).await, "not known");
     assert!(a.join_tokens().await.unwrap()[0].joined.is_empty());
 
-    let short = a.create_join_token(Duration::from_secs(60), true, 1).await.unwrap();
+    let short = a
+        .create_join_token(Duration::from_secs(60), true, 1)
+        .await
+        .unwrap();
     lab.clock.forward(Duration::from_secs(61));
     refused(ask(&lab, "b", &short).await, "expired");
     a.revoke_join_token(&good.info.id).await.unwrap();
     refused(ask(&lab, "b", &good).await, "not known");
-    assert!(matches!(a.revoke_join_token(&good.info.id).await, Err(crate::ClusterError::NotFound(_))));
+    assert!(matches!(
+        a.revoke_join_token(&good.info.id).await,
+        Err(crate::ClusterError::NotFound(_))
+    ));
     for (valid, uses) in [(59, 1), (60, 0), (60, 101), (31 * 24 * 3600, 1)] {
-        let made = a.create_join_token(Duration::from_secs(valid), true, uses).await;
-        assert!(matches!(made, Err(crate::ClusterError::Invalid(_))), "{made:?}");
+        let made = a
+            .create_join_token(Duration::from_secs(valid), true, uses)
+            .await;
+        assert!(
+            matches!(made, Err(crate::ClusterError::Invalid(_))),
+            "{made:?}"
+        );
     }
     // None of them used it up.
     assert!(a.join_tokens().await.unwrap()[0].joined.is_empty());
@@ -83,13 +130,33 @@ async fn a_token_leads_to_its_own_cluster_only() {
     let wire: Arc<dyn Wire> = Arc::new(Tcp);
     let connect = |t: crate::token::JoinToken| {
         let (clock, wire, to) = (clock.clone(), wire.clone(), elsewhere.addresses[0].clone());
-        async move { crate::tls::connect_pinned(&*wire, clock, t.cluster, t.ca_hash, &to).await.map(|_| ()) }
+        async move {
+            crate::tls::connect_pinned(&*wire, clock, t.cluster, t.ca_hash, &to)
+                .await
+                .map(|_| ())
+        }
     };
     let e = one_line(&connect(parsed.clone()).await.unwrap_err());
-    assert!(e.contains("not of the cluster that the join token is for"), "{e}");
-    refused(ask(&lab, "b", &NewToken { addresses: elsewhere.addresses.clone(), ..mine.clone() }).await, "check the addresses and the token");
+    assert!(
+        e.contains("not of the cluster that the join token is for"),
+        "{e}"
+    );
+    refused(
+        ask(
+            &lab,
+            "b",
+            &NewToken {
+                addresses: elsewhere.addresses.clone(),
+                ..mine.clone()
+            },
+        )
+        .await,
+        "check the addresses and the token",
+    );
     // A CA that is right and a name that is not.
-    parsed.ca_hash = crate::token::JoinToken::parse(&elsewhere.token).unwrap().ca_hash;
+    parsed.ca_hash = crate::token::JoinToken::parse(&elsewhere.token)
+        .unwrap()
+        .ca_hash;
     let e = one_line(&connect(parsed).await.unwrap_err());
     assert!(e.contains("another cluster"), "{e}");
     a.shutdown().await.unwrap();
@@ -117,8 +184,15 @@ async fn a_program_that_is_too_old_is_refused() {
     let call = |request: crate::proto::JoinRequest| {
         let (clock, to, parsed) = (clock.clone(), made.addresses[0].clone(), parsed.clone());
         async move {
-            let shown = crate::tls::connect_pinned(&Tcp, clock, parsed.cluster, parsed.ca_hash, &to).await.unwrap();
-            crate::client::Peer::over(shown.io).await.unwrap().join(request, Duration::from_secs(20)).await
+            let shown =
+                crate::tls::connect_pinned(&Tcp, clock, parsed.cluster, parsed.ca_hash, &to)
+                    .await
+                    .unwrap();
+            crate::client::Peer::over(shown.io)
+                .await
+                .unwrap()
+                .join(request, Duration::from_secs(20))
+                .await
         }
     };
     let e = call(request.clone()).await.unwrap_err();
@@ -126,7 +200,10 @@ async fn a_program_that_is_too_old_is_refused() {
     let mut damaged = request.clone();
     damaged.format = 99;
     damaged.certificate_request.truncate(40);
-    assert_eq!(call(damaged).await.unwrap_err().code(), tonic::Code::InvalidArgument);
+    assert_eq!(
+        call(damaged).await.unwrap_err().code(),
+        tonic::Code::InvalidArgument
+    );
     let mut nowhere = request.clone();
     nowhere.format = 99;
     nowhere.address = "no port".to_owned();
@@ -146,7 +223,11 @@ async fn a_node_that_was_about_to_join_makes_no_cluster() {
     let id = ask(&lab, "b", &made).await.unwrap();
     // It died, and is started without the flags.
     let e = start(lab.options("b")).await.err().unwrap();
-    assert!(matches!(&e, StartError::Expected(text) if text.contains("--join HOST:PORT")), "{}", one_line(&e));
+    assert!(
+        matches!(&e, StartError::Expected(text) if text.contains("--join HOST:PORT")),
+        "{}",
+        one_line(&e)
+    );
     let b = lab.join("b", &made).await;
     assert_eq!(b.store().node_id(), id);
     b.shutdown().await.unwrap();

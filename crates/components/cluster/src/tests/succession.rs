@@ -23,7 +23,12 @@ async fn end_of(started: Result<Arc<ClusterNode>, StartError>) -> String {
         Err(StartError::Removed(why)) => return why,
         Err(other) => panic!("{other}"),
     };
-    let why = tokio::time::timeout(WAIT_LIMIT, node.ended().wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap();
+    let why = tokio::time::timeout(WAIT_LIMIT, node.ended().wait_for(Option::is_some))
+        .await
+        .unwrap()
+        .unwrap()
+        .clone()
+        .unwrap();
     node.shutdown().await.ok();
     why
 }
@@ -45,11 +50,20 @@ async fn old_nodes_stop_for_good_when_they_meet_their_successor() {
     assert!(first.is_replaced_by(&second));
     for node in [a, b] {
         let why = end_of(Ok(node)).await;
-        assert!(one_line(&why).contains(&format!("was replaced by the cluster {}", second.cluster)), "{why}");
+        assert!(
+            one_line(&why).contains(&format!("was replaced by the cluster {}", second.cluster)),
+            "{why}"
+        );
     }
-    status_is(&c, "no abandoned node", |s| s.abandoned.is_empty() && s.warnings.is_empty()).await;
+    status_is(&c, "no abandoned node", |s| {
+        s.abandoned.is_empty() && s.warnings.is_empty()
+    })
+    .await;
     stop_all(&[c]).await;
-    assert!(matches!(start(lab.options("a")).await, Err(StartError::Removed(_))), "it stays stopped without its successor");
+    assert!(
+        matches!(start(lab.options("a")).await, Err(StartError::Removed(_))),
+        "it stays stopped without its successor"
+    );
 
     // The way back to the old data makes a cluster that is later again.
     ikada_raft::recover(&lab.options("a").raft).unwrap();
@@ -65,28 +79,58 @@ async fn a_restore_beside_a_running_cluster_never_stops_it() {
     let saved = backup(&nodes[0]).await;
     restore(&mut lab, "staging", &saved);
     let staging = lab.start("staging").await;
-    let seen = status_is(&staging, "three abandoned nodes", |s| s.abandoned.len() == 3).await;
-    assert!(seen.warnings.iter().all(|warning| warning.contains("--copy")), "{seen:#?}");
+    let seen = status_is(&staging, "three abandoned nodes", |s| {
+        s.abandoned.len() == 3
+    })
+    .await;
+    assert!(
+        seen.warnings
+            .iter()
+            .all(|warning| warning.contains("--copy")),
+        "{seen:#?}"
+    );
 
     // A restarted node learns for how long its cluster has been running.
     let (mut nodes, restarted) = (nodes, u64::try_from(lab.clock.now().0 / 1_000_000).unwrap());
     stop_all(&nodes.split_off(2)).await;
     nodes.push(lab.start("c").await);
     let since = |node: &Arc<ClusterNode>| node.shared.own_lineage().quorum_since;
-    let is_inherited = || (1..restarted).contains(&since(&nodes[2])) || nodes.iter().all(|node| since(node) >= restarted);
-    eventually("the restarted node has the others' time", || async { is_inherited() }).await;
+    let is_inherited = || {
+        (1..restarted).contains(&since(&nodes[2]))
+            || nodes.iter().all(|node| since(node) >= restarted)
+    };
+    eventually("the restarted node has the others' time", || async {
+        is_inherited()
+    })
+    .await;
 
     // Somebody tries the backup on one of the cluster's own machines.
     stop_all(&nodes.split_off(2)).await;
     write(&nodes[0], "before").await;
-    eventually("contact with a quorum", || async { nodes.iter().all(|node| node.shared.own_lineage().quorum_since > 0) }).await;
+    eventually("contact with a quorum", || async {
+        nodes
+            .iter()
+            .all(|node| node.shared.own_lineage().quorum_since > 0)
+    })
+    .await;
     lab.clock.forward(Duration::from_millis(10));
     restore(&mut lab, "c", &saved);
     let why = end_of(start(lab.options("c")).await).await;
     assert!(why.contains("stays in charge"), "{why}");
     write(&nodes[1], "after").await;
-    assert!(nodes.iter().chain([&staging]).all(|node| node.ended().borrow().is_none()));
-    assert!(staging.incarnation().unwrap().is_replaced_by(&nodes[1].incarnation().unwrap()), "sidecars that met a restore return");
+    assert!(
+        nodes
+            .iter()
+            .chain([&staging])
+            .all(|node| node.ended().borrow().is_none())
+    );
+    assert!(
+        staging
+            .incarnation()
+            .unwrap()
+            .is_replaced_by(&nodes[1].incarnation().unwrap()),
+        "sidecars that met a restore return"
+    );
     nodes.push(staging);
     stop_all(&nodes).await;
 }

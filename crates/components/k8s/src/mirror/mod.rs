@@ -1,7 +1,9 @@
-//! Writes copies of stored resources, the status of users' objects and the annotations of Services to the API server.
+//! Writes copies of stored resources, the status of users' objects and the annotations of Services
+//! to the API server.
 //!
-//! Nothing waits for the mirror, and no copy is read back into the store. Changes only mark an object, so the work that is pending is bounded by
-//! the number of objects, and changes in quick succession cost one write.
+//! Nothing waits for the mirror, and no copy is read back into the store. Changes only mark an
+//! object, so the work that is pending is bounded by the number of objects, and changes in quick
+//! succession cost one write.
 
 mod objects;
 mod queue;
@@ -36,7 +38,11 @@ const SLICE: usize = 32;
 /// What the mirror knows of an object in the cluster.
 enum Seen {
     /// This control plane or Kuma has written it.
-    Copy { version: String, digest: String, is_ours: bool },
+    Copy {
+        version: String,
+        digest: String,
+        is_ours: bool,
+    },
     /// A user has written it.
     Source { key: Key, uid: String, status: Json },
     /// It has nothing to do with the mesh.
@@ -55,11 +61,13 @@ struct State {
     seen: HashMap<ObjectId, Seen>,
     /// The object of each resource that has a user's.
     sources: HashMap<Key, ObjectId>,
-    /// The object of each mirrored resource, and the reverse. Resources of several meshes can have one name, and then the first is mirrored.
+    /// The object of each mirrored resource, and the reverse. Resources of several meshes can have
+    /// one name, and then the first is mirrored.
     places: HashMap<Key, ObjectId>,
     copies: HashMap<ObjectId, BTreeSet<Key>>,
     patches: HashMap<ObjectId, Json>,
-    /// The digest of the last call for an object that was answered. It is not repeated if the API server refuses it or drops a field.
+    /// The digest of the last call for an object that was answered. It is not repeated if the API
+    /// server refuses it or drops a field.
     answered: BTreeMap<ObjectId, String>,
     changed: BTreeSet<Key>,
     dirty: queue::Queue,
@@ -72,11 +80,19 @@ pub struct Mirror {
 }
 
 fn seen_copy(object: &Value) -> Seen {
-    let digest = object["metadata"]["annotations"][DIGEST].as_str().unwrap_or_default().to_owned();
-    Seen::Copy { version: meta(object, "resourceVersion").to_owned(), digest, is_ours: object["metadata"]["labels"][MIRROR] == "true" }
+    let digest = object["metadata"]["annotations"][DIGEST]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
+    Seen::Copy {
+        version: meta(object, "resourceVersion").to_owned(),
+        digest,
+        is_ours: object["metadata"]["labels"][MIRROR] == "true",
+    }
 }
 
-/// A VM may have a name that Kubernetes does not allow, and a namespace may be going away before its Pods.
+/// A VM may have a name that Kubernetes does not allow, and a namespace may be going away before
+/// its Pods.
 fn is_final(error: &ApiError) -> bool {
     match error {
         ApiError::Status { code: 403, message } => message.contains("being terminated"),
@@ -97,17 +113,25 @@ impl State {
         self.dirty.insert(id.clone());
     }
 
-    /// Marks the objects that a change of this resource affects. `place` is the object that now mirrors it.
+    /// Marks the objects that a change of this resource affects. `place` is the object that now
+    /// mirrors it.
     fn mark(&mut self, key: Key, place: Option<ObjectId>) {
         if let Some(former) = self.places.remove(&key) {
-            if self.copies.get_mut(&former).is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
+            if self
+                .copies
+                .get_mut(&former)
+                .is_some_and(|keys| keys.remove(&key) && keys.is_empty())
+            {
                 self.copies.remove(&former);
             }
             self.dirty.insert(former);
         }
         self.dirty.extend(self.sources.get(&key).cloned());
         if let Some(place) = place {
-            self.copies.entry(place.clone()).or_default().insert(key.clone());
+            self.copies
+                .entry(place.clone())
+                .or_default()
+                .insert(key.clone());
             self.dirty.insert(place.clone());
             self.places.insert(key, place);
         }
@@ -118,11 +142,28 @@ impl State {
         if let Some(patch) = self.patches.get(id) {
             return Some((Call::Merge(patch.parsed()), String::new()));
         }
-        let copy = || self.copies.get(id)?.iter().find_map(|key| objects::copy(&leader.zone, world, world.get(key)?)).map(|(_, object)| object);
-        let digest_of = |object: &Value| object["metadata"]["annotations"][DIGEST].as_str().unwrap_or_default().to_owned();
+        let copy = || {
+            self.copies
+                .get(id)?
+                .iter()
+                .find_map(|key| objects::copy(&leader.zone, world, world.get(key)?))
+                .map(|(_, object)| object)
+        };
+        let digest_of = |object: &Value| {
+            object["metadata"]["annotations"][DIGEST]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        };
         match self.seen.get(id) {
-            None => copy().map(|object| (digest_of(&object), object)).map(|(digest, object)| (Call::Create(object), digest)),
-            Some(Seen::Copy { version, digest, is_ours }) => match copy() {
+            None => copy()
+                .map(|object| (digest_of(&object), object))
+                .map(|(digest, object)| (Call::Create(object), digest)),
+            Some(Seen::Copy {
+                version,
+                digest,
+                is_ours,
+            }) => match copy() {
                 Some(mut object) => {
                     let wanted = digest_of(&object);
                     object["metadata"]["resourceVersion"] = version.as_str().into();
@@ -131,11 +172,26 @@ impl State {
                 None => is_ours.then(|| (Call::Delete, "deleted".to_owned())),
             },
             Some(Seen::Source { key, uid, status }) if id.collection != SECRETS => {
-                let stored = world.get(key).filter(|stored| stored.kubernetes_uid() == Some(uid)).map(|stored| world.status_of(stored));
-                let wanted = objects::status(stored, leader.refused.lock().get(key).map(|refused| refused.message.as_str()));
+                let stored = world
+                    .get(key)
+                    .filter(|stored| stored.kubernetes_uid() == Some(uid))
+                    .map(|stored| world.status_of(stored));
+                let wanted = objects::status(
+                    stored,
+                    leader
+                        .refused
+                        .lock()
+                        .get(key)
+                        .map(|refused| refused.message.as_str()),
+                );
                 let seen = status.parsed();
-                let patch = json!({"metadata": {"uid": uid}, "status": objects::merge_patch(&seen, &wanted)});
-                (wanted != seen).then(|| (digest(&patch), patch)).map(|(digest, patch)| (Call::Merge(patch), digest))
+                let patch = json!({
+                    "metadata": {"uid": uid},
+                    "status": objects::merge_patch(&seen, &wanted),
+                });
+                (wanted != seen)
+                    .then(|| (digest(&patch), patch))
+                    .map(|(digest, patch)| (Call::Merge(patch), digest))
             }
             Some(_) => None,
         }
@@ -150,9 +206,19 @@ impl Mirror {
 
     /// The cluster has this object. `source` is its key if it is a user's.
     pub fn seen(&self, id: &ObjectId, object: &Value, is_copy: bool, source: Option<&Key>) {
-        let status = || object.get("status").filter(|status| status.is_object()).map(Json::from_value).unwrap_or_default();
+        let status = || {
+            object
+                .get("status")
+                .filter(|status| status.is_object())
+                .map(Json::from_value)
+                .unwrap_or_default()
+        };
         let seen = match source {
-            Some(key) => Seen::Source { key: key.clone(), uid: meta(object, "uid").to_owned(), status: status() },
+            Some(key) => Seen::Source {
+                key: key.clone(),
+                uid: meta(object, "uid").to_owned(),
+                status: status(),
+            },
             None if is_copy => seen_copy(object),
             None => Seen::Other,
         };
@@ -166,11 +232,18 @@ impl Mirror {
         });
     }
 
-    /// A new list has come, perhaps after its CustomResourceDefinition. What was refused is tried again.
+    /// A new list has come, perhaps after its CustomResourceDefinition. What was refused is tried
+    /// again.
     pub fn listed(&self, collection: Collection) {
         self.edit(|state| {
             state.answered.retain(|id, _| id.collection != collection);
-            state.dirty.extend(state.copies.keys().filter(|id| id.collection == collection).cloned());
+            state.dirty.extend(
+                state
+                    .copies
+                    .keys()
+                    .filter(|id| id.collection == collection)
+                    .cloned(),
+            );
         });
     }
 
@@ -194,19 +267,42 @@ impl Mirror {
     }
 
     /// Sends one call. An error means that it has to be tried again.
-    async fn send(&self, api: &Api, id: &ObjectId, call: Call, purpose: String) -> Result<(), ApiError> {
-        let ObjectId { collection, namespace, name } = id;
-        // It is recorded first, because the watch may report the object's deletion before this call returns.
+    async fn send(
+        &self,
+        api: &Api,
+        id: &ObjectId,
+        call: Call,
+        purpose: String,
+    ) -> Result<(), ApiError> {
+        let ObjectId {
+            collection,
+            namespace,
+            name,
+        } = id;
+        // It is recorded first, because the watch may report the object's deletion before this call
+        // returns.
         self.state.lock().answered.insert(id.clone(), purpose);
         let result = match &call {
             Call::Create(object) => api.create(*collection, namespace, object).await.map(drop),
-            Call::Replace(object) => api.replace(*collection, namespace, name, object).await.map(drop),
-            Call::Merge(patch) => api.merge(*collection, namespace, name, patch).await.map(drop),
+            Call::Replace(object) => api
+                .replace(*collection, namespace, name, object)
+                .await
+                .map(drop),
+            Call::Merge(patch) => api
+                .merge(*collection, namespace, name, patch)
+                .await
+                .map(drop),
             Call::Delete => api.delete(*collection, namespace, name).await,
         };
         match result {
             Err(error) if is_final(&error) => {
-                tracing::info!(kind = collection.kind, namespace, name, %error, "an object is not mirrored");
+                tracing::info!(
+                    kind = collection.kind,
+                    namespace,
+                    name,
+                    %error,
+                    "an object is not mirrored"
+                );
                 Ok(())
             }
             other => other.inspect_err(|_| _ = self.state.lock().answered.remove(id)),
@@ -221,8 +317,13 @@ async fn follow_store(leader: &Leader) {
     loop {
         let (mut changes, world) = (store.subscribe(), store.world());
         mirror.edit(|state| {
-            let stored = Kind::all().filter(|&kind| is_relevant(kind)).flat_map(|kind| world.list(kind)).map(|r| &r.key);
-            state.changed.extend(stored.chain(state.places.keys()).cloned());
+            let stored = Kind::all()
+                .filter(|&kind| is_relevant(kind))
+                .flat_map(|kind| world.list(kind))
+                .map(|r| &r.key);
+            state
+                .changed
+                .extend(stored.chain(state.places.keys()).cloned());
         });
         drop(world);
         loop {
@@ -243,10 +344,14 @@ async fn follow_store(leader: &Leader) {
 
 async fn write(leader: &Leader) {
     let (runtime, mirror) = (&leader.runtime, &leader.mirror);
-    let mut rate = interval((Duration::from_secs(1) / runtime.settings.mirror_rate).max(Duration::from_micros(1)));
+    let mut rate = interval(
+        (Duration::from_secs(1) / runtime.settings.mirror_rate).max(Duration::from_micros(1)),
+    );
     rate.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The objects whose call has failed wait apart, so that the quota of one namespace does not delay the others.
-    let (mut failed, mut retry_at, mut backoff, mut has_backlog) = (BTreeSet::new(), Instant::now(), Duration::ZERO, false);
+    // The objects whose call has failed wait apart, so that the quota of one namespace does not
+    // delay the others.
+    let (mut failed, mut retry_at, mut backoff, mut has_backlog) =
+        (BTreeSet::new(), Instant::now(), Duration::ZERO, false);
     loop {
         if !has_backlog {
             tokio::select! {
@@ -255,11 +360,16 @@ async fn write(leader: &Leader) {
             }
             sleep(LINGER).await;
         }
-        leader.until(|guard| guard.is_open() && guard.has_policies).await;
+        leader
+            .until(|guard| guard.is_open() && guard.has_policies)
+            .await;
         let changed = std::mem::take(&mut mirror.state.lock().changed);
         for (i, key) in changed.into_iter().enumerate() {
             let world = runtime.store.world();
-            let place = world.get(&key).and_then(|r| objects::copy(&leader.zone, &world, r)).map(|(id, _)| id);
+            let place = world
+                .get(&key)
+                .and_then(|r| objects::copy(&leader.zone, &world, r))
+                .map(|(id, _)| id);
             mirror.state.lock().mark(key, place);
             take_turns(i).await;
         }
@@ -286,7 +396,9 @@ async fn write(leader: &Leader) {
                 }
                 planned.filter(|(_, purpose)| state.answered.get(&id) != Some(purpose))
             };
-            let Some((call, purpose)) = planned else { continue };
+            let Some((call, purpose)) = planned else {
+                continue;
+            };
             match mirror.send(&runtime.api, &id, call, purpose).await {
                 Ok(()) => {}
                 // The watch brings the newer version.
@@ -295,7 +407,11 @@ async fn write(leader: &Leader) {
                     let is_away = matches!(error, ApiError::Unreachable(_));
                     if failed.is_empty() || is_away {
                         if backoff.is_zero() || retry_at.elapsed() > MAX_BACKOFF {
-                            tracing::warn!(%error, "the custom resources that mirror the store are behind, trying again");
+                            tracing::warn!(
+                                %error,
+                                "the custom resources that mirror the store are behind, trying \
+                                 again"
+                            );
                             backoff = LINGER;
                         }
                         backoff = MAX_BACKOFF.min(backoff * 2);

@@ -1,4 +1,5 @@
-//! Says which stored resources are mirrored, and how their objects and the status of users' objects look.
+//! Says which stored resources are mirrored, and how their objects and the status of users' objects
+//! look.
 
 use crate::object::{ObjectId, collection};
 use ikada_k8s_resources::{MIRROR, Zone, split, write};
@@ -8,10 +9,12 @@ use ikada_world::World;
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
 
-/// An annotation with the digest of what was written, so that a new leader rewrites only what has changed.
+/// An annotation with the digest of what was written, so that a new leader rewrites only what has
+/// changed.
 pub const DIGEST: &str = "ikada.io/digest";
 
-/// A value that differs for different objects. Another build may compute another one, which costs one more write of each.
+/// A value that differs for different objects. Another build may compute another one, which costs
+/// one more write of each.
 pub fn digest(value: &Value) -> String {
     let mut hasher = DefaultHasher::new();
     hasher.write(value.to_string().as_bytes());
@@ -25,15 +28,21 @@ fn is_mirrored(zone: &Zone, r: &Resource) -> bool {
         Kind::GlobalSecret => r.name() == "admin-user-token",
         _ if descriptor.admin_only || descriptor.insight => false,
         Kind::MeshService | Kind::Workload => true,
-        _ => descriptor.is_proxy() || (zone.admission.mode.is_federated() && r.label(labels::ORIGIN) == Some("global")),
+        _ => {
+            descriptor.is_proxy()
+                || (zone.admission.mode.is_federated() && r.label(labels::ORIGIN) == Some("global"))
+        }
     }
 }
 
-/// The Pod or Service that a resource is derived from. GitOps tools would prune an object that has their labels and no owner.
+/// The Pod or Service that a resource is derived from. GitOps tools would prune an object that has
+/// their labels and no owner.
 fn owner(r: &Resource) -> Option<Value> {
     let (kind, name) = match r.kind() {
         kind if kind.descriptor().is_proxy() => ("Pod", split(r.name())?.0),
-        Kind::MeshService if r.label("k8s.kuma.io/is-headless-service") == Some("true") => ("Pod", r.label("statefulset.kubernetes.io/pod-name")?),
+        Kind::MeshService if r.label("k8s.kuma.io/is-headless-service") == Some("true") => {
+            ("Pod", r.label("statefulset.kubernetes.io/pod-name")?)
+        }
         Kind::MeshService | Kind::MeshZoneAddress => ("Service", split(r.name())?.0),
         _ => return None,
     };
@@ -42,7 +51,9 @@ fn owner(r: &Resource) -> Option<Value> {
 
 /// More users may read custom resources than Secrets.
 fn without_keys(mut value: Value) -> Value {
-    hidden::visit(&mut value, &mut |_, text, form| *text = hidden::write(&hidden::stand_in(text), form));
+    hidden::visit(&mut value, &mut |_, text, form| {
+        *text = hidden::write(&hidden::stand_in(text), form)
+    });
     value
 }
 
@@ -61,12 +72,17 @@ pub fn copy(zone: &Zone, world: &World, r: &Resource) -> Option<(ObjectId, Value
     Some((ObjectId::of(collection, &object), object))
 }
 
-/// The status of a user's object: that of its stored resource, and a condition while the object is refused.
+/// The status of a user's object: that of its stored resource, and a condition while the object is
+/// refused.
 pub fn status(stored: Option<Value>, refusal: Option<&str>) -> Value {
-    let mut status = stored.filter(Value::is_object).map_or_else(|| json!({}), without_keys);
+    let mut status = stored
+        .filter(Value::is_object)
+        .map_or_else(|| json!({}), without_keys);
     if let Some(message) = refusal {
         let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-        conditions.push(json!({"type": "Accepted", "status": "False", "reason": "Refused", "message": message}));
+        conditions.push(
+            json!({"type": "Accepted", "status": "False", "reason": "Refused", "message": message}),
+        );
         status["conditions"] = conditions.into();
     }
     status
@@ -74,9 +90,19 @@ pub fn status(stored: Option<Value>, refusal: Option<&str>) -> Value {
 
 /// The merge patch that turns `seen` into `wanted`.
 pub fn merge_patch(seen: &Value, wanted: &Value) -> Value {
-    let (Value::Object(seen), Value::Object(wanted)) = (seen, wanted) else { return wanted.clone() };
-    let removed = seen.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key.clone(), Value::Null));
-    let kept = wanted.iter().map(|(key, value)| (key.clone(), merge_patch(seen.get(key).unwrap_or(&Value::Null), value)));
+    let (Value::Object(seen), Value::Object(wanted)) = (seen, wanted) else {
+        return wanted.clone();
+    };
+    let removed = seen
+        .keys()
+        .filter(|key| !wanted.contains_key(*key))
+        .map(|key| (key.clone(), Value::Null));
+    let kept = wanted.iter().map(|(key, value)| {
+        (
+            key.clone(),
+            merge_patch(seen.get(key).unwrap_or(&Value::Null), value),
+        )
+    });
     Value::Object(removed.chain(kept).collect())
 }
 
@@ -91,19 +117,36 @@ mod tests {
         zone.admission.mode = Mode::Zone { federated: true };
         let mirrored = |kind, spec: Value| {
             let labels = Labels::from([(labels::ORIGIN.to_owned(), "global".to_owned())]);
-            copy(&zone, &World::empty(), &Resource::new(Key::new(kind, "default", "default"), Json::from(spec)).with_labels(labels))
+            copy(
+                &zone,
+                &World::empty(),
+                &Resource::new(Key::new(kind, "default", "default"), Json::from(spec))
+                    .with_labels(labels),
+            )
         };
-        assert_eq!(mirrored(Kind::Secret, json!({"data": "aHVudGVyMg=="})), None);
-        assert_eq!(mirrored(Kind::GlobalSecret, json!({"data": "aHVudGVyMg=="})), None);
-        let backend = json!({"name": "ca", "type": "provided", "conf": {"key": {"inlineString": "hunter2"}}});
+        assert_eq!(
+            mirrored(Kind::Secret, json!({"data": "aHVudGVyMg=="})),
+            None
+        );
+        assert_eq!(
+            mirrored(Kind::GlobalSecret, json!({"data": "aHVudGVyMg=="})),
+            None
+        );
+        let backend =
+            json!({"name": "ca", "type": "provided", "conf": {"key": {"inlineString": "hunter2"}}});
         let (_, mesh) = mirrored(Kind::Mesh, json!({"mtls": {"backends": [backend]}})).unwrap();
-        assert!(mesh.to_string().contains("provided") && !mesh.to_string().contains("hunter2"), "{mesh}");
+        assert!(
+            mesh.to_string().contains("provided") && !mesh.to_string().contains("hunter2"),
+            "{mesh}"
+        );
     }
 
     #[test]
     fn a_merge_patch_also_removes_fields() {
-        let (mut seen, wanted) =
-            (json!({"conditions": [1], "tls": {"status": "Ready", "old": 1}}), json!({"tls": {"status": "NotReady"}, "vips": []}));
+        let (mut seen, wanted) = (
+            json!({"conditions": [1], "tls": {"status": "Ready", "old": 1}}),
+            json!({"tls": {"status": "NotReady"}, "vips": []}),
+        );
         let patch = merge_patch(&seen, &wanted);
         json_patch::merge(&mut seen, &patch);
         assert_eq!(seen, wanted);

@@ -1,4 +1,5 @@
-//! The source of custom resources and Secrets. It also tells the mirror which objects the cluster has.
+//! The source of custom resources and Secrets. It also tells the mirror which objects the cluster
+//! has.
 
 use super::{Present, Source, Target};
 use crate::{
@@ -19,8 +20,15 @@ use std::{
 
 pub fn watches(system_namespace: &str) -> Vec<Watch> {
     let followed = custom_kinds().filter(|&kind| is_source(kind) || kind.descriptor().is_proxy());
-    let secrets = Watch { namespace: system_namespace.to_owned(), ..Watch::all(SECRETS) };
-    followed.filter_map(collection).map(Watch::all).chain([secrets]).collect()
+    let secrets = Watch {
+        namespace: system_namespace.to_owned(),
+        ..Watch::all(SECRETS)
+    };
+    followed
+        .filter_map(collection)
+        .map(Watch::all)
+        .chain([secrets])
+        .collect()
 }
 
 pub struct CustomResources {
@@ -29,7 +37,8 @@ pub struct CustomResources {
     objects: HashMap<Key, (ObjectId, Json)>,
     /// The key of each object, by its uid.
     uids: HashMap<String, Key>,
-    /// The stored resources whose object now names another mesh. Each stays until its successor is stored.
+    /// The stored resources whose object now names another mesh. Each stays until its successor is
+    /// stored.
     moved: parking_lot::Mutex<BTreeSet<Key>>,
     affected: Vec<Key>,
 }
@@ -37,11 +46,20 @@ pub struct CustomResources {
 impl CustomResources {
     pub fn new(leader: Arc<Leader>) -> Self {
         let (keys, objects, uids, moved, affected) = Default::default();
-        CustomResources { leader, keys, objects, uids, moved, affected }
+        CustomResources {
+            leader,
+            keys,
+            objects,
+            uids,
+            moved,
+            affected,
+        }
     }
 
     fn forget(&mut self, id: &ObjectId) {
-        let Some(key) = self.keys.remove(id) else { return };
+        let Some(key) = self.keys.remove(id) else {
+            return;
+        };
         if let Some((_, object)) = self.objects.remove(&key) {
             self.uids.remove(meta(&object.parsed(), "uid"));
         }
@@ -51,12 +69,19 @@ impl CustomResources {
 
 /// Keeps the fields of a MeshService's spec that the controllers write.
 fn with_stored_fields(mut wanted: Wanted, world: &World) -> Wanted {
-    if let Some(stored) = world.get(&wanted.key).filter(|stored| stored.kind() == Kind::MeshService) {
+    if let Some(stored) = world
+        .get(&wanted.key)
+        .filter(|stored| stored.kind() == Kind::MeshService)
+    {
         let (mut spec, stored) = (wanted.spec.parsed(), stored.spec.parsed());
         if let Some(fields) = spec.as_object_mut() {
             for field in ["state", "identities"] {
                 fields.remove(field);
-                fields.extend(stored.get(field).map(|value| (field.to_owned(), value.clone())));
+                fields.extend(
+                    stored
+                        .get(field)
+                        .map(|value| (field.to_owned(), value.clone())),
+                );
             }
         }
         wanted.spec = spec.into();
@@ -76,8 +101,10 @@ impl Source for CustomResources {
         self.leader.mirror.seen(id, &object, is_copy, key.as_ref());
         if let Some(key) = key {
             self.keys.insert(id.clone(), key.clone());
-            self.uids.insert(meta(&object, "uid").to_owned(), key.clone());
-            self.objects.insert(key.clone(), (id.clone(), Json::from_value(&object)));
+            self.uids
+                .insert(meta(&object, "uid").to_owned(), key.clone());
+            self.objects
+                .insert(key.clone(), (id.clone(), Json::from_value(&object)));
             self.affected.push(key);
         }
     }
@@ -88,7 +115,10 @@ impl Source for CustomResources {
     }
 
     fn take_affected(&mut self, _: &World) -> Vec<Key> {
-        std::mem::take(&mut self.affected).into_iter().chain(std::mem::take(self.moved.get_mut())).collect()
+        std::mem::take(&mut self.affected)
+            .into_iter()
+            .chain(std::mem::take(self.moved.get_mut()))
+            .collect()
     }
 
     fn keys(&self) -> Vec<Key> {
@@ -102,7 +132,8 @@ impl Source for CustomResources {
     fn target(&self, key: &Key, world: &World) -> Target {
         if let Some((id, object)) = self.objects.get(key) {
             let object = object.parsed();
-            let wanted = read(&self.leader.zone, &object).map(|wanted| with_stored_fields(wanted, world));
+            let wanted =
+                read(&self.leader.zone, &object).map(|wanted| with_stored_fields(wanted, world));
             return Target::Present(Box::new(Present {
                 wanted,
                 status: None,
@@ -113,11 +144,18 @@ impl Source for CustomResources {
         }
         let uid = world.get(key).and_then(|stored| stored.kubernetes_uid());
         if let Some(successor) = uid.and_then(|uid| self.uids.get(uid))
-            && world.get(successor).and_then(|stored| stored.kubernetes_uid()) != uid
+            && world
+                .get(successor)
+                .and_then(|stored| stored.kubernetes_uid())
+                != uid
         {
             self.moved.lock().insert(key.clone());
             return Target::Keep;
         }
-        if collection(key.kind).is_some_and(|c| self.leader.guard.borrow().is_complete(c)) { Target::Absent } else { Target::Keep }
+        if collection(key.kind).is_some_and(|c| self.leader.guard.borrow().is_complete(c)) {
+            Target::Absent
+        } else {
+            Target::Keep
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Takes the cluster's objects into the store.
 //!
-//! Custom resources and Pods are two [`Source`]s. Each has a thread, so that a slow admission of a policy delays no endpoint, and a long list no
-//! connection. A source says what each key should hold, and `round.rs` writes the difference.
+//! Custom resources and Pods are two [`Source`]s. Each has a thread, so that a slow admission of a
+//! policy delays no endpoint, and a long list no connection. A source says what each key should
+//! hold, and `round.rs` writes the difference.
 
 pub mod custom;
 pub mod pods;
@@ -29,7 +30,8 @@ use tokio::{
 
 /// The updates that are applied before a round.
 const UPDATES_PER_ROUND: usize = 1024;
-/// How long after a change of the store a refused resource is tried again. A change of a Mesh or a Secret does not wait.
+/// How long after a change of the store a refused resource is tried again. A change of a Mesh or a
+/// Secret does not wait.
 const RETRY_REFUSED: Duration = Duration::from_secs(5);
 
 /// What a key should hold.
@@ -83,7 +85,11 @@ struct Follower {
 }
 
 /// Follows the updates on a thread of the blocking pool, until this future is dropped.
-pub async fn run(leader: Arc<Leader>, source: Box<dyn Source>, updates: Receiver<(Collection, Update)>) {
+pub async fn run(
+    leader: Arc<Leader>,
+    source: Box<dyn Source>,
+    updates: Receiver<(Collection, Update)>,
+) {
     let author = source.has_policies().then(|| Author::peer("Kubernetes"));
     let follower = Follower {
         leader,
@@ -104,19 +110,26 @@ pub async fn run(leader: Arc<Leader>, source: Box<dyn Source>, updates: Receiver
         }
     };
     let tokio = tokio::runtime::Handle::current();
-    tokio::task::spawn_blocking(move || tokio.block_on(followed)).await.ok();
+    tokio::task::spawn_blocking(move || tokio.block_on(followed))
+        .await
+        .ok();
 }
 
 impl Follower {
     async fn run(mut self, mut updates: Receiver<(Collection, Update)>) {
-        let (mut changes, mut guard) = (self.leader.runtime.store.subscribe(), self.leader.guard.subscribe());
+        let (mut changes, mut guard) = (
+            self.leader.runtime.store.subscribe(),
+            self.leader.guard.subscribe(),
+        );
         loop {
             let may_write = {
                 let guard = guard.borrow_and_update();
                 guard.is_open() && (guard.has_policies || self.source.has_policies())
             };
             if may_write && self.round().await && self.source.has_policies() {
-                self.leader.guard.send_if_modified(|guard| !std::mem::replace(&mut guard.has_policies, true));
+                self.leader
+                    .guard
+                    .send_if_modified(|guard| !std::mem::replace(&mut guard.has_policies, true));
             }
             tokio::select! {
                 Some((collection, update)) = updates.recv() => self.update(collection, update),
@@ -129,7 +142,9 @@ impl Follower {
                 () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => self.retry_refused(),
                 () = std::future::ready(()), if may_write && !self.dirty.is_empty() => {}
             }
-            for (collection, update) in std::iter::from_fn(|| updates.try_recv().ok()).take(UPDATES_PER_ROUND) {
+            for (collection, update) in
+                std::iter::from_fn(|| updates.try_recv().ok()).take(UPDATES_PER_ROUND)
+            {
                 self.update(collection, update);
             }
             for _ in 0..changes.len() {
@@ -145,9 +160,16 @@ impl Follower {
         let known = self.known.entry(collection).or_default();
         match &update {
             Update::Applied(_) | Update::Deleted(_) => {}
-            // The guard must not open before the source has the list, nor stay open while it takes that of another cluster.
-            Update::Listed { .. } => self.leader.guard.send_modify(|guard| guard.forget(collection)),
-            _ => self.leader.guard.send_modify(|guard| guard.observe(collection, &update)),
+            // The guard must not open before the source has the list, nor stay open while it takes
+            // that of another cluster.
+            Update::Listed { .. } => self
+                .leader
+                .guard
+                .send_modify(|guard| guard.forget(collection)),
+            _ => self
+                .leader
+                .guard
+                .send_modify(|guard| guard.observe(collection, &update)),
         }
         match update {
             Update::Applied(object) => {
@@ -171,21 +193,33 @@ impl Follower {
                 gone.iter().for_each(|id| self.source.delete(id));
                 self.needs_sweep = true;
                 self.leader.mirror.listed(collection);
-                self.leader.guard.send_modify(|guard| guard.observe(collection, &update));
+                self.leader
+                    .guard
+                    .send_modify(|guard| guard.observe(collection, &update));
             }
             Update::Missing | Update::Failed(_) => {}
         }
     }
 
-    /// Compares again what anybody has written over this source's resources: a former leader, a controller, or the deletion of a Mesh.
+    /// Compares again what anybody has written over this source's resources: a former leader, a
+    /// controller, or the deletion of a Mesh.
     fn changed(&mut self, set: &ChangeSet) {
         for change in &set.policy {
             let Some(key) = change.key() else { continue };
-            if change.before.iter().chain(&change.after).any(|r| self.source.owns(r)) {
+            if change
+                .before
+                .iter()
+                .chain(&change.after)
+                .any(|r| self.source.owns(r))
+            {
                 self.dirty.insert(key.clone());
             }
             if !self.refused.is_empty() {
-                self.retry_in(if matches!(key.kind, Kind::Mesh | Kind::Secret) { Duration::ZERO } else { RETRY_REFUSED });
+                self.retry_in(if matches!(key.kind, Kind::Mesh | Kind::Secret) {
+                    Duration::ZERO
+                } else {
+                    RETRY_REFUSED
+                });
             }
         }
     }

@@ -13,10 +13,12 @@ const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 const AFTER_CONFLICT: Duration = Duration::from_millis(5);
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// A Mesh and its policies come by different watches, so a missing Mesh is reported only after this time.
+/// A Mesh and its policies come by different watches, so a missing Mesh is reported only after this
+/// time.
 const MESH_GRACE: Duration = Duration::from_secs(2);
 
-/// The order of writes. A Mesh would get a new CA without its Secrets, and a proxy should find its services. Deletions have the opposite order.
+/// The order of writes. A Mesh would get a new CA without its Secrets, and a proxy should find its
+/// services. Deletions have the opposite order.
 fn rank(kind: Kind) -> (u8, Kind) {
     let rank = match kind {
         Kind::Secret | Kind::GlobalSecret => 0,
@@ -39,7 +41,16 @@ struct Write {
 
 impl Write {
     fn bytes(&self) -> usize {
-        self.ops.iter().map(|op| if let Op::Put(put) = op { put.spec.text().len() } else { 0 }).sum()
+        self.ops
+            .iter()
+            .map(|op| {
+                if let Op::Put(put) = op {
+                    put.spec.text().len()
+                } else {
+                    0
+                }
+            })
+            .sum()
     }
 }
 
@@ -50,15 +61,22 @@ impl Follower {
         let world = store.world();
         self.dirty.extend(self.source.take_affected(&world));
         if std::mem::take(&mut self.needs_sweep) {
-            let owned = Kind::all().flat_map(|kind| world.list(kind)).filter(|r| self.source.owns(r));
-            self.dirty.extend(owned.map(|r| r.key.clone()).chain(self.source.keys()));
+            let owned = Kind::all()
+                .flat_map(|kind| world.list(kind))
+                .filter(|r| self.source.owns(r));
+            self.dirty
+                .extend(owned.map(|r| r.key.clone()).chain(self.source.keys()));
         }
         let mut keys: Vec<Key> = std::mem::take(&mut self.dirty).into_iter().collect();
         keys.sort_by_key(|key| rank(key.kind));
 
-        // A command has one kind, so each kind is admitted on a world that has the earlier ones, and a conflict delays only its own.
+        // A command has one kind, so each kind is admitted on a world that has the earlier ones,
+        // and a conflict delays only its own.
         let (mut absent, mut is_done) = (Vec::new(), true);
-        for batch in keys.chunk_by(|a, b| a.kind == b.kind).flat_map(|kind| kind.chunks(BATCH_KEYS)) {
+        for batch in keys
+            .chunk_by(|a, b| a.kind == b.kind)
+            .flat_map(|kind| kind.chunks(BATCH_KEYS))
+        {
             if !is_done && self.source.has_policies() {
                 self.dirty.extend(batch.iter().cloned());
                 continue;
@@ -66,7 +84,9 @@ impl Follower {
             let (world, mut writes) = (store.world(), Vec::new());
             for key in batch {
                 match self.source.target(key, &world) {
-                    Target::Present(present) => writes.extend(self.admit(key, *present, &world).await),
+                    Target::Present(present) => {
+                        writes.extend(self.admit(key, *present, &world).await)
+                    }
                     Target::Absent => absent.push(key.clone()),
                     Target::Keep => self.accept(key),
                 }
@@ -74,22 +94,44 @@ impl Follower {
             is_done &= self.commit(writes).await;
         }
         absent.reverse();
-        for batch in absent.chunk_by(|a, b| a.kind == b.kind).flat_map(|kind| kind.chunks(BATCH_KEYS)) {
+        for batch in absent
+            .chunk_by(|a, b| a.kind == b.kind)
+            .flat_map(|kind| kind.chunks(BATCH_KEYS))
+        {
             // A renamed policy must not be deleted before its successor is stored.
             if !is_done && self.source.has_policies() {
                 self.dirty.extend(batch.iter().cloned());
                 continue;
             }
             let world = store.world();
-            let writes = batch.iter().filter_map(|key| self.admit_deletion(key, &world)).collect();
+            let writes = batch
+                .iter()
+                .filter_map(|key| self.admit_deletion(key, &world))
+                .collect();
             is_done &= self.commit(writes).await;
         }
         is_done
     }
 
-    async fn admit(&mut self, key: &Key, Present { wanted, status, object, reason, is_stale }: Present, world: &World) -> Option<Write> {
+    async fn admit(
+        &mut self,
+        key: &Key,
+        Present {
+            wanted,
+            status,
+            object,
+            reason,
+            is_stale,
+        }: Present,
+        world: &World,
+    ) -> Option<Write> {
         let members = self.leader.runtime.store.member_capabilities();
-        let cx = Context { settings: &self.leader.zone.admission, world, members: &members, now: ikada_model::now() };
+        let cx = Context {
+            settings: &self.leader.zone.admission,
+            world,
+            members: &members,
+            now: ikada_model::now(),
+        };
         let admitted = match wanted {
             Ok(wanted) if status.is_none() && wanted.is_stored(world) => {
                 self.accept(key);
@@ -98,21 +140,43 @@ impl Follower {
             Ok(wanted) => wanted.admit(cx).await,
             Err(refusal) => Err(refusal),
         };
-        if is_stale && admitted.as_ref().is_err_and(|refusal| !matches!(refusal, Refusal::Unavailable(_))) {
+        if is_stale
+            && admitted
+                .as_ref()
+                .is_err_and(|refusal| !matches!(refusal, Refusal::Unavailable(_)))
+        {
             // The deletion makes the key dirty, and the next round reports the refusal.
             return self.admit_deletion(key, world);
         }
-        let mut admitted = admitted.inspect_err(|refusal| self.refuse(key, object.clone(), reason, refusal)).ok()?;
-        let is_same = world.get(key).is_some_and(|stored| stored.labels == admitted.put.labels && stored.spec == admitted.put.spec);
+        let mut admitted = admitted
+            .inspect_err(|refusal| self.refuse(key, object.clone(), reason, refusal))
+            .ok()?;
+        let is_same = world.get(key).is_some_and(|stored| {
+            stored.labels == admitted.put.labels && stored.spec == admitted.put.spec
+        });
         if is_same && status.is_none() && admitted.companions.is_empty() {
             self.accept(key);
             return None;
         }
         admitted.put.status = status;
-        // The users of a namespace can read its Events, and must not learn of other resources from them.
-        let is_system = object.as_ref().is_some_and(|object| object.id.namespace == self.leader.zone.system_namespace);
-        let warnings = admitted.warnings.iter().filter(|w| is_system || w.sources.is_empty()).map(|w| w.message.clone()).collect();
-        Some(Write { key: key.clone(), ops: admitted.into_ops(), object, reason, warnings })
+        // The users of a namespace can read its Events, and must not learn of other resources from
+        // them.
+        let is_system = object
+            .as_ref()
+            .is_some_and(|object| object.id.namespace == self.leader.zone.system_namespace);
+        let warnings = admitted
+            .warnings
+            .iter()
+            .filter(|w| is_system || w.sources.is_empty())
+            .map(|w| w.message.clone())
+            .collect();
+        Some(Write {
+            key: key.clone(),
+            ops: admitted.into_ops(),
+            object,
+            reason,
+            warnings,
+        })
     }
 
     fn admit_deletion(&mut self, key: &Key, world: &World) -> Option<Write> {
@@ -121,11 +185,29 @@ impl Follower {
             return None;
         };
         let members = self.leader.runtime.store.member_capabilities();
-        let cx = Context { settings: &self.leader.zone.admission, world, members: &members, now: ikada_model::now() };
+        let cx = Context {
+            settings: &self.leader.zone.admission,
+            world,
+            members: &members,
+            now: ikada_model::now(),
+        };
         match admit_deletion(cx, Origin::Kubernetes, stored) {
-            Ok(deletion) => Some(Write { key: key.clone(), ops: deletion.ops, object: None, reason: "", warnings: Vec::new() }),
+            Ok(deletion) => Some(Write {
+                key: key.clone(),
+                ops: deletion.ops,
+                object: None,
+                reason: "",
+                warnings: Vec::new(),
+            }),
             Err(error) => {
-                self.refuse(key, None, "", &Refusal::Forbidden(format!("its object is gone, but it stays in force: {error}")));
+                self.refuse(
+                    key,
+                    None,
+                    "",
+                    &Refusal::Forbidden(format!(
+                        "its object is gone, but it stays in force: {error}"
+                    )),
+                );
                 None
             }
         }
@@ -137,22 +219,42 @@ impl Follower {
         while let Some(batch) = pending.pop().filter(|batch| !batch.is_empty()) {
             let bytes: usize = batch.iter().map(Write::bytes).sum();
             let result = match batch.len() > 1 && bytes > BATCH_BYTES {
-                true => Err(ProposeError::TooLarge { size: bytes, limit: BATCH_BYTES }),
+                true => Err(ProposeError::TooLarge {
+                    size: bytes,
+                    limit: BATCH_BYTES,
+                }),
                 false => self.propose(batch).await,
             };
             match (result, batch) {
                 (Ok(()), _) => batch.iter().for_each(|write| self.written(write)),
-                (Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Unreadable(_))), [only]) => {
-                    self.refuse(&only.key, only.object.clone(), only.reason, &Refusal::Forbidden(error.to_string()));
+                (
+                    Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Unreadable(_))),
+                    [only],
+                ) => {
+                    self.refuse(
+                        &only.key,
+                        only.object.clone(),
+                        only.reason,
+                        &Refusal::Forbidden(error.to_string()),
+                    );
                 }
                 (Err(ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)), _) => {
                     pending.extend(<[_; 2]>::from(batch.split_at(batch.len() / 2)))
                 }
                 (Err(error), _) => {
-                    tracing::debug!(%error, "resources from Kubernetes were not stored, trying again");
-                    self.dirty.extend(batch.iter().map(|write| write.key.clone()));
+                    tracing::debug!(
+                        %error,
+                        "resources from Kubernetes were not stored, trying again"
+                    );
+                    self.dirty
+                        .extend(batch.iter().map(|write| write.key.clone()));
                     is_done = false;
-                    sleep(if matches!(error, ProposeError::Rejected(_)) { AFTER_CONFLICT } else { AFTER_FAILURE }).await;
+                    sleep(if matches!(error, ProposeError::Rejected(_)) {
+                        AFTER_CONFLICT
+                    } else {
+                        AFTER_FAILURE
+                    })
+                    .await;
                 }
             }
         }
@@ -161,7 +263,13 @@ impl Follower {
 
     async fn propose(&mut self, batch: &[Write]) -> Result<(), ProposeError> {
         let store = &self.leader.runtime.store;
-        let command = Command { id: store.new_id(), ops: batch.iter().flat_map(|write| write.ops.iter().cloned()).collect() };
+        let command = Command {
+            id: store.new_id(),
+            ops: batch
+                .iter()
+                .flat_map(|write| write.ops.iter().cloned())
+                .collect(),
+        };
         match self.author.clone() {
             Some(author) => store.propose_as(command, author).await.map(drop),
             None => store.propose(command).await.map(drop),
@@ -171,9 +279,19 @@ impl Follower {
     fn written(&mut self, write: &Write) {
         self.accept(&write.key);
         // No user has written the default policies, or what is derived from a Pod.
-        let is_default = |object: &Reference| default_policies(&write.key.mesh, true).iter().any(|(_, name, _)| *name == object.id.name);
-        if let Some(object) = write.object.as_ref().filter(|object| self.source.has_policies() && !write.warnings.is_empty() && !is_default(object)) {
-            write.warnings.iter().for_each(|warning| self.leader.events.warn(object, "AcceptedWithWarning", warning));
+        let is_default = |object: &Reference| {
+            default_policies(&write.key.mesh, true)
+                .iter()
+                .any(|(_, name, _)| *name == object.id.name)
+        };
+        if let Some(object) = write.object.as_ref().filter(|object| {
+            self.source.has_policies() && !write.warnings.is_empty() && !is_default(object)
+        }) {
+            write.warnings.iter().for_each(|warning| {
+                self.leader
+                    .events
+                    .warn(object, "AcceptedWithWarning", warning)
+            });
         }
     }
 
@@ -186,14 +304,28 @@ impl Follower {
 
     /// Reports each reason once. The store keeps the last good version.
     fn refuse(&mut self, key: &Key, object: Option<Reference>, reason: &str, refusal: &Refusal) {
-        let waited = self.refused.entry(key.clone()).or_insert_with(Instant::now).elapsed();
+        let waited = self
+            .refused
+            .entry(key.clone())
+            .or_insert_with(Instant::now)
+            .elapsed();
         match refusal {
             Refusal::Unavailable(_) => return self.retry_in(AFTER_FAILURE),
             Refusal::NoMesh(_) if waited < MESH_GRACE => return self.retry_in(MESH_GRACE - waited),
             _ => {}
         }
-        let refused = Refused { object, message: shortened(&refusal.to_string()).to_owned() };
-        if self.leader.refused.lock().insert(key.clone(), refused.clone()).as_ref() != Some(&refused) {
+        let refused = Refused {
+            object,
+            message: shortened(&refusal.to_string()).to_owned(),
+        };
+        if self
+            .leader
+            .refused
+            .lock()
+            .insert(key.clone(), refused.clone())
+            .as_ref()
+            != Some(&refused)
+        {
             match &refused.object {
                 Some(object) => self.leader.events.warn(object, reason, &refused.message),
                 None => tracing::warn!("{key}: {}", refused.message),

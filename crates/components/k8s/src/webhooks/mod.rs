@@ -1,4 +1,5 @@
-//! Answers the API server's AdmissionReviews. Every node does, from its own copy of the store, so no answer needs a quorum. None writes anything.
+//! Answers the API server's AdmissionReviews. Every node does, from its own copy of the store, so
+//! no answer needs a quorum. None writes anything.
 //!
 //! A request that cannot be decided is denied.
 
@@ -41,7 +42,15 @@ impl Webhook {
     }
 
     pub fn at(path: &str) -> Option<Webhook> {
-        [Webhook::Inject, Webhook::Default, Webhook::Validate, Webhook::ValidatePod, Webhook::ValidateSecret].into_iter().find(|w| w.path() == path)
+        [
+            Webhook::Inject,
+            Webhook::Default,
+            Webhook::Validate,
+            Webhook::ValidatePod,
+            Webhook::ValidateSecret,
+        ]
+        .into_iter()
+        .find(|w| w.path() == path)
     }
 }
 
@@ -49,17 +58,31 @@ fn denied(code: u16, message: &str) -> Value {
     json!({"allowed": false, "status": {"code": code, "message": message}})
 }
 
-/// The answer about an object of the mirror, if the request is about one. It may be deleted, since its namespace or its owner may be.
+/// The answer about an object of the mirror, if the request is about one. It may be deleted, since
+/// its namespace or its owner may be.
 fn about_mirror(request: &Value) -> Option<Value> {
     let (new, old) = (&request["object"], &request["oldObject"]);
     let is_mirror = |object: &Value| object["metadata"]["labels"].get(MIRROR).is_some();
     if !is_mirror(if new.is_null() { old } else { new }) {
         return None;
     }
-    Some(match new.is_null() || (is_mirror(old) && ["spec", "mesh", "data"].iter().all(|field| new[field] == old[field])) {
-        true => json!({"allowed": true}),
-        false => denied(403, &format!("an object with the label {MIRROR} is a copy that the control plane writes, and a change of it has no effect")),
-    })
+    Some(
+        match new.is_null()
+            || (is_mirror(old)
+                && ["spec", "mesh", "data"]
+                    .iter()
+                    .all(|field| new[field] == old[field]))
+        {
+            true => json!({"allowed": true}),
+            false => denied(
+                403,
+                &format!(
+                    "an object with the label {MIRROR} is a copy that the control plane writes, \
+                     and a change of it has no effect"
+                ),
+            ),
+        },
+    )
 }
 
 impl Runtime {
@@ -73,43 +96,89 @@ impl Runtime {
             (Webhook::ValidatePod, _) => self.validate_pod(&zone, request).await,
             (_, Some(response)) => Ok(response),
             (Webhook::Default, _) => Ok(webhooks::default(&zone, request)),
-            (Webhook::Validate | Webhook::ValidateSecret, _) => self.validate(webhook, &zone, request).await,
+            (Webhook::Validate | Webhook::ValidateSecret, _) => {
+                self.validate(webhook, &zone, request).await
+            }
         };
         let mut response = answered.unwrap_or_else(|error| denied(500, &error.to_string()));
-        if webhook == Webhook::Validate && request["object"]["kind"] == "MeshGatewayInstance" && !self.deploys_gateways() {
+        if webhook == Webhook::Validate
+            && request["object"]["kind"] == "MeshGatewayInstance"
+            && !self.deploys_gateways()
+        {
             response["warnings"] = json!([crate::gateway::DISABLED]);
         }
         response["uid"] = uid.into();
-        Some(json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
+        Some(json!({
+            "apiVersion": "admission.k8s.io/v1",
+            "kind": "AdmissionReview",
+            "response": response,
+        }))
     }
 
-    async fn fetch(&self, collection: Collection, namespace: &str, name: &str) -> Result<Option<Value>, ApiError> {
+    async fn fetch(
+        &self,
+        collection: Collection,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
         let result = self.api.get(collection, namespace, name).await;
-        *self.unreachable.lock() = result.as_ref().err().map(|error| (error.to_string(), Instant::now()));
+        *self.unreachable.lock() = result
+            .as_ref()
+            .err()
+            .map(|error| (error.to_string(), Instant::now()));
         result
     }
 
-    /// A cache could be behind a label that was set a moment ago, and the Pod would then start without its sidecar.
+    /// A cache could be behind a label that was set a moment ago, and the Pod would then start
+    /// without its sidecar.
     async fn namespace(&self, request: &Value) -> Result<Value, ApiError> {
         let name = request["namespace"].as_str().unwrap_or_default();
-        self.fetch(NAMESPACES, "", name).await?.ok_or_else(|| ApiError::Status { code: 404, message: format!("namespace {name:?} not found") })
+        self.fetch(NAMESPACES, "", name)
+            .await?
+            .ok_or_else(|| ApiError::Status {
+                code: 404,
+                message: format!("namespace {name:?} not found"),
+            })
     }
 
     async fn validate_pod(&self, zone: &Zone, request: &Value) -> Result<Value, ApiError> {
-        let namespace = if zone.disallow_multiple_meshes_per_namespace { Some(self.namespace(request).await?) } else { None };
-        Ok(webhooks::validate_pod(zone, &self.store.world(), namespace.as_ref(), request))
+        let namespace = if zone.disallow_multiple_meshes_per_namespace {
+            Some(self.namespace(request).await?)
+        } else {
+            None
+        };
+        Ok(webhooks::validate_pod(
+            zone,
+            &self.store.world(),
+            namespace.as_ref(),
+            request,
+        ))
     }
 
-    /// `kubectl apply` of a Mesh, its Secrets and its policies is faster than the watches, so what the store lacks is fetched.
-    async fn validate(&self, webhook: Webhook, zone: &Zone, request: &Value) -> Result<Value, ApiError> {
+    /// `kubectl apply` of a Mesh, its Secrets and its policies is faster than the watches, so what
+    /// the store lacks is fetched.
+    async fn validate(
+        &self,
+        webhook: Webhook,
+        zone: &Zone,
+        request: &Value,
+    ) -> Result<Value, ApiError> {
         let (mut world, mut fetched) = (self.store.world(), Vec::new());
         if let Some(mesh) = webhooks::missing_mesh(zone, &world, request) {
             fetched.extend(self.fetch(MESHES, "", &mesh).await?);
         }
         if let Some(key) = key_of(&request["object"]).filter(|key| key.kind == Kind::Mesh) {
-            let mesh: Mesh = serde_json::from_value(request["object"]["spec"].clone()).unwrap_or_default();
-            let provided = mesh.mtls.iter().flat_map(|mtls| &mtls.backends).filter(|backend| backend.kind != "builtin");
-            let names: Vec<String> = provided.flat_map(|backend| backend.secrets(&key.name)).take(MAX_FETCHED).collect();
+            let mesh: Mesh =
+                serde_json::from_value(request["object"]["spec"].clone()).unwrap_or_default();
+            let provided = mesh
+                .mtls
+                .iter()
+                .flat_map(|mtls| &mtls.backends)
+                .filter(|backend| backend.kind != "builtin");
+            let names: Vec<String> = provided
+                .flat_map(|backend| backend.secrets(&key.name))
+                .take(MAX_FETCHED)
+                .collect();
             for name in &names {
                 if world.find(Kind::Secret, &key.name, name).is_none() {
                     fetched.extend(self.fetch(SECRETS, &zone.system_namespace, name).await?);
@@ -120,7 +189,12 @@ impl Runtime {
             world = Arc::new(webhooks::with_objects(zone, &world, &fetched));
         }
         let members = self.store.member_capabilities();
-        let cx = Context { settings: &zone.admission, world: &world, members: &members, now: ikada_model::now() };
+        let cx = Context {
+            settings: &zone.admission,
+            world: &world,
+            members: &members,
+            now: ikada_model::now(),
+        };
         Ok(match webhook {
             Webhook::ValidateSecret => webhooks::validate_secret(zone, cx, request).await,
             _ => webhooks::validate(zone, cx, request).await,
@@ -128,18 +202,38 @@ impl Runtime {
     }
 
     async fn inject(&self, request: &Value) -> Result<Value, ApiError> {
-        let Some(injector) = self.injector() else { return Ok(denied(503, "the control plane has no certificate for sidecars yet")) };
+        let Some(injector) = self.injector() else {
+            return Ok(denied(
+                503,
+                "the control plane has no certificate for sidecars yet",
+            ));
+        };
         let (pod, system) = (&request["object"], &self.settings.system_namespace);
-        let mut context = ikada_k8s_inject::Context { namespace: self.namespace(request).await?, ..Default::default() };
+        let mut context = ikada_k8s_inject::Context {
+            namespace: self.namespace(request).await?,
+            ..Default::default()
+        };
         let mesh = ikada_k8s_inject::mesh_of(pod, &context.namespace);
-        context.mesh_exists = self.store.world().mesh(&mesh).is_some() || self.fetch(MESHES, "", &mesh).await?.is_some();
+        context.mesh_exists = self.store.world().mesh(&mesh).is_some()
+            || self.fetch(MESHES, "", &mesh).await?.is_some();
         if !context.mesh_exists {
-            let services = self.api.list(SERVICES, request["namespace"].as_str().unwrap_or_default(), "k8s.kuma.io/zone-proxy-type").await?;
-            context.mesh_exists = ikada_k8s_inject::may_precede_mesh(pod, &context.namespace, &services);
+            let services = self
+                .api
+                .list(
+                    SERVICES,
+                    request["namespace"].as_str().unwrap_or_default(),
+                    "k8s.kuma.io/zone-proxy-type",
+                )
+                .await?;
+            context.mesh_exists =
+                ikada_k8s_inject::may_precede_mesh(pod, &context.namespace, &services);
         }
         let patches = injector.patch_names(pod);
         if patches.len() > MAX_FETCHED {
-            return Ok(denied(400, &format!("a Pod can have at most {MAX_FETCHED} ContainerPatches")));
+            return Ok(denied(
+                400,
+                &format!("a Pod can have at most {MAX_FETCHED} ContainerPatches"),
+            ));
         }
         for name in patches {
             if let Some(patch) = self.fetch(CONTAINER_PATCHES, system, &name).await? {
@@ -147,11 +241,19 @@ impl Runtime {
             }
         }
         if let Some(name) = injector.config_map() {
-            context.redirect_config =
-                self.fetch(CONFIG_MAPS, system, name).await?.and_then(|map| map["data"]["config.yaml"].as_str().map(str::to_owned));
+            context.redirect_config = self
+                .fetch(CONFIG_MAPS, system, name)
+                .await?
+                .and_then(|map| map["data"]["config.yaml"].as_str().map(str::to_owned));
         }
         Ok(match injector.patch(pod, &context) {
-            Ok(Some(patch)) => json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())}),
+            Ok(Some(patch)) => {
+                json!({
+                    "allowed": true,
+                    "patchType": "JSONPatch",
+                    "patch": STANDARD.encode(patch.to_string()),
+                })
+            }
             Ok(None) => json!({"allowed": true}),
             Err(reason) => denied(400, &reason),
         })

@@ -1,5 +1,6 @@
-//! Tells the cluster which CA to trust. In a Pod, the chart has registered the webhooks and only their `caBundle` is set. On VMs, they are
-//! registered here, with the rules of `deploy/helm/ikada/templates/webhooks.yaml`.
+//! Tells the cluster which CA to trust. In a Pod, the chart has registered the webhooks and only
+//! their `caBundle` is set. On VMs, they are registered here, with the rules of
+//! `deploy/helm/ikada/templates/webhooks.yaml`.
 
 use super::Webhook;
 use crate::{
@@ -14,53 +15,154 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const MUTATING: Collection = Collection::new("admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration", "mutatingwebhookconfigurations");
-const VALIDATING: Collection =
-    Collection::new("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration", "validatingwebhookconfigurations");
-const SELF_SUBJECT_REVIEWS: Collection = Collection::new("authentication.k8s.io/v1", "SelfSubjectReview", "selfsubjectreviews");
+const MUTATING: Collection = Collection::new(
+    "admissionregistration.k8s.io/v1",
+    "MutatingWebhookConfiguration",
+    "mutatingwebhookconfigurations",
+);
+const VALIDATING: Collection = Collection::new(
+    "admissionregistration.k8s.io/v1",
+    "ValidatingWebhookConfiguration",
+    "validatingwebhookconfigurations",
+);
+const SELF_SUBJECT_REVIEWS: Collection = Collection::new(
+    "authentication.k8s.io/v1",
+    "SelfSubjectReview",
+    "selfsubjectreviews",
+);
 const INJECTION: &str = "kuma.io/sidecar-injection";
 /// Keeps two control planes that claim one configuration from overloading the API server.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The webhooks of a control plane at `url`, whose own writes are not reviewed.
 fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Vec<Value> {
-    let label = |key: &str, operator: &str, values: &[&str]| json!({"key": key, "operator": operator, "values": values});
+    let label = |key: &str, operator: &str, values: &[&str]| {
+        json!({
+            "key": key,
+            "operator": operator,
+            "values": values,
+        })
+    };
     let exists = |key: &str| json!({"key": key, "operator": "Exists"});
     let in_system = label("kubernetes.io/metadata.name", "In", &[system]);
-    let not_system = label("kubernetes.io/metadata.name", "NotIn", &["kube-system", system]);
-    let (on, off) = (label(INJECTION, "In", &["enabled", "true"]), label(INJECTION, "NotIn", &["enabled", "true"]));
+    let not_system = label(
+        "kubernetes.io/metadata.name",
+        "NotIn",
+        &["kube-system", system],
+    );
+    let (on, off) = (
+        label(INJECTION, "In", &["enabled", "true"]),
+        label(INJECTION, "NotIn", &["enabled", "true"]),
+    );
     let not_own = format!("request.userInfo.username != {user}");
-    let hook = |name: &str, webhook: Webhook, operations: &[&str], namespaces: &[&Value], objects: &[&Value], condition: Option<&str>| {
+    let hook = |name: &str,
+                webhook: Webhook,
+                operations: &[&str],
+                namespaces: &[&Value],
+                objects: &[&Value],
+                condition: Option<&str>| {
         let (group, version, resource) = match webhook {
             Webhook::Default | Webhook::Validate => ("kuma.io", "v1alpha1", "*"),
             Webhook::Inject | Webhook::ValidatePod => ("", "v1", "pods"),
             Webhook::ValidateSecret => ("", "v1", "secrets"),
         };
         json!({
-            "name": format!("{name}.ikada.io"), "clientConfig": {"url": format!("{url}{}", webhook.path())},
-            "admissionReviewVersions": ["v1"], "sideEffects": "None", "failurePolicy": "Fail",
-            "rules": [{"apiGroups": [group], "apiVersions": [version], "resources": [resource], "operations": operations}],
-            "namespaceSelector": {"matchExpressions": namespaces}, "objectSelector": {"matchExpressions": objects},
-            "matchConditions": condition.map(|expression| json!([{"name": "applies", "expression": expression}])),
+            "name": format!("{name}.ikada.io"),
+            "clientConfig": {"url": format!("{url}{}", webhook.path())},
+            "admissionReviewVersions": ["v1"],
+            "sideEffects": "None",
+            "failurePolicy": "Fail",
+            "rules": [{
+                "apiGroups": [group],
+                "apiVersions": [version],
+                "resources": [resource],
+                "operations": operations,
+            }],
+            "namespaceSelector": {"matchExpressions": namespaces},
+            "objectSelector": {"matchExpressions": objects},
+            "matchConditions": condition.map(
+                |expression| json!([{"name": "applies", "expression": expression}])
+            ),
         })
     };
-    let (create, write, all) = (&["CREATE"], &["CREATE", "UPDATE"], &["CREATE", "UPDATE", "DELETE"]);
+    let (create, write, all) = (
+        &["CREATE"],
+        &["CREATE", "UPDATE"],
+        &["CREATE", "UPDATE", "DELETE"],
+    );
     if collection == MUTATING {
-        let zone_proxy = [&on, &exists("kuma.io/mesh"), &exists("k8s.kuma.io/zone-proxy-type")];
+        let zone_proxy = [
+            &on,
+            &exists("kuma.io/mesh"),
+            &exists("k8s.kuma.io/zone-proxy-type"),
+        ];
         return vec![
-            hook("defaults", Webhook::Default, write, &[], &[], Some(&not_own)),
-            hook("inject-by-namespace", Webhook::Inject, create, &[&on, &not_system], &[], None),
-            hook("inject-by-pod", Webhook::Inject, create, &[&exists(INJECTION), &off, &not_system], &[&on], None),
-            hook("inject-zone-proxy", Webhook::Inject, create, &[&in_system], &zone_proxy, None),
+            hook(
+                "defaults",
+                Webhook::Default,
+                write,
+                &[],
+                &[],
+                Some(&not_own),
+            ),
+            hook(
+                "inject-by-namespace",
+                Webhook::Inject,
+                create,
+                &[&on, &not_system],
+                &[],
+                None,
+            ),
+            hook(
+                "inject-by-pod",
+                Webhook::Inject,
+                create,
+                &[&exists(INJECTION), &off, &not_system],
+                &[&on],
+                None,
+            ),
+            hook(
+                "inject-zone-proxy",
+                Webhook::Inject,
+                create,
+                &[&in_system],
+                &zone_proxy,
+                None,
+            ),
         ];
     }
-    let new_labels = "request.operation == 'CREATE' || \
-                      has(object.metadata.labels) && (!has(oldObject.metadata.labels) || object.metadata.labels != oldObject.metadata.labels)";
-    let of_the_mesh = format!("{not_own} && (request.operation == 'DELETE' ? oldObject : object).type.startsWith('system.kuma.io/')");
+    let new_labels = "request.operation == 'CREATE' || has(object.metadata.labels) && \
+                      (!has(oldObject.metadata.labels) || object.metadata.labels != \
+                      oldObject.metadata.labels)";
+    let of_the_mesh = format!(
+        "{not_own} && (request.operation == 'DELETE' ? oldObject : \
+         object).type.startsWith('system.kuma.io/')"
+    );
     vec![
-        hook("resources", Webhook::Validate, all, &[], &[], Some(&not_own)),
-        hook("pods", Webhook::ValidatePod, write, &[&exists(INJECTION), &not_system], &[], Some(new_labels)),
-        hook("secrets", Webhook::ValidateSecret, all, &[&in_system], &[], Some(&of_the_mesh)),
+        hook(
+            "resources",
+            Webhook::Validate,
+            all,
+            &[],
+            &[],
+            Some(&not_own),
+        ),
+        hook(
+            "pods",
+            Webhook::ValidatePod,
+            write,
+            &[&exists(INJECTION), &not_system],
+            &[],
+            Some(new_labels),
+        ),
+        hook(
+            "secrets",
+            Webhook::ValidateSecret,
+            all,
+            &[&in_system],
+            &[],
+            Some(&of_the_mesh),
+        ),
     ]
 }
 
@@ -82,24 +184,50 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
     }
     let bundle = STANDARD.encode(pem(&leader.runtime.webhook_ca).await);
     let seen = api.get(collection, "", name).await?;
-    let mut wanted =
-        seen.clone().unwrap_or_else(|| json!({"apiVersion": collection.api_version, "kind": collection.kind, "metadata": {"name": name}}));
+    let mut wanted = seen.clone().unwrap_or_else(|| {
+        json!({
+            "apiVersion": collection.api_version,
+            "kind": collection.kind,
+            "metadata": {"name": name},
+        })
+    });
     if let Some(url) = &settings.admission_url {
-        let review = json!({"apiVersion": SELF_SUBJECT_REVIEWS.api_version, "kind": SELF_SUBJECT_REVIEWS.kind});
+        let review = json!({
+            "apiVersion": SELF_SUBJECT_REVIEWS.api_version,
+            "kind": SELF_SUBJECT_REVIEWS.kind,
+        });
         let review = api.create(SELF_SUBJECT_REVIEWS, "", &review).await?;
-        let webhooks = Value::from(webhooks(collection, url, &settings.system_namespace, &review["status"]["userInfo"]["username"]));
-        // The API server adds defaults and some clouds add selectors, so the digest tells whether these are the current rules.
+        let webhooks = Value::from(webhooks(
+            collection,
+            url,
+            &settings.system_namespace,
+            &review["status"]["userInfo"]["username"],
+        ));
+        // The API server adds defaults and some clouds add selectors, so the digest tells whether
+        // these are the current rules.
         if wanted["metadata"]["annotations"][DIGEST] != digest(&webhooks) {
             wanted["metadata"]["annotations"][DIGEST] = digest(&webhooks).into();
             wanted["webhooks"] = webhooks;
         }
     } else if seen.is_none() {
-        tracing::warn!("there is no {} {name}, so its webhooks are not called; on VMs, set runtime.kubernetes.admissionServer.url", collection.kind);
+        tracing::warn!(
+            "there is no {} {name}, so its webhooks are not called; on VMs, set \
+             runtime.kubernetes.admissionServer.url",
+            collection.kind
+        );
         return Ok(());
     }
     // cert-manager would set its own bundle again.
-    if wanted["metadata"]["annotations"].get("cert-manager.io/inject-ca-from").is_none() {
-        for webhook in wanted.get_mut("webhooks").and_then(Value::as_array_mut).into_iter().flatten() {
+    if wanted["metadata"]["annotations"]
+        .get("cert-manager.io/inject-ca-from")
+        .is_none()
+    {
+        for webhook in wanted
+            .get_mut("webhooks")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
             webhook["clientConfig"]["caBundle"] = bundle.as_str().into();
         }
     }
@@ -108,19 +236,35 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
         Some(_) => api.replace(collection, "", name, &wanted).await?,
         None => api.create(collection, "", &wanted).await?,
     };
-    tracing::info!(kind = collection.kind, name, "registered the webhooks and their CA");
+    tracing::info!(
+        kind = collection.kind,
+        name,
+        "registered the webhooks and their CA"
+    );
     tokio::time::sleep(PAUSE).await;
     Ok(())
 }
 
 pub async fn run(leader: &Leader) {
-    let fields = format!("metadata.name={}", leader.runtime.settings.webhook_configuration);
-    let mut updates = watch::start(&leader.runtime.api, [MUTATING, VALIDATING].map(|c| Watch { fields: fields.clone(), ..Watch::all(c) }));
+    let fields = format!(
+        "metadata.name={}",
+        leader.runtime.settings.webhook_configuration
+    );
+    let mut updates = watch::start(
+        &leader.runtime.api,
+        [MUTATING, VALIDATING].map(|c| Watch {
+            fields: fields.clone(),
+            ..Watch::all(c)
+        }),
+    );
     let mut logged = String::new();
     while let Some((collection, update)) = updates.recv().await {
         match update {
             Update::Failed(error) if error != logged => {
-                tracing::warn!(kind = collection.kind, "cannot watch the webhooks' configuration: {error}");
+                tracing::warn!(
+                    kind = collection.kind,
+                    "cannot watch the webhooks' configuration: {error}"
+                );
                 logged = error;
             }
             Update::Failed(_) | Update::Missing => {}

@@ -1,6 +1,7 @@
 //! Sums of fingerprints, by which two sides find where they differ.
 
-/// Resources in a bucket. Each bucket costs 8 bytes; one that differs costs 8 more for each of its resources.
+/// Resources in a bucket. Each bucket costs 8 bytes; one that differs costs 8 more for each of its
+/// resources.
 const PER_BUCKET: usize = 64;
 pub(super) const MAX_BUCKETS: usize = 1 << 16;
 

@@ -7,7 +7,10 @@ use crate::{
     item::{fingerprint_of, hash_of},
     machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
     position,
-    proto::ikada::{Ack, Batch, FromReceiver, FromSender, Hello, Inventory, Offer, Resource, from_receiver::Said, from_sender},
+    proto::ikada::{
+        Ack, Batch, FromReceiver, FromSender, Hello, Inventory, Offer, Resource,
+        from_receiver::Said, from_sender,
+    },
 };
 use bytes::Bytes;
 use ikada_model::{Key, Kind};
@@ -47,16 +50,34 @@ fn send(said: Said) -> Step {
 
 impl BatchReceiver {
     pub fn new(end: End) -> Self {
-        BatchReceiver { intake: Intake::new(end), state: State::Greets, start: None, told: Report::default(), traces: Vec::new() }
+        BatchReceiver {
+            intake: Intake::new(end),
+            state: State::Greets,
+            start: None,
+            told: Report::default(),
+            traces: Vec::new(),
+        }
     }
 
     fn hello(&self, world: &World) -> Hello {
-        let End { capabilities, introduction, .. } = &self.intake.end;
+        let End {
+            capabilities,
+            introduction,
+            ..
+        } = &self.intake.end;
         Hello {
-            kinds: self.intake.end.kinds().map(|kind| kind.name().to_owned()).collect(),
+            kinds: self
+                .intake
+                .end
+                .kinds()
+                .map(|kind| kind.name().to_owned())
+                .collect(),
             position: position::read(world, &Peer::key(self.intake.sender())),
             instance: introduction.instance.clone(),
-            version: introduction.version["version"].as_str().unwrap_or_default().to_owned(),
+            version: introduction.version["version"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             config: introduction.config.clone(),
             capabilities: capabilities.names(),
         }
@@ -67,39 +88,97 @@ impl BatchReceiver {
         if !(1..=buckets::MAX_BUCKETS).contains(&count) {
             return Err(LinkError(format!("an offer has {count} buckets")));
         }
-        let deployment = if self.intake.sender().is_none() { shortened(&offer.deployment) } else { String::new() };
+        let deployment = if self.intake.sender().is_none() {
+            shortened(&offer.deployment)
+        } else {
+            String::new()
+        };
         let recent: BTreeSet<u64> = offer.recent.iter().copied().collect();
-        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged, lost_change: offer.lost_change };
+        let source = Source {
+            cluster: shortened(&offer.cluster),
+            deployment,
+            diverged: offer.diverged,
+            lost_change: offer.lost_change,
+        };
         if self.intake.sender().is_none() && hold::is_other_global(world, &source.deployment) {
             return Ok(State::Refuses(source.deployment));
         }
-        let End { direction, zone, .. } = &self.intake.end;
-        let kinds: BTreeSet<Kind> = offer.kinds.iter().filter_map(|name| direction.kind(name)).collect();
-        let copies = kinds.into_iter().flat_map(|kind| direction.copies(zone, world, kind));
+        let End {
+            direction, zone, ..
+        } = &self.intake.end;
+        let kinds: BTreeSet<Kind> = offer
+            .kinds
+            .iter()
+            .filter_map(|name| direction.kind(name))
+            .collect();
+        let copies = kinds
+            .into_iter()
+            .flat_map(|kind| direction.copies(zone, world, kind));
         // One without its owner counts as another, so that it comes again.
-        let own: Vec<(u64, &Key)> = copies.map(|r| (fingerprint_of(r, *direction) ^ u64::from(self.intake.lacks_owner(r)), &r.key)).collect();
+        let own: Vec<(u64, &Key)> = copies
+            .map(|r| {
+                (
+                    fingerprint_of(r, *direction) ^ u64::from(self.intake.lacks_owner(r)),
+                    &r.key,
+                )
+            })
+            .collect();
         let is_recent = |key: &Key| recent.contains(&hash_of(key));
-        let sums = buckets::sums(own.iter().filter(|(_, key)| !is_recent(key)).map(|(fingerprint, _)| *fingerprint), count);
-        let differing: BTreeSet<u32> = (0..).zip(sums.iter().zip(&offer.sums)).filter(|(_, (a, b))| a != b).map(|(bucket, _)| bucket).collect();
-        let listed = own.iter().filter(|(fingerprint, key)| is_recent(key) || differing.contains(&buckets::bucket_of(*fingerprint, count)));
-        let keys: BTreeMap<u64, Key> = listed.map(|(fingerprint, key)| (*fingerprint, (*key).clone())).collect();
-        let inventory = Inventory { buckets: differing.into_iter().collect(), fingerprints: keys.keys().copied().collect() };
-        self.intake.hold.offered(offer.heard.iter().map(String::as_str));
+        let sums = buckets::sums(
+            own.iter()
+                .filter(|(_, key)| !is_recent(key))
+                .map(|(fingerprint, _)| *fingerprint),
+            count,
+        );
+        let differing: BTreeSet<u32> = (0..)
+            .zip(sums.iter().zip(&offer.sums))
+            .filter(|(_, (a, b))| a != b)
+            .map(|(bucket, _)| bucket)
+            .collect();
+        let listed = own.iter().filter(|(fingerprint, key)| {
+            is_recent(key) || differing.contains(&buckets::bucket_of(*fingerprint, count))
+        });
+        let keys: BTreeMap<u64, Key> = listed
+            .map(|(fingerprint, key)| (*fingerprint, (*key).clone()))
+            .collect();
+        let inventory = Inventory {
+            buckets: differing.into_iter().collect(),
+            fingerprints: keys.keys().copied().collect(),
+        };
+        self.intake
+            .hold
+            .offered(offer.heard.iter().map(String::as_str));
         self.start = Some((source, keys));
         Ok(State::Answers(inventory))
     }
 
     fn key(&self, r: &Resource) -> Result<Option<Key>, LinkError> {
-        Ok(self.intake.kind(&r.kind)?.map(|kind| Key::new(kind, &r.mesh, &r.name)))
+        Ok(self
+            .intake
+            .kind(&r.kind)?
+            .map(|kind| Key::new(kind, &r.mesh, &r.name)))
     }
 
     fn on_batch(&mut self, batch: Batch) -> Result<State, LinkError> {
         if let Some((_, keys)) = &mut self.start {
-            self.intake.hold.lacks(batch.unknown.iter().filter_map(|fingerprint| keys.remove(fingerprint)));
+            self.intake.hold.lacks(
+                batch
+                    .unknown
+                    .iter()
+                    .filter_map(|fingerprint| keys.remove(fingerprint)),
+            );
         }
         let room = MAX_PARENTS - self.traces.len();
-        self.traces.extend(batch.traces.iter().take(room).filter_map(|text| SpanContext::parse(text)));
-        self.intake.hold.synced(batch.heard.iter().map(String::as_str));
+        self.traces.extend(
+            batch
+                .traces
+                .iter()
+                .take(room)
+                .filter_map(|text| SpanContext::parse(text)),
+        );
+        self.intake
+            .hold
+            .synced(batch.heard.iter().map(String::as_str));
         for removed in &batch.removed {
             if let Some(key) = self.key(removed)? {
                 self.intake.remove(key)?;
@@ -111,7 +190,13 @@ impl BatchReceiver {
                 self.intake.pass_over(&r.kind);
                 continue;
             };
-            let sent = parse_json(r.spec.as_bytes()).and_then(|spec| Ok(Sent { spec, status: parse_json(r.status.as_bytes())?, labels: r.labels }));
+            let sent = parse_json(r.spec.as_bytes()).and_then(|spec| {
+                Ok(Sent {
+                    spec,
+                    status: parse_json(r.status.as_bytes())?,
+                    labels: r.labels,
+                })
+            });
             let sent = sent.map(|sent| self.intake.end.readable(key.kind, sent));
             self.intake.put(key, sent)?;
         }
@@ -126,13 +211,27 @@ impl BatchReceiver {
     }
 
     fn last_told(&self) -> Ack {
-        Ack { refused: self.told.refused.clone(), refused_count: self.told.refused_count, held: self.told.held.clone(), ..Ack::default() }
+        Ack {
+            refused: self.told.refused.clone(),
+            refused_count: self.told.refused_count,
+            held: self.told.held.clone(),
+            ..Ack::default()
+        }
     }
 
     fn ack(&mut self, applied: bool) -> Step {
         self.told = self.intake.report();
-        let refused_kinds = self.intake.take_refusals().keys().map(|kind| kind.name().to_owned()).collect();
-        send(Said::Ack(Ack { applied, refused_kinds, ..self.last_told() }))
+        let refused_kinds = self
+            .intake
+            .take_refusals()
+            .keys()
+            .map(|kind| kind.name().to_owned())
+            .collect();
+        send(Said::Ack(Ack {
+            applied,
+            refused_kinds,
+            ..self.last_told()
+        }))
     }
 }
 
@@ -141,8 +240,12 @@ impl Receiver for BatchReceiver {
         self.state = match (FromSender::decode(message)?.said, &self.state) {
             // Of a later version.
             (None, _) => return Ok(()),
-            (Some(from_sender::Said::Offer(offer)), State::AwaitsOffer) => self.on_offer(&offer, world)?,
-            (Some(from_sender::Said::Batch(batch)), State::Collects | State::Idle) => self.on_batch(batch)?,
+            (Some(from_sender::Said::Offer(offer)), State::AwaitsOffer) => {
+                self.on_offer(&offer, world)?
+            }
+            (Some(from_sender::Said::Batch(batch)), State::Collects | State::Idle) => {
+                self.on_batch(batch)?
+            }
             _ => return Err("a message arrived out of order".into()),
         };
         Ok(())
@@ -157,7 +260,10 @@ impl Receiver for BatchReceiver {
         let (next, step) = match &mut self.state {
             State::Greets => (State::AwaitsOffer, send(Said::Hello(self.hello(world)))),
             State::Refuses(stranger) => return hold::refuse(world, stranger),
-            State::Answers(inventory) => (State::Collects, send(Said::Inventory(std::mem::take(inventory)))),
+            State::Answers(inventory) => (
+                State::Collects,
+                send(Said::Inventory(std::mem::take(inventory))),
+            ),
             State::HasPiece => (State::Collects, send(Said::Ack(self.last_told()))),
             State::Applies => (State::Idle, self.ack(true)),
             State::Idle if self.intake.report() != self.told => (State::Idle, self.ack(false)),
@@ -172,7 +278,11 @@ impl Receiver for BatchReceiver {
     }
 
     fn traces(&mut self) -> Vec<SpanContext> {
-        if matches!(self.state, State::Applies) { std::mem::take(&mut self.traces) } else { Vec::new() }
+        if matches!(self.state, State::Applies) {
+            std::mem::take(&mut self.traces)
+        } else {
+            Vec::new()
+        }
     }
 
     fn set_room(&mut self, bytes: usize) {

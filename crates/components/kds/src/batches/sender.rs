@@ -5,10 +5,16 @@ use crate::{
     catalog::Snapshot,
     export::{Entry, FEATURES},
     item::{Item, hash_of, key_size},
-    machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
+    machine::{
+        EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents,
+        shortened,
+    },
     position,
     projection::Projection,
-    proto::ikada::{Ack, Batch, FromReceiver, FromSender, Held, Hello, Inventory, Offer, Resource, from_receiver, from_sender},
+    proto::ikada::{
+        Ack, Batch, FromReceiver, FromSender, Held, Hello, Inventory, Offer, Resource,
+        from_receiver, from_sender,
+    },
     rules::{self, Direction},
 };
 use bytes::Bytes;
@@ -23,7 +29,8 @@ use std::{
     sync::Arc,
 };
 
-/// A piece of a batch ends after so many bytes: on a slow line too, something arrives every few seconds.
+/// A piece of a batch ends after so many bytes: on a slow line too, something arrives every few
+/// seconds.
 const PIECE: usize = 256 * 1024;
 
 enum State {
@@ -59,14 +66,29 @@ pub(crate) struct BatchSender {
 }
 
 fn named(key: &Key) -> Resource {
-    Resource { kind: key.kind.name().to_owned(), mesh: key.mesh.to_string(), name: key.name.to_string(), ..Resource::default() }
+    Resource {
+        kind: key.kind.name().to_owned(),
+        mesh: key.mesh.to_string(),
+        name: key.name.to_string(),
+        ..Resource::default()
+    }
 }
 
 fn encoded(entry: &Entry) -> Bytes {
     let item = &entry.item;
     let encode = || {
-        let (spec, status) = (item.spec.text().to_owned(), item.status.as_ref().map_or("", Json::text).to_owned());
-        Resource { labels: item.labels.clone(), spec, status, ..named(&item.key) }.encode_to_vec().into()
+        let (spec, status) = (
+            item.spec.text().to_owned(),
+            item.status.as_ref().map_or("", Json::text).to_owned(),
+        );
+        Resource {
+            labels: item.labels.clone(),
+            spec,
+            status,
+            ..named(&item.key)
+        }
+        .encode_to_vec()
+        .into()
     };
     entry.for_ikada.get_or_init(encode).clone()
 }
@@ -75,13 +97,21 @@ fn message(said: from_sender::Said) -> Bytes {
     FromSender { said: Some(said) }.encode_to_vec().into()
 }
 
-/// Adds traces to an encoded piece of a batch, unless it would then exceed `limit` bytes. Protobuf merges concatenated messages.
+/// Adds traces to an encoded piece of a batch, unless it would then exceed `limit` bytes. Protobuf
+/// merges concatenated messages.
 pub(crate) fn with_traces(piece: Bytes, traces: &[SpanContext], limit: usize) -> Bytes {
     if traces.is_empty() {
         return piece;
     }
-    let more = message(from_sender::Said::Batch(Batch { traces: traces.iter().map(ToString::to_string).collect(), ..Batch::default() }));
-    if piece.len() + more.len() > limit { piece } else { [&piece[..], &more[..]].concat().into() }
+    let more = message(from_sender::Said::Batch(Batch {
+        traces: traces.iter().map(ToString::to_string).collect(),
+        ..Batch::default()
+    }));
+    if piece.len() + more.len() > limit {
+        piece
+    } else {
+        [&piece[..], &more[..]].concat().into()
+    }
 }
 
 impl BatchSender {
@@ -106,7 +136,8 @@ impl BatchSender {
     }
 
     fn gets(&self, entry: &Entry) -> bool {
-        self.kinds.contains(&entry.item.key.kind) && entry.audience.includes(&self.end.zone, &FEATURES)
+        self.kinds.contains(&entry.item.key.kind)
+            && entry.audience.includes(&self.end.zone, &FEATURES)
     }
 
     fn offered(&self) -> impl Iterator<Item = &Arc<Entry>> {
@@ -114,25 +145,61 @@ impl BatchSender {
     }
 
     fn on_hello(&mut self, hello: Hello, world: &World) {
-        self.kinds = hello.kinds.iter().filter_map(|name| self.end.direction.kind(name)).collect();
+        self.kinds = hello
+            .kinds
+            .iter()
+            .filter_map(|name| self.end.direction.kind(name))
+            .collect();
         self.announcement = Capabilities::announced(&hello.capabilities);
-        // A global reports no settings. It enforces nothing, so it may be taken for the newer of the releases that announce nothing.
-        let capabilities = self.announcement.clone().unwrap_or_else(|| match self.end.direction {
-            Direction::ToZone => Capabilities::of_silent_zone(&hello.config),
-            Direction::ToGlobal => Capabilities::of_format(HISTORY_FORMAT),
+        // A global reports no settings. It enforces nothing, so it may be taken for the newer of
+        // the releases that announce nothing.
+        let capabilities = self
+            .announcement
+            .clone()
+            .unwrap_or_else(|| match self.end.direction {
+                Direction::ToZone => Capabilities::of_silent_zone(&hello.config),
+                Direction::ToGlobal => Capabilities::of_format(HISTORY_FORMAT),
+            });
+        let unasked = self
+            .end
+            .direction
+            .kinds()
+            .filter(|kind| !self.kinds.contains(kind));
+        self.projection = Projection::new(
+            &self.end,
+            capabilities.without(unasked.map(Capability::Kind)),
+        );
+        self.peer = Some(Introduction {
+            instance: hello.instance,
+            version: json!({"version": hello.version}),
+            config: hello.config,
         });
-        let unasked = self.end.direction.kinds().filter(|kind| !self.kinds.contains(kind));
-        self.projection = Projection::new(&self.end, capabilities.without(unasked.map(Capability::Kind)));
-        self.peer = Some(Introduction { instance: hello.instance, version: json!({"version": hello.version}), config: hello.config });
         let offer = Offer {
-            kinds: self.kinds.iter().map(|kind| kind.name().to_owned()).collect(),
+            kinds: self
+                .kinds
+                .iter()
+                .map(|kind| kind.name().to_owned())
+                .collect(),
             cluster: self.end.cluster.clone(),
-            deployment: if self.end.direction == Direction::ToZone { rules::deployment(world) } else { String::new() },
-            diverged: hello.position.as_ref().is_some_and(|position| position::has_diverged(world, position)),
-            lost_change: hello.position.as_ref().and_then(|position| position::has_lost_change(world, position)),
+            deployment: if self.end.direction == Direction::ToZone {
+                rules::deployment(world)
+            } else {
+                String::new()
+            },
+            diverged: hello
+                .position
+                .as_ref()
+                .is_some_and(|position| position::has_diverged(world, position)),
+            lost_change: hello
+                .position
+                .as_ref()
+                .and_then(|position| position::has_lost_change(world, position)),
             ..Offer::default()
         };
-        self.state = State::Offers(offer, hello.position.map_or(u64::MAX, |position| position.index));
+        self.state = State::Offers(
+            offer,
+            hello.position.map_or(u64::MAX, |position| position.index),
+        );
     }
 
     fn is_recent(&self, entry: &Entry) -> bool {
@@ -141,48 +208,118 @@ impl BatchSender {
 
     fn offer(&mut self, offer: Offer, applied: u64) -> Bytes {
         self.sent = self.latest.clone();
-        self.recent = self.offered().filter(|entry| entry.version > applied).map(|entry| hash_of(&entry.item.key)).collect();
+        self.recent = self
+            .offered()
+            .filter(|entry| entry.version > applied)
+            .map(|entry| hash_of(&entry.item.key))
+            .collect();
         let count = buckets::count_for(self.offered().count());
-        let sums = buckets::sums(self.offered().filter(|entry| !self.is_recent(entry)).map(|entry| entry.fingerprint), count);
+        let sums = buckets::sums(
+            self.offered()
+                .filter(|entry| !self.is_recent(entry))
+                .map(|entry| entry.fingerprint),
+            count,
+        );
         self.state = State::AwaitsInventory(count);
-        let heard = self.sent.heard(&self.end.cluster).map(str::to_owned).collect::<Vec<_>>();
+        let heard = self
+            .sent
+            .heard(&self.end.cluster)
+            .map(str::to_owned)
+            .collect::<Vec<_>>();
         self.heard = heard.iter().cloned().collect();
-        message(from_sender::Said::Offer(Offer { sums, heard, recent: self.recent.iter().copied().collect(), ..offer }))
+        message(from_sender::Said::Offer(Offer {
+            sums,
+            heard,
+            recent: self.recent.iter().copied().collect(),
+            ..offer
+        }))
     }
 
     /// What the receiver has to be sent to get from the last batch to this snapshot.
-    fn news(&self, snapshot: &Snapshot, newly_heard: &BTreeSet<String>) -> Vec<(Key, Option<Arc<Entry>>)> {
+    fn news(
+        &self,
+        snapshot: &Snapshot,
+        newly_heard: &BTreeSet<String>,
+    ) -> Vec<(Key, Option<Arc<Entry>>)> {
         let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
         if newly_heard.is_empty() {
             return changes;
         }
-        // A receiver of an earlier version ignores `Batch::heard`, and holds back the resources of these zones until they are sent again.
-        // Not the copy of a zone's CAs: the global brings that up to date in a later commit.
-        let is_zones_own = |entry: &Entry| self.gets(entry) && entry.item.key.kind != Kind::MeshTrust;
-        let is_of_heard = |item: &Item| matches!(Authority::of(item.key.kind, &item.labels), Authority::Zone(zone) if newly_heard.contains(zone));
+        // A receiver of an earlier version ignores `Batch::heard`, and holds back the resources of
+        // these zones until they are sent again. Not the copy of a zone's CAs: the global brings
+        // that up to date in a later commit.
+        let is_zones_own =
+            |entry: &Entry| self.gets(entry) && entry.item.key.kind != Kind::MeshTrust;
+        let is_of_heard = |item: &Item| {
+            matches!(
+                Authority::of(item.key.kind, &item.labels),
+                Authority::Zone(zone) if newly_heard.contains(zone)
+            )
+        };
         let is_vouched_for = |entry: &Entry| is_zones_own(entry) && is_of_heard(&entry.item);
-        let again = snapshot.entries.iter().filter(|(_, entry)| is_vouched_for(entry)).map(|(key, entry)| (key.clone(), Some(entry.clone())));
-        again.chain(changes).collect::<BTreeMap<_, _>>().into_iter().collect()
+        let again = snapshot
+            .entries
+            .iter()
+            .filter(|(_, entry)| is_vouched_for(entry))
+            .map(|(key, entry)| (key.clone(), Some(entry.clone())));
+        again
+            .chain(changes)
+            .collect::<BTreeMap<_, _>>()
+            .into_iter()
+            .collect()
     }
 
     fn on_inventory(&mut self, inventory: Inventory, count: usize) {
         let differing: BTreeSet<u32> = inventory.buckets.into_iter().take(count).collect();
         let mut theirs: BTreeSet<u64> = inventory.fingerprints.into_iter().collect();
-        let is_listed = |entry: &Entry| self.is_recent(entry) || differing.contains(&buckets::bucket_of(entry.fingerprint, count));
-        let lacking = self.offered().filter(|entry| is_listed(entry) && !theirs.remove(&entry.fingerprint));
-        let changes: Vec<_> = lacking.map(|entry| (entry.item.key.clone(), Some(entry.clone()))).collect();
+        let is_listed = |entry: &Entry| {
+            self.is_recent(entry)
+                || differing.contains(&buckets::bucket_of(entry.fingerprint, count))
+        };
+        let lacking = self
+            .offered()
+            .filter(|entry| is_listed(entry) && !theirs.remove(&entry.fingerprint));
+        let changes: Vec<_> = lacking
+            .map(|entry| (entry.item.key.clone(), Some(entry.clone())))
+            .collect();
         self.recent.clear();
-        self.begin(&changes, Batch { unknown: theirs.into_iter().collect(), ..Batch::default() });
+        self.begin(
+            &changes,
+            Batch {
+                unknown: theirs.into_iter().collect(),
+                ..Batch::default()
+            },
+        );
     }
 
     fn on_ack(&mut self, ack: Ack) {
         self.steps += 1;
-        let texts = |all: &[String]| all.iter().take(EXAMPLES).map(|text| shortened(text)).collect();
-        let held =
-            ack.held.map(|held| Held { reason: shortened(&held.reason), cause: shortened(&held.cause), examples: texts(&held.examples), ..held });
-        self.report = Report { refused: texts(&ack.refused), refused_count: ack.refused_count.max(ack.refused.len() as u64), held };
-        if let (true, State::AwaitsAck(kinds, ..)) = (ack.applied && self.pieces.is_empty(), &self.state) {
-            self.events.extend(kinds.iter().map(|kind| Event::Answered(*kind, !ack.refused_kinds.iter().any(|name| name == kind.name()))));
+        let texts = |all: &[String]| {
+            all.iter()
+                .take(EXAMPLES)
+                .map(|text| shortened(text))
+                .collect()
+        };
+        let held = ack.held.map(|held| Held {
+            reason: shortened(&held.reason),
+            cause: shortened(&held.cause),
+            examples: texts(&held.examples),
+            ..held
+        });
+        self.report = Report {
+            refused: texts(&ack.refused),
+            refused_count: ack.refused_count.max(ack.refused.len() as u64),
+            held,
+        };
+        if let (true, State::AwaitsAck(kinds, ..)) =
+            (ack.applied && self.pieces.is_empty(), &self.state)
+        {
+            self.events.extend(kinds.iter().map(|kind| {
+                Event::Answered(
+                    *kind,
+                    !ack.refused_kinds.iter().any(|name| name == kind.name()),
+                )
+            }));
             self.state = State::Idle;
         }
     }
@@ -192,7 +329,10 @@ impl BatchSender {
         let mut by_kind: BTreeMap<Kind, usize> = BTreeMap::new();
         for (key, entry) in changes {
             if size >= PIECE.min(self.end.max_message / 2) {
-                self.pieces.push_back(Batch { more: true, ..std::mem::take(&mut piece) });
+                self.pieces.push_back(Batch {
+                    more: true,
+                    ..std::mem::take(&mut piece)
+                });
                 size = 0;
             }
             let resource = entry.as_deref().map(encoded);
@@ -204,10 +344,25 @@ impl BatchSender {
             size += bytes;
             *by_kind.entry(key.kind).or_default() += bytes;
         }
-        self.pieces.push_back(Batch { position: Some(self.sent.position()), ..piece });
-        self.events.extend(by_kind.iter().map(|(kind, bytes)| Event::Sent(*kind, *bytes)));
+        self.pieces.push_back(Batch {
+            position: Some(self.sent.position()),
+            ..piece
+        });
+        self.events.extend(
+            by_kind
+                .iter()
+                .map(|(kind, bytes)| Event::Sent(*kind, *bytes)),
+        );
         self.batches += 1;
-        let what = contents(changes.first().map(|(key, _)| key), changes.len(), if self.batches == 1 { "the first batch" } else { "an empty batch" });
+        let what = contents(
+            changes.first().map(|(key, _)| key),
+            changes.len(),
+            if self.batches == 1 {
+                "the first batch"
+            } else {
+                "an empty batch"
+            },
+        );
         self.state = State::AwaitsAck(by_kind.into_keys().collect(), changes.len(), what);
     }
 }
@@ -217,8 +372,12 @@ impl Sender for BatchSender {
         match (FromReceiver::decode(message)?.said, &self.state) {
             // Of a later version.
             (None, _) => {}
-            (Some(from_receiver::Said::Hello(hello)), State::AwaitsHello) => self.on_hello(hello, world),
-            (Some(from_receiver::Said::Inventory(inventory)), State::AwaitsInventory(count)) => self.on_inventory(inventory, *count),
+            (Some(from_receiver::Said::Hello(hello)), State::AwaitsHello) => {
+                self.on_hello(hello, world)
+            }
+            (Some(from_receiver::Said::Inventory(inventory)), State::AwaitsInventory(count)) => {
+                self.on_inventory(inventory, *count)
+            }
             (Some(from_receiver::Said::Ack(ack)), _) => self.on_ack(ack),
             _ => return Err("a message arrived out of order".into()),
         }
@@ -234,13 +393,24 @@ impl Sender for BatchSender {
                 return Some(self.offer(offer, applied));
             }
             State::Idle => {
-                let heard = snapshot.heard(&self.end.cluster).filter(|zone| self.report.held.is_some() && !self.heard.contains(*zone));
+                let heard = snapshot
+                    .heard(&self.end.cluster)
+                    .filter(|zone| self.report.held.is_some() && !self.heard.contains(*zone));
                 let newly_heard: BTreeSet<String> = heard.map(str::to_owned).collect();
-                let (changes, is_later) = (self.news(snapshot, &newly_heard), snapshot.last_change() != self.sent.last_change());
+                let (changes, is_later) = (
+                    self.news(snapshot, &newly_heard),
+                    snapshot.last_change() != self.sent.last_change(),
+                );
                 self.sent = snapshot.clone();
                 if !changes.is_empty() || !newly_heard.is_empty() || is_later {
                     self.heard.extend(newly_heard.iter().cloned());
-                    self.begin(&changes, Batch { heard: newly_heard.into_iter().collect(), ..Batch::default() });
+                    self.begin(
+                        &changes,
+                        Batch {
+                            heard: newly_heard.into_iter().collect(),
+                            ..Batch::default()
+                        },
+                    );
                 }
             }
             _ => {}
@@ -260,7 +430,14 @@ impl Sender for BatchSender {
 
     fn progress(&self) -> Progress {
         let (behind, what) = match &self.state {
-            State::AwaitsAck(_, count, what) => (count + self.latest.changes_since(&self.sent, |entry| self.gets(entry)).len(), Some(what.clone())),
+            State::AwaitsAck(_, count, what) => (
+                count
+                    + self
+                        .latest
+                        .changes_since(&self.sent, |entry| self.gets(entry))
+                        .len(),
+                Some(what.clone()),
+            ),
             State::Idle => (0, None),
             _ => (0, Some("the comparison of both sides".to_owned())),
         };

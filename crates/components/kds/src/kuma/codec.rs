@@ -20,8 +20,17 @@ use sha2::{Digest, Sha256};
 const TYPE_PREFIX: &str = "type.googleapis.com/";
 const KUMA_RESOURCE: &str = "type.googleapis.com/kuma.mesh.v1alpha1.KumaResource";
 
-static NODE: Message = Message { name: "envoy.config.core.v3.Node", fields: &[field(1, "id", Type::String), field(3, "metadata", Type::Struct)] };
-static STATUS: Message = Message { name: "google.rpc.Status", fields: &[field(2, "message", Type::String)] };
+static NODE: Message = Message {
+    name: "envoy.config.core.v3.Node",
+    fields: &[
+        field(1, "id", Type::String),
+        field(3, "metadata", Type::Struct),
+    ],
+};
+static STATUS: Message = Message {
+    name: "google.rpc.Status",
+    fields: &[field(2, "message", Type::String)],
+};
 static REQUEST: Message = Message {
     name: "envoy.service.discovery.v3.DeltaDiscoveryRequest",
     fields: &[
@@ -35,7 +44,9 @@ static REQUEST: Message = Message {
 
 /// A request, from its JSON form.
 pub fn encode_request(request: &Value) -> Result<Bytes, LinkError> {
-    wire::encode(&REQUEST, request).map(Bytes::from).map_err(|e| LinkError(format!("a request cannot be written: {e}")))
+    wire::encode(&REQUEST, request)
+        .map(Bytes::from)
+        .map_err(|e| LinkError(format!("a request cannot be written: {e}")))
 }
 
 /// The JSON form of a request.
@@ -56,14 +67,20 @@ pub(crate) fn wire_name(key: &Key) -> String {
     format!("{}.{}", key.name, key.mesh)
 }
 
-/// The keys that such a name may stand for, the likeliest first: old meshes have dots in their names.
+/// The keys that such a name may stand for, the likeliest first: old meshes have dots in their
+/// names.
 pub(crate) fn keys_of(kind: Kind, name: &str) -> impl Iterator<Item = Key> {
     let readings = if kind.is_mesh_scoped() { 8 } else { 1 };
-    name.rmatch_indices('.').take(readings).filter_map(move |(at, _)| Some(Key::new(kind, name.get(at + 1..)?, name.get(..at)?)))
+    name.rmatch_indices('.')
+        .take(readings)
+        .filter_map(move |(at, _)| Some(Key::new(kind, name.get(at + 1..)?, name.get(..at)?)))
 }
 
 fn json(text: String) -> Any {
-    Any { type_url: String::new(), value: text.into() }
+    Any {
+        type_url: String::new(),
+        value: text.into(),
+    }
 }
 
 /// One of the resources of a response.
@@ -71,35 +88,80 @@ pub fn encode_resource(item: &Item) -> Result<Bytes, String> {
     let key = &item.key;
     let spec = match message_of(key.kind) {
         Some(message) => {
-            let value = wire::encode(message, &item.spec.parsed()).map_err(|e| format!("{key} cannot be sent: {e}"))?;
-            Any { type_url: format!("{TYPE_PREFIX}{}", message.name), value: value.into() }
+            let value = wire::encode(message, &item.spec.parsed())
+                .map_err(|e| format!("{key} cannot be sent: {e}"))?;
+            Any {
+                type_url: format!("{TYPE_PREFIX}{}", message.name),
+                value: value.into(),
+            }
         }
         None => json(item.spec.text().to_owned()),
     };
     // A kind with a status has one on the wire as it has on REST, also an empty one.
-    let shown = rest::to_value(&Resource::new(key.clone(), Json::default()), &item.status.as_ref().map(Json::parsed).unwrap_or_default());
-    let meta = Meta { name: key.name.to_string(), mesh: key.mesh.to_string(), labels: item.labels.clone() };
-    let value = KumaResource { meta: Some(meta), spec: Some(spec), status: shown.get("status").map(|s| json(s.to_string())) }.encode_to_vec();
+    let shown = rest::to_value(
+        &Resource::new(key.clone(), Json::default()),
+        &item.status.as_ref().map(Json::parsed).unwrap_or_default(),
+    );
+    let meta = Meta {
+        name: key.name.to_string(),
+        mesh: key.mesh.to_string(),
+        labels: item.labels.clone(),
+    };
+    let value = KumaResource {
+        meta: Some(meta),
+        spec: Some(spec),
+        status: shown.get("status").map(|s| json(s.to_string())),
+    }
+    .encode_to_vec();
     let version = format!("{:x}", Sha256::digest(&value));
-    let resource = Some(Any { type_url: KUMA_RESOURCE.to_owned(), value: value.into() });
-    Ok(Named { version, resource, name: wire_name(key) }.encode_to_vec().into())
+    let resource = Some(Any {
+        type_url: KUMA_RESOURCE.to_owned(),
+        value: value.into(),
+    });
+    Ok(Named {
+        version,
+        resource,
+        name: wire_name(key),
+    }
+    .encode_to_vec()
+    .into())
 }
 
 fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, String> {
     match message_of(kind) {
-        Some(message) if spec.type_url.rsplit('/').next() != Some(message.name) => Err(format!("its spec is no {}", message.name)),
-        Some(_) if spec.value.len() > MAX_COMMAND => Err(format!("has {} bytes, the limit is {MAX_COMMAND}", spec.value.len())),
+        Some(message) if spec.type_url.rsplit('/').next() != Some(message.name) => {
+            Err(format!("its spec is no {}", message.name))
+        }
+        Some(_) if spec.value.len() > MAX_COMMAND => Err(format!(
+            "has {} bytes, the limit is {MAX_COMMAND}",
+            spec.value.len()
+        )),
         Some(message) => wire::decode(message, &spec.value).map_err(|e| e.to_string()),
         None => parse_json(&spec.value),
     }
 }
 
 /// The outer error: not even its name can be read.
-pub(crate) fn decode_resource(kind: Kind, bytes: Bytes) -> Result<(Key, Result<Sent, String>), LinkError> {
-    let any = Named::decode(bytes)?.resource.filter(|any| any.type_url == KUMA_RESOURCE).ok_or("a resource is no KumaResource")?;
+pub(crate) fn decode_resource(
+    kind: Kind,
+    bytes: Bytes,
+) -> Result<(Key, Result<Sent, String>), LinkError> {
+    let any = Named::decode(bytes)?
+        .resource
+        .filter(|any| any.type_url == KUMA_RESOURCE)
+        .ok_or("a resource is no KumaResource")?;
     let KumaResource { meta, spec, status } = KumaResource::decode(any.value)?;
     let meta = meta.ok_or("a resource has no name")?;
     let key = Key::new(kind, &meta.mesh, &meta.name);
     let spec = decode_spec(kind, &spec.unwrap_or_default());
-    Ok((key, spec.and_then(|spec| Ok(Sent { labels: meta.labels, spec, status: parse_json(&status.unwrap_or_default().value)? }))))
+    Ok((
+        key,
+        spec.and_then(|spec| {
+            Ok(Sent {
+                labels: meta.labels,
+                spec,
+                status: parse_json(&status.unwrap_or_default().value)?,
+            })
+        }),
+    ))
 }

@@ -1,6 +1,8 @@
-//! Subscribes to all kinds, and answers each response when it is stored. What the first responses lack is deleted once all of them are here.
+//! Subscribes to all kinds, and answers each response when it is stored. What the first responses
+//! lack is deleted once all of them are here.
 //!
-//! A zone that has synced before stores nothing until the global has sent its id and its meshes: it may be another global, or have lost a mesh.
+//! A zone that has synced before stores nothing until the global has sent its id and its meshes: it
+//! may be another global, or have lost a mesh.
 
 use super::{CAPABILITIES, codec};
 use crate::{
@@ -54,16 +56,41 @@ impl DeltaReceiver {
     }
 
     fn subscription(&self, kind: Kind) -> Value {
-        let End { zone, introduction: own, capabilities, .. } = &self.intake.end;
-        let mut metadata = json!({"version": {"kumaCp": own.version}, "config": own.config, "control-plane-id": own.instance, "features": FEATURES});
+        let End {
+            zone,
+            introduction: own,
+            capabilities,
+            ..
+        } = &self.intake.end;
+        let mut metadata = json!({
+            "version": {"kumaCp": own.version},
+            "config": own.config,
+            "control-plane-id": own.instance,
+            "features": FEATURES,
+        });
         metadata[CAPABILITIES] = capabilities.names().into();
-        json!({"node": {"id": zone, "metadata": metadata}, "typeUrl": kind.name(), "resourceNamesSubscribe": ["*"]})
+        json!({
+            "node": {"id": zone, "metadata": metadata},
+            "typeUrl": kind.name(),
+            "resourceNamesSubscribe": ["*"],
+        })
     }
 
     fn answer(&mut self, kind: Kind, nonce: &str) -> Value {
-        let mut request = json!({"node": {"id": self.intake.end.zone}, "typeUrl": kind.name(), "responseNonce": nonce});
+        let mut request = json!({
+            "node": {"id": self.intake.end.zone},
+            "typeUrl": kind.name(),
+            "responseNonce": nonce,
+        });
         if let Some(refusals) = self.intake.take_refusals().remove(&kind) {
-            let blame = if refusals.iter().any(|text| text.starts_with("resource already exists")) { "user error\n" } else { "" };
+            let blame = if refusals
+                .iter()
+                .any(|text| text.starts_with("resource already exists"))
+            {
+                "user error\n"
+            } else {
+                ""
+            };
             request["resourceNamesSubscribe"] = json!(["*"]);
             request["errorDetail"] = json!({"message": format!("{blame}{}", refusals.join("\n"))});
         }
@@ -73,7 +100,9 @@ impl DeltaReceiver {
     /// Kuma never answers for a kind that it lacks, such as those of Kong Mesh.
     fn awaits_answers(&self) -> bool {
         let kuma = Capabilities::of_format(2);
-        self.unanswered.iter().any(|kind| kuma.has(Capability::Kind(*kind)))
+        self.unanswered
+            .iter()
+            .any(|kind| kuma.has(Capability::Kind(*kind)))
     }
 
     /// Lets the intake begin once enough is known of the sender.
@@ -82,11 +111,18 @@ impl DeltaReceiver {
         if !self.intake.is_claimed() {
             return;
         }
-        self.is_identified |= !is_global || self.deployment.is_some() || Peer::read(world, None).is_some_and(|known| known.deployment.is_empty());
-        let awaits_meshes = self.is_patient && self.unanswered.contains(&Kind::Mesh) && position::read(world, &Peer::key(None)).is_some();
+        self.is_identified |= !is_global
+            || self.deployment.is_some()
+            || Peer::read(world, None).is_some_and(|known| known.deployment.is_empty());
+        let awaits_meshes = self.is_patient
+            && self.unanswered.contains(&Kind::Mesh)
+            && position::read(world, &Peer::key(None)).is_some();
         let has_answered = self.unanswered.len() < self.intake.end.kinds().count();
         if self.is_identified && has_answered && !awaits_meshes {
-            self.intake.hold.introduce(Source { deployment: self.deployment.clone().unwrap_or_default(), ..Source::default() });
+            self.intake.hold.introduce(Source {
+                deployment: self.deployment.clone().unwrap_or_default(),
+                ..Source::default()
+            });
         }
     }
 }
@@ -96,20 +132,34 @@ impl Receiver for DeltaReceiver {
         let response = Response::decode(message)?;
         let direction = self.intake.end.direction;
         if response.nonce.len() > MAX_NONCE {
-            return Err(LinkError(format!("a nonce has more than {MAX_NONCE} bytes")));
+            return Err(LinkError(format!(
+                "a nonce has more than {MAX_NONCE} bytes"
+            )));
         }
         let Some(kind) = self.intake.kind(&response.type_url)? else {
             let why = self.intake.pass_over(&response.type_url);
-            let (node, kind) = (json!({"id": self.intake.end.zone}), shortened(&response.type_url));
-            self.declined = Some(json!({"node": node, "typeUrl": kind, "responseNonce": response.nonce, "errorDetail": {"message": why}}));
+            let (node, kind) = (
+                json!({"id": self.intake.end.zone}),
+                shortened(&response.type_url),
+            );
+            self.declined = Some(json!({
+                "node": node,
+                "typeUrl": kind,
+                "responseNonce": response.nonce,
+                "errorDetail": {"message": why},
+            }));
             return Ok(());
         };
         if self.unanswered.remove(&kind) {
-            let copies: Vec<Key> = direction.copies(&self.intake.end.zone, world, kind).map(|r| r.key.clone()).collect();
+            let copies: Vec<Key> = direction
+                .copies(&self.intake.end.zone, world, kind)
+                .map(|r| r.key.clone())
+                .collect();
             self.intake.hold.lacks(copies);
         }
         for name in &response.removed_resources {
-            if let Some(key) = codec::keys_of(kind, name).min_by_key(|key| world.get(key).is_none()) {
+            if let Some(key) = codec::keys_of(kind, name).min_by_key(|key| world.get(key).is_none())
+            {
                 self.intake.remove(key)?;
             }
         }
@@ -119,7 +169,8 @@ impl Receiver for DeltaReceiver {
                 if let Authority::Zone(zone) = Authority::of(kind, &sent.labels) {
                     self.intake.hold.offered([zone]);
                 } else if kind == Kind::Config && &*key.name == CLUSTER_ID {
-                    self.deployment = Some(shortened(sent.spec["config"].as_str().unwrap_or_default()));
+                    self.deployment =
+                        Some(shortened(sent.spec["config"].as_str().unwrap_or_default()));
                 }
             }
             let sent = sent.map(|sent| self.intake.end.readable(kind, sent));
@@ -130,22 +181,34 @@ impl Receiver for DeltaReceiver {
     }
 
     fn step(&mut self, world: &World) -> Result<Step, LinkError> {
-        if let Some(other) = self.deployment.as_ref().filter(|id| hold::is_other_global(world, id)) {
+        if let Some(other) = self
+            .deployment
+            .as_ref()
+            .filter(|id| hold::is_other_global(world, id))
+        {
             return hold::refuse(world, other);
         }
         self.identify(world);
         if let Some(ops) = self.intake.plan(world)? {
             return Ok(Step::Propose(ops));
         }
-        if self.intake.hold.knows_sender() && !self.intake.is_complete() && (!self.is_patient || !self.awaits_answers()) {
+        if self.intake.hold.knows_sender()
+            && !self.intake.is_complete()
+            && (!self.is_patient || !self.awaits_answers())
+        {
             self.intake.reach(Position::default());
             return self.step(world);
         }
         let request = match self.owed.take() {
             Some((kind, nonce)) => Some(self.answer(kind, &nonce)),
-            None => self.declined.take().or_else(|| self.unasked.pop().map(|kind| self.subscription(kind))),
+            None => self
+                .declined
+                .take()
+                .or_else(|| self.unasked.pop().map(|kind| self.subscription(kind))),
         };
-        request.map_or(Ok(Step::Idle), |request| codec::encode_request(&request).map(Step::Send))
+        request.map_or(Ok(Step::Idle), |request| {
+            codec::encode_request(&request).map(Step::Send)
+        })
     }
 
     fn committed(&mut self) {

@@ -1,10 +1,14 @@
-//! Answers subscriptions: first with all of a kind, then with what changes, one response of a kind at a time.
+//! Answers subscriptions: first with all of a kind, then with what changes, one response of a kind
+//! at a time.
 
 use super::{CAPABILITIES, codec};
 use crate::{
     catalog::Snapshot,
     export::{Entry, FEATURES, HASH_SUFFIX},
-    machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
+    machine::{
+        EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents,
+        shortened,
+    },
     projection::Projection,
     proto::kuma::{ControlPlane, Response},
     rules::{Direction, has_flags},
@@ -45,13 +49,17 @@ pub(crate) struct DeltaSender {
     nonce: u64,
     /// Until that resource is sent again.
     refused: BTreeMap<Key, String>,
-    /// What the receiver has NACKed, until it ACKs it. A NACK that names no resource is shown for the first of its response only.
+    /// What the receiver has NACKed, until it ACKs it. A NACK that names no resource is shown for
+    /// the first of its response only.
     rejected: BTreeMap<Key, Option<Arc<str>>>,
     events: Vec<Event>,
 }
 
 fn encoded(entry: &Entry) -> Result<Bytes, String> {
-    entry.for_kuma.get_or_init(|| codec::encode_resource(&entry.item)).clone()
+    entry
+        .for_kuma
+        .get_or_init(|| codec::encode_resource(&entry.item))
+        .clone()
 }
 
 impl DeltaSender {
@@ -76,26 +84,52 @@ impl DeltaSender {
         entry.audience.includes(&self.end.zone, &self.features)
     }
 
-    /// A Kuma zone cannot freeze, and would delete what the backup of the global lacks. Subscriptions without an answer leave it as it is, and it
-    /// goes on sending its own.
+    /// A Kuma zone cannot freeze, and would delete what the backup of the global lacks.
+    /// Subscriptions without an answer leave it as it is, and it goes on sending its own.
     fn is_withheld(&self) -> bool {
-        self.end.direction == Direction::ToZone && self.seen.cluster.as_deref().is_some_and(|cluster| cluster != self.end.cluster)
+        self.end.direction == Direction::ToZone
+            && self
+                .seen
+                .cluster
+                .as_deref()
+                .is_some_and(|cluster| cluster != self.end.cluster)
     }
 
-    /// A restored global still sends its id, and the services and ingresses of the zones once all zones have synced.
+    /// A restored global still sends its id, and the services and ingresses of the zones once all
+    /// zones have synced.
     fn may_begin(&self, kind: Kind) -> bool {
-        !self.is_withheld() || kind == Kind::Config || (!has_flags(kind, kds::G2Z) && self.seen.has_heard_all(&self.end.cluster))
+        !self.is_withheld()
+            || kind == Kind::Config
+            || (!has_flags(kind, kds::G2Z) && self.seen.has_heard_all(&self.end.cluster))
     }
 
     fn introduce(&mut self, metadata: &Value) -> Result<(), LinkError> {
         let text = |name: &str| metadata[name].as_str().unwrap_or_default().to_owned();
-        self.features = FEATURES.into_iter().filter(|f| metadata["features"].as_array().is_some_and(|all| all.iter().any(|v| v == f))).collect();
+        self.features = FEATURES
+            .into_iter()
+            .filter(|f| {
+                metadata["features"]
+                    .as_array()
+                    .is_some_and(|all| all.iter().any(|v| v == f))
+            })
+            .collect();
         if self.end.direction == Direction::ToZone && !self.features.contains(&HASH_SUFFIX) {
-            return Err("the zone lacks the feature hash-suffix: it needs Kuma 2.6 or later".into());
+            return Err(
+                "the zone lacks the feature hash-suffix: it needs Kuma 2.6 or later".into(),
+            );
         }
         self.announcement = Capabilities::from_json(&metadata[CAPABILITIES]);
-        self.projection = Projection::new(&self.end, self.announcement.clone().unwrap_or_else(|| Capabilities::of_silent_zone(&text("config"))));
-        self.peer = Some(Introduction { instance: text("control-plane-id"), version: metadata["version"]["kumaCp"].clone(), config: text("config") });
+        self.projection = Projection::new(
+            &self.end,
+            self.announcement
+                .clone()
+                .unwrap_or_else(|| Capabilities::of_silent_zone(&text("config"))),
+        );
+        self.peer = Some(Introduction {
+            instance: text("control-plane-id"),
+            version: metadata["version"]["kumaCp"].clone(),
+            config: text("config"),
+        });
         Ok(())
     }
 
@@ -103,35 +137,73 @@ impl DeltaSender {
         self.refused.insert(key.clone(), shortened(why));
     }
 
-    /// Kuma stores the rest of a response that it NACKs, and quotes the names of the resources that it has left out.
+    /// Kuma stores the rest of a response that it NACKs, and quotes the names of the resources that
+    /// it has left out.
     fn note_nack(&mut self, kind: Kind, keys: Vec<Key>, error: &str) {
         let sent: BTreeSet<&str> = keys.iter().map(|key| &*key.name).collect();
-        let named: BTreeSet<&str> = error.split('"').filter(|quoted| sent.contains(quoted)).collect();
+        let named: BTreeSet<&str> = error
+            .split('"')
+            .filter(|quoted| sent.contains(quoted))
+            .collect();
         let text: Arc<str> = shortened(&format!("{kind}: {}", shortened(error))).into();
-        for (i, key) in keys.iter().filter(|key| named.is_empty() || named.contains(&*key.name)).enumerate() {
-            self.rejected.insert(key.clone(), (i == 0 || !named.is_empty()).then(|| text.clone()));
+        for (i, key) in keys
+            .iter()
+            .filter(|key| named.is_empty() || named.contains(&*key.name))
+            .enumerate()
+        {
+            self.rejected.insert(
+                key.clone(),
+                (i == 0 || !named.is_empty()).then(|| text.clone()),
+            );
         }
     }
 
     fn report(&self) -> Report {
-        let unsendable = || self.subscriptions.values().filter_map(|s| s.obstacle.as_deref()).chain(self.refused.values().map(String::as_str));
-        let mut reasons: Vec<&str> = unsendable().chain(self.rejected.values().filter_map(Option::as_deref)).collect();
+        let unsendable = || {
+            self.subscriptions
+                .values()
+                .filter_map(|s| s.obstacle.as_deref())
+                .chain(self.refused.values().map(String::as_str))
+        };
+        let mut reasons: Vec<&str> = unsendable()
+            .chain(self.rejected.values().filter_map(Option::as_deref))
+            .collect();
         let refused_count = reasons.len() as u64;
         reasons.dedup();
-        Report { refused: reasons.into_iter().take(EXAMPLES).map(str::to_owned).collect(), refused_count, ..Report::default() }
+        Report {
+            refused: reasons
+                .into_iter()
+                .take(EXAMPLES)
+                .map(str::to_owned)
+                .collect(),
+            refused_count,
+            ..Report::default()
+        }
     }
 
     /// It has to be whole: the receiver deletes what is not in it.
     fn first(&self, kind: Kind) -> Result<(Response, Vec<Key>), String> {
         let entries = || self.seen.of_kind(kind).filter(|entry| self.gets(entry));
-        let resources = entries().map(|entry| encoded(entry)).collect::<Result<Vec<_>, _>>()?;
-        let (size, limit) = (ENVELOPE + resources.iter().map(|r| r.len() + FRAME).sum::<usize>(), self.end.max_message);
+        let resources = entries()
+            .map(|entry| encoded(entry))
+            .collect::<Result<Vec<_>, _>>()?;
+        let (size, limit) = (
+            ENVELOPE + resources.iter().map(|r| r.len() + FRAME).sum::<usize>(),
+            self.end.max_message,
+        );
         if size > limit {
             return Err(format!(
-                "{kind} is not synced: Kuma needs all in one message, of {size} bytes; raise kds.maxMsgSize ({limit}) on both sides"
+                "{kind} is not synced: Kuma needs all in one message, of {size} bytes; raise \
+                 kds.maxMsgSize ({limit}) on both sides"
             ));
         }
-        Ok((Response { resources, ..Response::default() }, entries().map(|entry| entry.item.key.clone()).collect()))
+        Ok((
+            Response {
+                resources,
+                ..Response::default()
+            },
+            entries().map(|entry| entry.item.key.clone()).collect(),
+        ))
     }
 
     /// As many of the changes as fit.
@@ -139,14 +211,29 @@ impl DeltaSender {
         let (mut response, mut keys, mut size) = (Response::default(), Vec::new(), ENVELOPE);
         while let Some(key) = changed.pop_first() {
             self.refused.remove(&key);
-            let resource = self.seen.entries.get(&key).filter(|entry| self.gets(entry)).map(|entry| encoded(entry));
-            let bytes = FRAME + resource.iter().flatten().next().map_or_else(|| codec::wire_name(&key).len(), Bytes::len);
+            let resource = self
+                .seen
+                .entries
+                .get(&key)
+                .filter(|entry| self.gets(entry))
+                .map(|entry| encoded(entry));
+            let bytes = FRAME
+                + resource
+                    .iter()
+                    .flatten()
+                    .next()
+                    .map_or_else(|| codec::wire_name(&key).len(), Bytes::len);
             if size + bytes > self.end.max_message {
                 if !keys.is_empty() {
                     changed.insert(key);
                     break;
                 }
-                self.note_refusal(&key, &format!("{key} cannot be sent: it has {bytes} bytes, more than kds.maxMsgSize"));
+                self.note_refusal(
+                    &key,
+                    &format!(
+                        "{key} cannot be sent: it has {bytes} bytes, more than kds.maxMsgSize"
+                    ),
+                );
                 continue;
             }
             match resource {
@@ -165,13 +252,29 @@ impl DeltaSender {
             self.later(&mut subscription.changed)
         } else {
             subscription.changed.clear();
-            self.first(kind).map_err(|why| subscription.obstacle = Some(why)).ok()?
+            self.first(kind)
+                .map_err(|why| subscription.obstacle = Some(why))
+                .ok()?
         };
         self.nonce += 1;
-        (subscription.is_begun, subscription.obstacle, subscription.awaited) = (true, None, Some((self.nonce, keys)));
-        let identifier = if self.end.direction == Direction::ToZone { "global".to_owned() } else { self.end.zone.clone() };
+        (
+            subscription.is_begun,
+            subscription.obstacle,
+            subscription.awaited,
+        ) = (true, None, Some((self.nonce, keys)));
+        let identifier = if self.end.direction == Direction::ToZone {
+            "global".to_owned()
+        } else {
+            self.end.zone.clone()
+        };
         let (type_url, nonce) = (kind.name().to_owned(), self.nonce.to_string());
-        let bytes = Response { type_url, nonce, control_plane: Some(ControlPlane { identifier }), ..response }.encode_to_vec();
+        let bytes = Response {
+            type_url,
+            nonce,
+            control_plane: Some(ControlPlane { identifier }),
+            ..response
+        }
+        .encode_to_vec();
         self.events.push(Event::Sent(kind, bytes.len()));
         Some(bytes.into())
     }
@@ -184,11 +287,22 @@ impl Sender for DeltaSender {
             self.introduce(&request["node"]["metadata"])?;
         }
         // A kind of another version gets no answer: an empty one would delete.
-        let Some(kind) = request["typeUrl"].as_str().and_then(|name| self.end.direction.kind(name)) else { return Ok(()) };
+        let Some(kind) = request["typeUrl"]
+            .as_str()
+            .and_then(|name| self.end.direction.kind(name))
+        else {
+            return Ok(());
+        };
         let awaited = &mut self.subscriptions.entry(kind).or_default().awaited;
-        let answered = request["responseNonce"].as_str().and_then(|nonce| nonce.parse().ok());
-        let Some((_, keys)) = awaited.take_if(|(nonce, _)| Some(*nonce) == answered) else { return Ok(()) };
-        let error = request.get("errorDetail").map(|error| error["message"].as_str().unwrap_or_default());
+        let answered = request["responseNonce"]
+            .as_str()
+            .and_then(|nonce| nonce.parse().ok());
+        let Some((_, keys)) = awaited.take_if(|(nonce, _)| Some(*nonce) == answered) else {
+            return Ok(());
+        };
+        let error = request
+            .get("errorDetail")
+            .map(|error| error["message"].as_str().unwrap_or_default());
         self.events.push(Event::Answered(kind, error.is_none()));
         for key in &keys {
             self.rejected.remove(key);
@@ -208,10 +322,16 @@ impl Sender for DeltaSender {
         }
         self.seen = snapshot;
         if self.is_withheld() {
-            self.subscriptions.values_mut().filter(|s| !s.is_begun).for_each(|s| s.changed.clear());
+            self.subscriptions
+                .values_mut()
+                .filter(|s| !s.is_begun)
+                .for_each(|s| s.changed.clear());
         }
         loop {
-            let is_due = |s: &Subscription| s.awaited.is_none() && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()));
+            let is_due = |s: &Subscription| {
+                s.awaited.is_none()
+                    && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()))
+            };
             // A mesh goes after the CA and the permissions that were written with it.
             let kind = self
                 .subscriptions
@@ -249,20 +369,38 @@ impl Sender for DeltaSender {
         if self.is_withheld() {
             return Progress {
                 is_withheld: true,
-                behind: self.seen.entries.values().filter(|entry| self.gets(entry) && !self.may_begin(entry.item.key.kind)).count(),
+                behind: self
+                    .seen
+                    .entries
+                    .values()
+                    .filter(|entry| self.gets(entry) && !self.may_begin(entry.item.key.kind))
+                    .count(),
                 ..Progress::default()
             };
         }
         let all = || self.subscriptions.values();
-        let oldest = self.subscriptions.iter().filter_map(|(kind, s)| Some((kind, s.awaited.as_ref()?))).min_by_key(|(_, (nonce, _))| *nonce);
-        let stuck = self.subscriptions.iter().filter(|(_, s)| s.obstacle.is_some()).flat_map(|(kind, _)| self.seen.of_kind(*kind));
+        let oldest = self
+            .subscriptions
+            .iter()
+            .filter_map(|(kind, s)| Some((kind, s.awaited.as_ref()?)))
+            .min_by_key(|(_, (nonce, _))| *nonce);
+        let stuck = self
+            .subscriptions
+            .iter()
+            .filter(|(_, s)| s.obstacle.is_some())
+            .flat_map(|(kind, _)| self.seen.of_kind(*kind));
         let stuck = stuck.filter(|entry| self.gets(entry)).count();
         Progress {
             steps: 0,
             is_withheld: false,
             adapted: self.projection.notes(),
-            behind: stuck + all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum::<usize>(),
-            waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
+            behind: stuck
+                + all()
+                    .map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len()))
+                    .sum::<usize>(),
+            waiting: oldest.map(|(kind, (nonce, keys))| {
+                (*nonce, contents(keys.first(), keys.len(), kind.name()))
+            }),
             report: self.report(),
         }
     }

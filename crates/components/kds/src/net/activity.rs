@@ -1,6 +1,7 @@
 //! Liveness of a KDS connection, measured in bytes received.
 //!
-//! On a slow line one message can take minutes, and the heartbeats of all streams queue up behind it.
+//! On a slow line one message can take minutes, and the heartbeats of all streams queue up behind
+//! it.
 
 use parking_lot::Mutex;
 use std::{
@@ -20,7 +21,8 @@ const PAYLOAD_BYTES: usize = 512;
 /// The slowest line on which any message is delivered in time, in bytes per second (32 kbit/s).
 const MIN_RATE: u64 = 4000;
 
-/// The time that a message of this size may spend on the line. A sender cannot see how much of it has arrived.
+/// The time that a message of this size may spend on the line. A sender cannot see how much of it
+/// has arrived.
 pub(super) fn transfer_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / MIN_RATE)
 }
@@ -37,7 +39,10 @@ pub(super) struct Activity(Arc<Mutex<LastRead>>);
 impl Default for Activity {
     fn default() -> Self {
         let now = Instant::now();
-        Activity(Arc::new(Mutex::new(LastRead { any: now, payload: now })))
+        Activity(Arc::new(Mutex::new(LastRead {
+            any: now,
+            payload: now,
+        })))
     }
 }
 
@@ -59,13 +64,19 @@ impl Activity {
     }
 
     /// Waits for `future`. Returns `None` if no byte has arrived for `limit`.
-    pub async fn unless_silent<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+    pub async fn unless_silent<T>(
+        &self,
+        limit: Duration,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
         let (mut future, mut left) = (std::pin::pin!(future), limit);
         loop {
             if let Ok(done) = timeout(left, &mut future).await {
                 return Some(done);
             }
-            left = limit.checked_sub(self.0.lock().any.elapsed()).filter(|left| !left.is_zero())?;
+            left = limit
+                .checked_sub(self.0.lock().any.elapsed())
+                .filter(|left| !left.is_zero())?;
         }
     }
 }
@@ -74,7 +85,11 @@ impl Activity {
 pub(super) struct Metered<S>(pub S, pub Activity);
 
 impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let result = Pin::new(&mut self.0).poll_read(cx, buf);
         self.1.record(buf.filled().len() - before);
@@ -83,7 +98,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 
@@ -117,14 +136,24 @@ mod tests {
             }
             std::future::pending::<()>().await;
         });
-        (activity.unless_silent(LIMIT, socket.read_exact(&mut [0; 100])).await.is_some(), activity)
+        (
+            activity
+                .unless_silent(LIMIT, socket.read_exact(&mut [0; 100]))
+                .await
+                .is_some(),
+            activity,
+        )
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_message_may_take_any_time_while_bytes_arrive() {
         let (is_complete, activity) = read_trickle(100).await;
         assert!(is_complete);
-        assert_eq!(activity.since_payload().as_secs(), 500, "small reads may be heartbeats");
+        assert_eq!(
+            activity.since_payload().as_secs(),
+            500,
+            "small reads may be heartbeats"
+        );
         activity.record(1400);
         assert!(activity.since_payload().is_zero());
     }

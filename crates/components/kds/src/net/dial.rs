@@ -3,7 +3,9 @@
 use super::{
     activity::{Activity, Metered},
     diagnosis,
-    stream::{BATCHES, CLUSTER, HEALTH_CHECK, LINEAGE, Messages, OUTGOING, PROBE, RENEWED_TOKEN, Raw},
+    stream::{
+        BATCHES, CLUSTER, HEALTH_CHECK, LINEAGE, Messages, OUTGOING, PROBE, RENEWED_TOKEN, Raw,
+    },
     tokens,
 };
 use crate::{
@@ -38,7 +40,8 @@ use tonic::{
 const PING: Duration = Duration::from_secs(16);
 const PONG: Duration = Duration::from_secs(15);
 
-/// How to reach the global, from the settings and from what the zone was told when it joined. Files are read again at each call.
+/// How to reach the global, from the settings and from what the zone was told when it joined. Files
+/// are read again at each call.
 pub(super) fn access(dialing: &Dialing, world: &World) -> Result<GlobalAccess, LinkError> {
     let joined = match zones::membership(world) {
         Some(Membership::Joined(access)) => access,
@@ -53,22 +56,63 @@ impl From<UnreadableFile> for LinkError {
     }
 }
 
-async fn secure(tcp: Metered<TcpStream>, host: &str, access: &GlobalAccess) -> Result<TlsStream<Metered<TcpStream>>, LinkError> {
-    let of_system = || SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
-    let bundle = if access.ca_pem.is_empty() && !access.skip_verify { of_system() } else { access.ca_pem.clone() };
-    let unusable = |e| LinkError(format!("the zone has no usable CA for the global's certificate: see multizone.zone.kds.rootCaFile ({e})"));
-    let mut config = client_config(if access.skip_verify { Trust::Anything } else { Trust::Bundle(&bundle) }).map_err(unusable)?;
+async fn secure(
+    tcp: Metered<TcpStream>,
+    host: &str,
+    access: &GlobalAccess,
+) -> Result<TlsStream<Metered<TcpStream>>, LinkError> {
+    let of_system = || {
+        SYSTEM_CA_PATHS
+            .iter()
+            .find_map(|path| std::fs::read_to_string(path).ok())
+            .unwrap_or_default()
+    };
+    let bundle = if access.ca_pem.is_empty() && !access.skip_verify {
+        of_system()
+    } else {
+        access.ca_pem.clone()
+    };
+    let unusable = |e| {
+        LinkError(format!(
+            "the zone has no usable CA for the global's certificate: see \
+             multizone.zone.kds.rootCaFile ({e})"
+        ))
+    };
+    let mut config = client_config(if access.skip_verify {
+        Trust::Anything
+    } else {
+        Trust::Bundle(&bundle)
+    })
+    .map_err(unusable)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let name = ServerName::try_from(host.to_owned()).map_err(|e| LinkError(format!("{host:?} is not a host name: {e}")))?;
-    TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| diagnosis::of_tls(&e, host, !access.ca_pem.is_empty()))
+    let name = ServerName::try_from(host.to_owned())
+        .map_err(|e| LinkError(format!("{host:?} is not a host name: {e}")))?;
+    TlsConnector::from(Arc::new(config))
+        .connect(name, tcp)
+        .await
+        .map_err(|e| diagnosis::of_tls(&e, host, !access.ca_pem.is_empty()))
 }
 
-/// Explains a connection that ended before the first response. For a `grpc://` address it tries a TLS handshake, and sends nothing over it.
+/// Explains a connection that ended before the first response. For a `grpc://` address it tries a
+/// TLS handshake, and sends nothing over it.
 async fn closed_early(address: &str, detail: &str) -> LinkError {
-    if let Ok(GlobalAddress { is_secure: false, host, port }) = parse_address(address) {
-        let (host, access) = (host.trim_matches(['[', ']']), GlobalAccess { skip_verify: true, ..GlobalAccess::default() });
+    if let Ok(GlobalAddress {
+        is_secure: false,
+        host,
+        port,
+    }) = parse_address(address)
+    {
+        let (host, access) = (
+            host.trim_matches(['[', ']']),
+            GlobalAccess {
+                skip_verify: true,
+                ..GlobalAccess::default()
+            },
+        );
         if let Ok(tcp) = ikada_tcp_connect::connect((host, port)).await
-            && secure(Metered(tcp, Activity::default()), host, &access).await.is_ok()
+            && secure(Metered(tcp, Activity::default()), host, &access)
+                .await
+                .is_ok()
         {
             return diagnosis::NEEDS_TLS.into();
         }
@@ -76,18 +120,39 @@ async fn closed_early(address: &str, detail: &str) -> LinkError {
     diagnosis::of_early_close(&shortened(detail))
 }
 
-fn metadata(end: &End, incarnation: Option<Incarnation>, token: &str) -> Result<MetadataMap, LinkError> {
+fn metadata(
+    end: &End,
+    incarnation: Option<Incarnation>,
+    token: &str,
+) -> Result<MetadataMap, LinkError> {
     let lineage = end.lineage.join(",");
     let bearer = format!("Bearer {token}");
-    let version = end.introduction.version["version"].as_str().unwrap_or_default();
-    let own = [("client-id", end.zone.as_str()), ("kds-version", "v3"), ("version", version), (CLUSTER, &end.cluster), (LINEAGE, &lineage)];
+    let version = end.introduction.version["version"]
+        .as_str()
+        .unwrap_or_default();
+    let own = [
+        ("client-id", end.zone.as_str()),
+        ("kds-version", "v3"),
+        ("version", version),
+        (CLUSTER, &end.cluster),
+        (LINEAGE, &lineage),
+    ];
     let features = ["zone-ping-health", HASH_SUFFIX].map(|feature| ("features", feature));
     let mut all = MetadataMap::new();
     if let Some(value) = incarnation.and_then(|incarnation| incarnation.header().parse().ok()) {
         all.insert(incarnation::HEADER, value);
     }
-    for (name, value) in own.into_iter().chain(features).chain((!token.is_empty()).then_some(("authorization", bearer.as_str()))) {
-        all.append(name, value.parse().map_err(|_| "the token must be one line of text")?);
+    for (name, value) in own
+        .into_iter()
+        .chain(features)
+        .chain((!token.is_empty()).then_some(("authorization", bearer.as_str())))
+    {
+        all.append(
+            name,
+            value
+                .parse()
+                .map_err(|_| "the token must be one line of text")?,
+        );
     }
     Ok(all)
 }
@@ -106,33 +171,85 @@ pub(super) struct Connection {
 
 /// By the features of the global. A proxy on the way may have joined them with commas.
 fn common_protocol(headers: &tonic::metadata::MetadataMap) -> Protocol {
-    let mut features = headers.get_all("features").into_iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
-    if features.any(|feature| feature.trim() == BATCHES) { Protocol::Ikada } else { Protocol::Kuma }
+    let mut features = headers
+        .get_all("features")
+        .into_iter()
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(','));
+    if features.any(|feature| feature.trim() == BATCHES) {
+        Protocol::Ikada
+    } else {
+        Protocol::Kuma
+    }
 }
 
 impl Connection {
-    pub async fn open(address: &str, access: &GlobalAccess, end: &End, own: Option<Incarnation>) -> Result<Connection, LinkError> {
-        let GlobalAddress { is_secure, host, port } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
+    pub async fn open(
+        address: &str,
+        access: &GlobalAccess,
+        end: &End,
+        own: Option<Incarnation>,
+    ) -> Result<Connection, LinkError> {
+        let GlobalAddress {
+            is_secure,
+            host,
+            port,
+        } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
-        let tcp = ikada_tcp_connect::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
+        let tcp = ikada_tcp_connect::connect((bare, port))
+            .await
+            .map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();
         let activity = Activity::default();
         let tcp = Metered(tcp, activity.clone());
-        let mut socket = Some(if is_secure { Either::Left(secure(tcp, bare, access).await?) } else { Either::Right(tcp) });
-        // The library must not connect again by itself: the next connection may be to another address.
-        let once = tower::service_fn(move |_: Uri| std::future::ready(socket.take().map(TokioIo::new).ok_or_else(|| io::Error::other("closed"))));
-        let origin = format!("{}://{host}:{port}", if is_secure { "https" } else { "http" }).parse::<Uri>().map_err(|e| failed(&e))?;
-        let endpoint = Endpoint::from_shared(format!("http://{host}:{port}")).map_err(|e| failed(&e))?.origin(origin);
-        let channel = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(PONG).connect_with_connector(once).await;
+        let mut socket = Some(if is_secure {
+            Either::Left(secure(tcp, bare, access).await?)
+        } else {
+            Either::Right(tcp)
+        });
+        // The library must not connect again by itself: the next connection may be to another
+        // address.
+        let once = tower::service_fn(move |_: Uri| {
+            std::future::ready(
+                socket
+                    .take()
+                    .map(TokioIo::new)
+                    .ok_or_else(|| io::Error::other("closed")),
+            )
+        });
+        let origin = format!(
+            "{}://{host}:{port}",
+            if is_secure { "https" } else { "http" }
+        )
+        .parse::<Uri>()
+        .map_err(|e| failed(&e))?;
+        let endpoint = Endpoint::from_shared(format!("http://{host}:{port}"))
+            .map_err(|e| failed(&e))?
+            .origin(origin);
+        let channel = endpoint
+            .http2_keep_alive_interval(PING)
+            .keep_alive_timeout(PONG)
+            .connect_with_connector(once)
+            .await;
         let channel = match channel {
             Ok(channel) => channel,
             Err(error) => return Err(closed_early(address, &error.to_string()).await),
         };
         let gzip = CompressionEncoding::Gzip;
-        let grpc = Grpc::new(channel.clone()).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
+        let grpc = Grpc::new(channel.clone())
+            .send_compressed(gzip)
+            .accept_compressed(gzip)
+            .max_decoding_message_size(end.max_message);
         let metadata = Arc::new(Mutex::new(metadata(end, own, &access.token)?));
-        Ok(Connection { channel, grpc, metadata, incarnation: None, address: address.into(), activity })
+        Ok(Connection {
+            channel,
+            grpc,
+            metadata,
+            incarnation: None,
+            address: address.into(),
+            activity,
+        })
     }
 
     /// Adds what the address itself suggests about a failure.
@@ -149,9 +266,14 @@ impl Connection {
             return closed_early(&self.address, status.message()).await;
         }
         let metadata = self.metadata.lock().clone();
-        let zone = metadata.get("client-id").and_then(|zone| zone.to_str().ok()).unwrap_or_default();
+        let zone = metadata
+            .get("client-id")
+            .and_then(|zone| zone.to_str().ok())
+            .unwrap_or_default();
         match status.code() {
-            Code::Unauthenticated => LinkError(tokens::with_advice(&shortened(status.message()), zone)),
+            Code::Unauthenticated => {
+                LinkError(tokens::with_advice(&shortened(status.message()), zone))
+            }
             _ => status.into(),
         }
     }
@@ -159,23 +281,37 @@ impl Connection {
     /// A unary call without a request body.
     pub async fn call(mut self, path: &'static str) -> Result<Response<Bytes>, Status> {
         let request = self.request(Bytes::new()).await?;
-        self.grpc.unary(request, PathAndQuery::from_static(path), Raw).await
+        self.grpc
+            .unary(request, PathAndQuery::from_static(path), Raw)
+            .await
     }
 
     async fn request<T>(&mut self, message: T) -> Result<Request<T>, Status> {
-        self.grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
-        Ok(Request::from_parts(self.metadata.lock().clone(), Default::default(), message))
+        self.grpc
+            .ready()
+            .await
+            .map_err(|e| Status::from_error(e.into()))?;
+        Ok(Request::from_parts(
+            self.metadata.lock().clone(),
+            Default::default(),
+            message,
+        ))
     }
 
     /// What the global speaks, and its answer.
     pub async fn check_health(&mut self) -> Result<(Protocol, Bytes), Status> {
         match self.clone().call(HEALTH_CHECK).await {
             Ok(answer) => {
-                self.incarnation = answer.metadata().get(incarnation::HEADER).and_then(|value| Incarnation::from_header(value.as_bytes()));
+                self.incarnation = answer
+                    .metadata()
+                    .get(incarnation::HEADER)
+                    .and_then(|value| Incarnation::from_header(value.as_bytes()));
                 Ok((common_protocol(answer.metadata()), answer.into_inner()))
             }
             // Kuma makes the Zone when a stream opens, and may not take a health check before.
-            Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => Ok((Protocol::Kuma, Bytes::new())),
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => {
+                Ok((Protocol::Kuma, Bytes::new()))
+            }
             Err(status) => Err(status),
         }
     }
@@ -183,10 +319,21 @@ impl Connection {
     /// Asks the global for a renewed token.
     pub async fn renew_token(mut self) -> Result<String, LinkError> {
         let mut request = self.request(Bytes::new()).await?;
-        request.metadata_mut().insert(RENEWED_TOKEN, tonic::metadata::MetadataValue::from_static("wanted"));
-        let answer = self.grpc.unary(request, PathAndQuery::from_static(PROBE), Raw).await?;
-        let token = answer.metadata().get(RENEWED_TOKEN).and_then(|token| token.to_str().ok());
-        Ok(token.ok_or("this node of the global runs a version that renews no tokens")?.to_owned())
+        request.metadata_mut().insert(
+            RENEWED_TOKEN,
+            tonic::metadata::MetadataValue::from_static("wanted"),
+        );
+        let answer = self
+            .grpc
+            .unary(request, PathAndQuery::from_static(PROBE), Raw)
+            .await?;
+        let token = answer
+            .metadata()
+            .get(RENEWED_TOKEN)
+            .and_then(|token| token.to_str().ok());
+        Ok(token
+            .ok_or("this node of the global runs a version that renews no tokens")?
+            .to_owned())
     }
 
     /// Sends this token in all further calls.
@@ -197,18 +344,48 @@ impl Connection {
     }
 
     /// Where to put messages, and the call that sends them.
-    pub fn stream(&self, path: &'static str, intake: Intake) -> (mpsc::Sender<Bytes>, BoxFuture<'static, Result<Messages, Status>>) {
+    pub fn stream(
+        &self,
+        path: &'static str,
+        intake: Intake,
+    ) -> (
+        mpsc::Sender<Bytes>,
+        BoxFuture<'static, Result<Messages, Status>>,
+    ) {
         let ((tx, messages), channel) = (mpsc::channel(OUTGOING), self.channel.clone());
-        let body = EncodeBody::new_client(Raw, ReceiverStream::new(messages).map(Ok), Some(CompressionEncoding::Gzip), None);
-        // The call is made without tonic's client, which would decompress and buffer the responses outside the memory budget.
+        let body = EncodeBody::new_client(
+            Raw,
+            ReceiverStream::new(messages).map(Ok),
+            Some(CompressionEncoding::Gzip),
+            None,
+        );
+        // The call is made without tonic's client, which would decompress and buffer the responses
+        // outside the memory budget.
         let mut request = http::Request::new(tonic::body::Body::new(body));
-        (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (http::Method::POST, Uri::from_static(path), http::Version::HTTP_2);
+        (
+            *request.method_mut(),
+            *request.uri_mut(),
+            *request.version_mut(),
+        ) = (
+            http::Method::POST,
+            Uri::from_static(path),
+            http::Version::HTTP_2,
+        );
         *request.headers_mut() = self.metadata.lock().clone().into_headers();
-        for (name, value) in [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-encoding", "gzip"), ("grpc-accept-encoding", "gzip")] {
-            request.headers_mut().insert(name, http::HeaderValue::from_static(value));
+        for (name, value) in [
+            ("te", "trailers"),
+            ("content-type", "application/grpc"),
+            ("grpc-encoding", "gzip"),
+            ("grpc-accept-encoding", "gzip"),
+        ] {
+            request
+                .headers_mut()
+                .insert(name, http::HeaderValue::from_static(value));
         }
         let opened = async move {
-            let response = tower::ServiceExt::oneshot(channel, request).await.map_err(|e| Status::from_error(e.into()))?;
+            let response = tower::ServiceExt::oneshot(channel, request)
+                .await
+                .map_err(|e| Status::from_error(e.into()))?;
             Ok(intake.response(response)?.into_body())
         };
         (tx, opened.boxed())

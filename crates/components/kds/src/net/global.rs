@@ -7,7 +7,8 @@ use super::{
     rejections::Rejections,
     sending::{Caller, Sending},
     stream::{
-        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NOT_A_METHOD, OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
+        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NOT_A_METHOD,
+        OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
     },
     tokens::{self, ZoneTokens},
 };
@@ -38,13 +39,17 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{Request, Response, Status, body::Body, codec::CompressionEncoding, metadata::MetadataValue, server::Grpc};
+use tonic::{
+    Request, Response, Status, body::Body, codec::CompressionEncoding, metadata::MetadataValue,
+    server::Grpc,
+};
 
 /// Zones that may appear by connecting.
 const MAX_ZONES: usize = 1000;
 /// Calls of one zone that are open on a node. A link has seven.
 const MAX_CALLS: usize = 48;
-/// A node that has not heard its leader for so many ticks sends its zones to the others: it would not learn of changes.
+/// A node that has not heard its leader for so many ticks sends its zones to the others: it would
+/// not learn of changes.
 const LONELY_TICKS: usize = 4;
 /// The answer to a health check: an `interval` of zero.
 const NO_INTERVAL: Bytes = Bytes::from_static(&[0x0a, 0]);
@@ -58,9 +63,18 @@ enum Method {
 
 impl Method {
     fn of(path: &str) -> Option<Method> {
-        let mut syncs = [Protocol::Kuma, Protocol::Ikada].into_iter().flat_map(|p| [(p, Direction::ToZone), (p, Direction::ToGlobal)]);
-        let sync = syncs.find(|(protocol, direction)| protocol.path(*direction) == path).map(|(p, d)| Method::Sync(p, d));
-        sync.or_else(|| AdminRpc::ALL.into_iter().find(|rpc| rpc.path() == path).map(Method::Admin))
+        let mut syncs = [Protocol::Kuma, Protocol::Ikada]
+            .into_iter()
+            .flat_map(|p| [(p, Direction::ToZone), (p, Direction::ToGlobal)]);
+        let sync = syncs
+            .find(|(protocol, direction)| protocol.path(*direction) == path)
+            .map(|(p, d)| Method::Sync(p, d));
+        sync.or_else(|| {
+            AdminRpc::ALL
+                .into_iter()
+                .find(|rpc| rpc.path() == path)
+                .map(Method::Admin)
+        })
     }
 
     fn name(self) -> &'static str {
@@ -113,13 +127,26 @@ fn unauthenticated(why: &str) -> Status {
 
 /// Another Zone that the same cluster has filled.
 fn former_name(world: &World, zone: &str, cluster: &str) -> Option<String> {
-    let is_same = |name: &&str| *name != zone && !cluster.is_empty() && Peer::read(world, Some(name)).is_some_and(|peer| peer.cluster == cluster);
-    world.list(Kind::Zone).map(|r| r.name()).find(is_same).map(str::to_owned)
+    let is_same = |name: &&str| {
+        *name != zone
+            && !cluster.is_empty()
+            && Peer::read(world, Some(name)).is_some_and(|peer| peer.cluster == cluster)
+    };
+    world
+        .list(Kind::Zone)
+        .map(|r| r.name())
+        .find(is_same)
+        .map(str::to_owned)
 }
 
 impl Global {
     /// It needs [`Global::run`] beside it. All streams end with `stop`.
-    pub fn new(options: Options, tokens: watch::Receiver<ZoneTokens>, on_renewal: RenewalObserver, stop: CancellationToken) -> Arc<Global> {
+    pub fn new(
+        options: Options,
+        tokens: watch::Receiver<ZoneTokens>,
+        on_renewal: RenewalObserver,
+        stop: CancellationToken,
+    ) -> Arc<Global> {
         let node = Node::new(options, Direction::ToZone, "");
         Arc::new(Global {
             node,
@@ -133,7 +160,8 @@ impl Global {
         })
     }
 
-    /// Follows the store, and closes subscriptions that nobody serves. `living`: the processes of this cluster, as its leader sees them.
+    /// Follows the store, and closes subscriptions that nobody serves. `living`: the processes of
+    /// this cluster, as its leader sees them.
     pub async fn run(self: Arc<Self>, living: impl Fn(&World) -> BTreeSet<String> + Sync) {
         tokio::select! {
             () = self.stop.cancelled() => {}
@@ -144,16 +172,30 @@ impl Global {
         self.tasks.wait().await;
     }
 
-    /// Whether the write with this revision may have changed something that zones are sent. If so, the position of each zone will reach it.
+    /// Whether the write with this revision may have changed something that zones are sent. If so,
+    /// the position of each zone will reach it.
     pub async fn may_sync(&self, revision: u64) -> bool {
-        let Ok(snapshots) = self.node.snapshots().await else { return true };
+        let Ok(snapshots) = self.node.snapshots().await else {
+            return true;
+        };
         let position = snapshots.borrow().position();
-        revision > position.index || position.last_change_bound.is_none_or(|bound| revision <= bound.index)
+        revision > position.index
+            || position
+                .last_change_bound
+                .is_none_or(|bound| revision <= bound.index)
     }
 
     async fn finalize(&self, living: &(impl Fn(&World) -> BTreeSet<String> + Sync)) {
-        let (Options { store, introduction, .. }, mut ticks) = (&self.node.options, ticks());
-        // Seen so twice: a new leader has not heard everybody yet, and a new process is not announced at once.
+        let (
+            Options {
+                store,
+                introduction,
+                ..
+            },
+            mut ticks,
+        ) = (&self.node.options, ticks());
+        // Seen so twice: a new leader has not heard everybody yet, and a new process is not
+        // announced at once.
         let mut suspects = BTreeSet::new();
         loop {
             for _ in 0..LONELY_TICKS {
@@ -164,13 +206,23 @@ impl Global {
             let orphan = |zone: &str| {
                 let open = insight::open_subscription(&world, zone)?;
                 let (id, instance) = (open["id"].as_str()?, open["globalInstanceId"].as_str()?);
-                let is_gone = if instance == introduction.instance { !self.served.lock().contains(id) } else { leads && !living.contains(instance) };
+                let is_gone = if instance == introduction.instance {
+                    !self.served.lock().contains(id)
+                } else {
+                    leads && !living.contains(instance)
+                };
                 is_gone.then(|| (zone.to_owned(), id.to_owned()))
             };
-            let orphans: BTreeSet<(String, String)> = world.list(Kind::ZoneInsight).filter_map(|r| orphan(r.name())).collect();
+            let orphans: BTreeSet<(String, String)> = world
+                .list(Kind::ZoneInsight)
+                .filter_map(|r| orphan(r.name()))
+                .collect();
             for (zone, id) in orphans.intersection(&suspects) {
                 let why = "the global node that had this KDS connection has lost it";
-                self.node.edit_insight(zone, false, |insight| insight.close(id, why, now())).await.ok();
+                self.node
+                    .edit_insight(zone, false, |insight| insight.close(id, why, now()))
+                    .await
+                    .ok();
             }
             suspects = orphans;
             if leads {
@@ -180,10 +232,16 @@ impl Global {
     }
 
     async fn drop_outdated(&self, world: &World) {
-        let all: Vec<_> = world.list(Kind::ZoneInsight).map(|r| (r.name(), insight::outdated(world, r, now()))).collect();
+        let all: Vec<_> = world
+            .list(Kind::ZoneInsight)
+            .map(|r| (r.name(), insight::outdated(world, r, now())))
+            .collect();
         for (zone, fields) in all {
             for field in fields {
-                self.node.edit_insight(zone, false, |insight| insight.note(field, "")).await.ok();
+                self.node
+                    .edit_insight(zone, false, |insight| insight.note(field, ""))
+                    .await
+                    .ok();
             }
         }
     }
@@ -193,15 +251,22 @@ impl Global {
         turns.retain(|_, turn| turn.strong_count() > 0);
         let turn = turns.get(zone).and_then(Weak::upgrade).unwrap_or_default();
         if Arc::strong_count(&turn) > MAX_CALLS {
-            return Err(Status::resource_exhausted(format!("the zone has {MAX_CALLS} calls open")));
+            return Err(Status::resource_exhausted(format!(
+                "the zone has {MAX_CALLS} calls open"
+            )));
         }
         turns.insert(zone.to_owned(), Arc::downgrade(&turn));
         Ok(turn)
     }
 
     fn let_in(&self, headers: &HeaderMap, address: IpAddr) -> Result<Call, Status> {
-        let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-        let zone = text("client-id").ok_or_else(|| Status::invalid_argument("\"client-id\" is not present in metadata"))?;
+        let text = |name: &str| {
+            headers
+                .get(name)
+                .map(|value| value.to_str().unwrap_or_default())
+        };
+        let zone = text("client-id")
+            .ok_or_else(|| Status::invalid_argument("\"client-id\" is not present in metadata"))?;
         if let Some(reason) = ident::zone_error(zone) {
             return Err(Status::invalid_argument(format!("\"client-id\" {reason}")));
         }
@@ -210,61 +275,136 @@ impl Global {
         if !store.contact().is_recent() || rules::deployment(&world).is_empty() {
             return Err(Status::unavailable(NO_QUORUM));
         }
-        let token = text("authorization").map(|value| value.trim().rsplit(' ').next().unwrap_or_default());
-        self.tokens.borrow().check(&tokens::deciding(&world), (zone, address), token, opened).map_err(|why| unauthenticated(&why))?;
-        if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES {
-            return Err(Status::resource_exhausted(format!("the global has {MAX_ZONES} zones: delete one, or create this one by hand")));
+        let token =
+            text("authorization").map(|value| value.trim().rsplit(' ').next().unwrap_or_default());
+        self.tokens
+            .borrow()
+            .check(&tokens::deciding(&world), (zone, address), token, opened)
+            .map_err(|why| unauthenticated(&why))?;
+        if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES
+        {
+            return Err(Status::resource_exhausted(format!(
+                "the global has {MAX_ZONES} zones: delete one, or create this one by hand"
+            )));
         }
-        let incarnation = headers.get(incarnation::HEADER).and_then(|value| Incarnation::from_header(value.as_bytes()));
-        if let Some(((known, offered), own)) = Peer::read(&world, Some(zone)).zip(incarnation.as_ref()).zip((self.node.options.incarnation)()) {
-            known.check_incarnation(offered, Some(&own)).map_err(|why| Status::already_exists(why.to_string()))?;
+        let incarnation = headers
+            .get(incarnation::HEADER)
+            .and_then(|value| Incarnation::from_header(value.as_bytes()));
+        if let Some(((known, offered), own)) = Peer::read(&world, Some(zone))
+            .zip(incarnation.as_ref())
+            .zip((self.node.options.incarnation)())
+        {
+            known
+                .check_incarnation(offered, Some(&own))
+                .map_err(|why| Status::already_exists(why.to_string()))?;
         }
         let cluster = shortened(text(CLUSTER).unwrap_or_default());
-        let lineage = text(LINEAGE).unwrap_or_default().split(',').filter(|id| !id.is_empty() && !cluster.is_empty());
+        let lineage = text(LINEAGE)
+            .unwrap_or_default()
+            .split(',')
+            .filter(|id| !id.is_empty() && !cluster.is_empty());
         let lineage = lineage.take(MAX_LINEAGE).map(shortened).collect();
-        let caller = Caller { cluster, lineage, address: address.to_string(), has_token: token.is_some() };
-        Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), incarnation, opened, turn: self.turn(zone)? })
+        let caller = Caller {
+            cluster,
+            lineage,
+            address: address.to_string(),
+            has_token: token.is_some(),
+        };
+        Ok(Call {
+            zone: zone.to_owned(),
+            caller,
+            source: address,
+            token: token.map(str::to_owned),
+            incarnation,
+            opened,
+            turn: self.turn(zone)?,
+        })
     }
 
     /// Makes the Zone, and notes the call in its insight, unless another cluster has that name.
     async fn enter(&self, call: &Call, method: Option<Method>) -> Result<(), Status> {
-        let (Call { zone, caller, .. }, Options { store, introduction, .. }) = (call, &self.node.options);
+        let (
+            Call { zone, caller, .. },
+            Options {
+                store,
+                introduction,
+                ..
+            },
+        ) = (call, &self.node.options);
         let _turn = call.turn.insight.lock().await;
-        let former = method.is_none().then(|| former_name(&store.world(), zone, &caller.cluster)).flatten();
+        let former = method
+            .is_none()
+            .then(|| former_name(&store.world(), zone, &caller.cluster))
+            .flatten();
         if let Some(former) = &former {
-            tracing::warn!(zone, "this zone was named {former} before; other zones get what it had then until `ikadactl delete zone {former}`");
+            tracing::warn!(
+                zone,
+                "this zone was named {former} before; other zones get what it had then until \
+                 `ikadactl delete zone {former}`"
+            );
         }
         let note = |insight: &mut Insight| {
-            insight.check_owner(&store.world(), &caller.cluster, &caller.lineage, &caller.address, now())?;
-            insight.admit(&caller.cluster, &caller.address, now()).map(|()| match method {
-                // A ZoneInsight has no field for this stream.
-                Some(Method::Admin(AdminRpc::Rollout)) => {}
-                Some(method) => insight.stream(method.name(), matches!(method, Method::Admin(_)), &introduction.instance, now()),
-                None => {
-                    insight.checked(now());
-                    insight.note("formerName", former.clone());
-                }
-            })
+            insight.check_owner(
+                &store.world(),
+                &caller.cluster,
+                &caller.lineage,
+                &caller.address,
+                now(),
+            )?;
+            insight
+                .admit(&caller.cluster, &caller.address, now())
+                .map(|()| match method {
+                    // A ZoneInsight has no field for this stream.
+                    Some(Method::Admin(AdminRpc::Rollout)) => {}
+                    Some(method) => insight.stream(
+                        method.name(),
+                        matches!(method, Method::Admin(_)),
+                        &introduction.instance,
+                        now(),
+                    ),
+                    None => {
+                        insight.checked(now());
+                        insight.note("formerName", former.clone());
+                    }
+                })
         };
-        self.node.edit_insight(zone, true, note).await.map_err(|e| Status::unavailable(e.0))?.map_err(Status::already_exists)
+        self.node
+            .edit_insight(zone, true, note)
+            .await
+            .map_err(|e| Status::unavailable(e.0))?
+            .map_err(Status::already_exists)
     }
 
     /// A zone that is about to join has to learn that its name is taken before it moves any keys.
     fn check_name_for_probe(&self, Call { zone, caller, .. }: &Call) -> Result<(), Status> {
         match Peer::read(&self.node.options.store.world(), Some(zone)) {
-            Some(owner) if !owner.allows(&caller.cluster, &caller.lineage) => Err(Status::already_exists(format!(
-                "the name {zone:?} belongs to another cluster. Give this zone another multizone.zone.name; if it replaces that cluster, run \
-                 `ikadactl delete zone {zone}` on the global first"
-            ))),
+            Some(owner) if !owner.allows(&caller.cluster, &caller.lineage) => {
+                Err(Status::already_exists(format!(
+                    "the name {zone:?} belongs to another cluster. Give this zone another \
+                     multizone.zone.name; if it replaces that cluster, run `ikadactl delete zone \
+                     {zone}` on the global first"
+                )))
+            }
             _ => Ok(()),
         }
     }
 
     fn renew_token(&self, call: &Call) -> Result<String, Status> {
-        let (deciding, token) = (tokens::deciding(&self.node.options.store.world()), call.token.as_deref().unwrap_or_default());
-        let renewed = self.tokens.borrow().renew(&deciding, &call.zone, token, call.opened).map_err(Status::failed_precondition)?;
+        let (deciding, token) = (
+            tokens::deciding(&self.node.options.store.world()),
+            call.token.as_deref().unwrap_or_default(),
+        );
+        let renewed = self
+            .tokens
+            .borrow()
+            .renew(&deciding, &call.zone, token, call.opened)
+            .map_err(Status::failed_precondition)?;
         // A stolen token shows here as a second address for one zone.
-        tracing::info!(zone = call.zone, address = call.caller.address, "renewed a zone's token");
+        tracing::info!(
+            zone = call.zone,
+            address = call.caller.address,
+            "renewed a zone's token"
+        );
         (self.on_renewal)(&renewed, call.source);
         Ok(renewed)
     }
@@ -279,14 +419,23 @@ impl Global {
         tracing::warn!(zone, %address, "a zone is refused: {reason}");
         if is_known && status.code() == tonic::Code::Unauthenticated {
             let text = format!("a call from {address} under this name was refused: {reason}");
-            self.node.edit_insight(zone, false, |insight| insight.note_rejection(&text, now())).await.ok();
+            self.node
+                .edit_insight(zone, false, |insight| insight.note_rejection(&text, now()))
+                .await
+                .ok();
         }
     }
 
     /// Answers a gRPC request from this address.
-    pub async fn handle(self: Arc<Self>, request: http::Request<Body>, address: IpAddr) -> http::Response<Body> {
+    pub async fn handle(
+        self: Arc<Self>,
+        request: http::Request<Body>,
+        address: IpAddr,
+    ) -> http::Response<Body> {
         let (head, body) = request.into_parts();
-        let method = Method::of(head.uri.path()).filter(|method| !matches!(method, Method::Admin(_)) || self.node.options.admin.is_some());
+        let method = Method::of(head.uri.path()).filter(|method| {
+            !matches!(method, Method::Admin(_)) || self.node.options.admin.is_some()
+        });
         let is_probe = head.uri.path() == PROBE;
         if method.is_none() && !is_probe && head.uri.path() != HEALTH_CHECK {
             return Status::unimplemented(NOT_A_METHOD).into_http();
@@ -307,14 +456,22 @@ impl Global {
         let call = match entered.await {
             Ok(call) => Arc::new(call),
             Err(status) => {
-                let zone = shortened(head.headers.get("client-id").and_then(|name| name.to_str().ok()).unwrap_or_default());
+                let zone = shortened(
+                    head.headers
+                        .get("client-id")
+                        .and_then(|name| name.to_str().ok())
+                        .unwrap_or_default(),
+                );
                 if !is_probe {
                     self.report_rejection(&zone, address, &status).await;
                 }
                 return status.into_http();
             }
         };
-        let renewed = match (is_probe && head.headers.contains_key(RENEWED_TOKEN)).then(|| self.renew_token(&call)).transpose() {
+        let renewed = match (is_probe && head.headers.contains_key(RENEWED_TOKEN))
+            .then(|| self.renew_token(&call))
+            .transpose()
+        {
             Ok(renewed) => renewed,
             Err(status) => return status.into_http(),
         };
@@ -323,16 +480,24 @@ impl Global {
             activity.record(frame.data_ref().map_or(0, Bytes::len));
             frame
         }));
-        let (gzip, request) = (CompressionEncoding::Gzip, http::Request::from_parts(head, body));
+        let (gzip, request) = (
+            CompressionEncoding::Gzip,
+            http::Request::from_parts(head, body),
+        );
         let request = match self.node.options.intake().accept(request) {
             Ok(request) => request,
             Err(rejection) => return rejection.into_http(),
         };
-        let mut grpc = Grpc::new(Raw).accept_compressed(gzip).send_compressed(gzip).max_decoding_message_size(self.node.options.max_message);
+        let mut grpc = Grpc::new(Raw)
+            .accept_compressed(gzip)
+            .send_compressed(gzip)
+            .max_decoding_message_size(self.node.options.max_message);
         let Some(method) = method else {
             let healthy = |_: Request<Bytes>| {
                 let mut response = Response::new(NO_INTERVAL);
-                response.metadata_mut().insert("features", MetadataValue::from_static(BATCHES));
+                response
+                    .metadata_mut()
+                    .insert("features", MetadataValue::from_static(BATCHES));
                 if let Ok(id) = rules::deployment(&self.node.options.store.world()).parse() {
                     response.metadata_mut().insert(DEPLOYMENT, id);
                 }
@@ -344,30 +509,64 @@ impl Global {
                 }
                 ready(Ok(response))
             };
-            return grpc.unary(tower::service_fn(healthy), request.map(Messages::into_body)).await;
+            return grpc
+                .unary(tower::service_fn(healthy), request.map(Messages::into_body))
+                .await;
         };
         // tonic only writes the responses, so it gets an empty body.
         let (head, messages) = request.into_parts();
         let mut responses = Some(self.open(call, method, messages));
-        let respond = move |_| ready(responses.take().map(Response::new).ok_or_else(|| Status::internal("the stream was answered already")));
-        grpc.streaming(tower::service_fn(respond), http::Request::from_parts(head, Body::empty())).await
+        let respond = move |_| {
+            ready(
+                responses
+                    .take()
+                    .map(Response::new)
+                    .ok_or_else(|| Status::internal("the stream was answered already")),
+            )
+        };
+        grpc.streaming(
+            tower::service_fn(respond),
+            http::Request::from_parts(head, Body::empty()),
+        )
+        .await
     }
 
     /// Serves a stream in a task of its own. Gives its messages, and last why it has ended.
-    fn open(self: &Arc<Self>, call: Arc<Call>, method: Method, mut rx: Messages) -> BoxStream<'static, Result<Bytes, Status>> {
-        let ((tx, messages), (ended, why), global) = (mpsc::channel(OUTGOING), oneshot::channel(), self.clone());
+    fn open(
+        self: &Arc<Self>,
+        call: Arc<Call>,
+        method: Method,
+        mut rx: Messages,
+    ) -> BoxStream<'static, Result<Bytes, Status>> {
+        let ((tx, messages), (ended, why), global) =
+            (mpsc::channel(OUTGOING), oneshot::channel(), self.clone());
         let mut rejection = rx.rejection();
         self.tasks.spawn(async move {
             let status = global.serve(&call, method, Pipe { tx, rx }).await;
             ended.send(rejection.try_recv().unwrap_or(status)).ok()
         });
-        let last = async { Err(why.await.unwrap_or_else(|_| Status::internal("stream failed"))) };
-        futures::stream::select(ReceiverStream::new(messages).map(Ok), futures::stream::once(last)).boxed()
+        let last = async {
+            Err(why
+                .await
+                .unwrap_or_else(|_| Status::internal("stream failed")))
+        };
+        futures::stream::select(
+            ReceiverStream::new(messages).map(Ok),
+            futures::stream::once(last),
+        )
+        .boxed()
     }
 
     async fn serve(&self, call: &Call, method: Method, pipe: Pipe) -> Status {
         let (node, zone) = (&self.node, &call.zone);
-        let wire = |protocol, pipe: Pipe| Wire::new(protocol, call.turn.activity.clone(), pipe.tx, ready(Ok(pipe.rx)));
+        let wire = |protocol, pipe: Pipe| {
+            Wire::new(
+                protocol,
+                call.turn.activity.clone(),
+                pipe.tx,
+                ready(Ok(pipe.rx)),
+            )
+        };
         match method {
             Method::Sync(protocol, Direction::ToZone) => {
                 let sending = Sending::new(node, zone, protocol, call.caller.clone());
@@ -379,21 +578,41 @@ impl Global {
                     "a zone has connected"
                 );
                 self.served.lock().insert(sending.id().to_owned());
-                let status = self.supervise(call, sending.run(wire(protocol, pipe))).await;
+                let status = self
+                    .supervise(call, sending.run(wire(protocol, pipe)))
+                    .await;
                 tracing::info!(zone, "a zone is disconnected: {}", status.message());
                 sending.close(&status.message().into()).await;
                 self.served.lock().remove(sending.id());
                 status
             }
             Method::Sync(protocol, direction) => {
-                let end = End { lineage: call.caller.lineage.clone(), incarnation: call.incarnation.clone(), ..node.end(direction, zone) };
-                let status = self.supervise(call, receive(node, end, protocol, wire(protocol, pipe), || (), || ())).await;
-                tracing::info!(zone, "no more resources are accepted from a zone: {}", status.message());
+                let end = End {
+                    lineage: call.caller.lineage.clone(),
+                    incarnation: call.incarnation.clone(),
+                    ..node.end(direction, zone)
+                };
+                let status = self
+                    .supervise(
+                        call,
+                        receive(node, end, protocol, wire(protocol, pipe), || (), || ()),
+                    )
+                    .await;
+                tracing::info!(
+                    zone,
+                    "no more resources are accepted from a zone: {}",
+                    status.message()
+                );
                 status
             }
             Method::Admin(rpc) => {
                 let served = async {
-                    node.options.admin.as_ref().ok_or("not served")?.on_global(zone, rpc, pipe).await;
+                    node.options
+                        .admin
+                        .as_ref()
+                        .ok_or("not served")?
+                        .on_global(zone, rpc, pipe)
+                        .await;
                     Err("stream stopped".into())
                 };
                 self.supervise(call, served).await
@@ -401,7 +620,11 @@ impl Global {
         }
     }
 
-    async fn supervise(&self, call: &Call, stream: impl Future<Output = Result<Infallible, LinkError>>) -> Status {
+    async fn supervise(
+        &self,
+        call: &Call,
+        stream: impl Future<Output = Result<Infallible, LinkError>>,
+    ) -> Status {
         tokio::select! {
             Err(why) = stream => Status::aborted(why.0),
             status = self.objection(call) => status,
@@ -415,14 +638,26 @@ impl Global {
         let (mut checked, mut lonely) = (None, 0);
         while lonely < LONELY_TICKS {
             ticks.tick().await;
-            let deciding = (self.tokens.borrow().clone(), tokens::deciding(&store.world()));
+            let deciding = (
+                self.tokens.borrow().clone(),
+                tokens::deciding(&store.world()),
+            );
             if checked.as_ref() != Some(&deciding)
-                && let Err(why) = deciding.0.check(&deciding.1, (&call.zone, call.source), call.token.as_deref(), call.opened)
+                && let Err(why) = deciding.0.check(
+                    &deciding.1,
+                    (&call.zone, call.source),
+                    call.token.as_deref(),
+                    call.opened,
+                )
             {
                 return unauthenticated(&why);
             }
             checked = Some(deciding);
-            lonely = if store.contact().is_recent() { 0 } else { lonely + 1 };
+            lonely = if store.contact().is_recent() {
+                0
+            } else {
+                lonely + 1
+            };
         }
         Status::unavailable(NO_QUORUM)
     }

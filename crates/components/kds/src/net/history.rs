@@ -6,15 +6,27 @@ use ikada_world::{Command, ProposeError, Replicator};
 use ikada_zone_state::history;
 use std::sync::Arc;
 
-/// Returns when the last history covers the current term. Any node may call it: the leader may be of a version that keeps no histories.
+/// Returns when the last history covers the current term. Any node may call it: the leader may be
+/// of a version that keeps no histories.
 pub(super) async fn begin_history(store: &dyn Replicator, cluster: &str) -> Result<(), LinkError> {
     for _ in 0..ATTEMPTS {
         let world = store.linearizable().await?;
-        let ops = history::begin(&world, cluster, |term| store.newer_term(term), uuid::Uuid::new_v4().simple().to_string());
+        let ops = history::begin(
+            &world,
+            cluster,
+            |term| store.newer_term(term),
+            uuid::Uuid::new_v4().simple().to_string(),
+        );
         if ops.is_empty() {
             return Ok(());
         }
-        match store.propose(Command { id: store.new_id(), ops }).await {
+        match store
+            .propose(Command {
+                id: store.new_id(),
+                ops,
+            })
+            .await
+        {
             Ok(_) | Err(ProposeError::Rejected(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -22,8 +34,8 @@ pub(super) async fn begin_history(store: &dyn Replicator, cluster: &str) -> Resu
     Err("the leader of this cluster changes again and again".into())
 }
 
-/// Begins a history whenever this node becomes the leader. Every cluster needs that, also without a KDS connection: a backup from that time may be
-/// restored later. It runs until the store ends.
+/// Begins a history whenever this node becomes the leader. Every cluster needs that, also without a
+/// KDS connection: a backup from that time may be restored later. It runs until the store ends.
 pub async fn keep_history(store: Arc<dyn Replicator>, cluster: String) {
     let mut leads = store.leadership();
     while leads.wait_for(|leads| *leads).await.is_ok() {

@@ -25,7 +25,8 @@ use tokio::{
     time::{Interval, MissedTickBehavior},
 };
 
-/// How often a link looks, in memory, at what is not sync itself: deadlines, revocations, an operator's word.
+/// How often a link looks, in memory, at what is not sync itself: deadlines, revocations, an
+/// operator's word.
 pub(super) const TICK: Duration = Duration::from_millis(500);
 /// Attempts to write what others write at the same time, and the pause between them.
 pub(super) const ATTEMPTS: usize = 50;
@@ -94,7 +95,9 @@ pub(super) async fn blocking<M: Send + 'static, T: Send + 'static>(
     work: impl FnOnce(&mut M) -> T + Send + 'static,
 ) -> Result<T, LinkError> {
     let machine = machine.clone();
-    tokio::task::spawn_blocking(move || work(&mut machine.lock())).await.map_err(|e| LinkError(format!("sync has failed: {e}")))
+    tokio::task::spawn_blocking(move || work(&mut machine.lock()))
+        .await
+        .map_err(|e| LinkError(format!("sync has failed: {e}")))
 }
 
 impl From<ProposeError> for LinkError {
@@ -108,22 +111,52 @@ pub(super) struct Counted<'a>(&'a Node, &'a End);
 
 impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        self.0.observe(&self.1.zone, Event::Closed(self.1.direction));
+        self.0
+            .observe(&self.1.zone, Event::Closed(self.1.direction));
     }
 }
 
 impl Node {
     pub fn new(options: Options, direction: Direction, zone: &str) -> Node {
-        let catalog = Arc::new(Mutex::new(Catalog::new(direction, zone, options.skip_prefixes.clone())));
-        Node { options, direction, catalog, snapshots: watch::Sender::default() }
+        let catalog = Arc::new(Mutex::new(Catalog::new(
+            direction,
+            zone,
+            options.skip_prefixes.clone(),
+        )));
+        Node {
+            options,
+            direction,
+            catalog,
+            snapshots: watch::Sender::default(),
+        }
     }
 
     pub fn end(&self, direction: Direction, zone: &str) -> End {
-        let Options { cluster, introduction, max_message, .. } = self.options.clone();
-        let own = (self.direction == Direction::ToGlobal).then(|| Histories::read(&self.options.store.world())).flatten();
+        let Options {
+            cluster,
+            introduction,
+            max_message,
+            ..
+        } = self.options.clone();
+        let own = (self.direction == Direction::ToGlobal)
+            .then(|| Histories::read(&self.options.store.world()))
+            .flatten();
         let lineage = own.map(|histories| histories.lineage).unwrap_or_default();
-        let (session, capabilities) = (uuid::Uuid::new_v4().to_string(), self.options.store.member_capabilities().common());
-        End { direction, zone: zone.to_owned(), cluster, lineage, incarnation: None, session, introduction, max_message, capabilities }
+        let (session, capabilities) = (
+            uuid::Uuid::new_v4().to_string(),
+            self.options.store.member_capabilities().common(),
+        );
+        End {
+            direction,
+            zone: zone.to_owned(),
+            cluster,
+            lineage,
+            incarnation: None,
+            session,
+            introduction,
+            max_message,
+            capabilities,
+        }
     }
 
     pub fn observe(&self, zone: &str, event: Event) {
@@ -137,7 +170,10 @@ impl Node {
 
     /// Raises the alarm for a link without progress, which the error then ends.
     pub fn stalled(&self, zone: &str, what: &str) -> LinkError {
-        let why = format!("sync has stalled: no answer to {what} for {:?}; reconnecting", self.options.patience);
+        let why = format!(
+            "sync has stalled: no answer to {what} for {:?}; reconnecting",
+            self.options.patience
+        );
         tracing::error!(zone, "{why}");
         self.observe(zone, Event::Stalled);
         LinkError(why)
@@ -145,12 +181,19 @@ impl Node {
 
     async fn refresh(&self) -> Result<(), LinkError> {
         for _ in 0..ATTEMPTS {
-            let (store, snapshots, began) = (self.options.store.clone(), self.snapshots.clone(), Instant::now());
-            let global = (self.direction == Direction::ToZone).then(|| self.options.cluster.clone());
+            let (store, snapshots, began) = (
+                self.options.store.clone(),
+                self.snapshots.clone(),
+                Instant::now(),
+            );
+            let global =
+                (self.direction == Direction::ToZone).then(|| self.options.cluster.clone());
             let advance = move |catalog: &mut Catalog| {
                 let world = store.world();
                 // A position must not name the history of an earlier term.
-                if global.is_some_and(|cluster| !history::is_current(&world, &cluster, |term| store.newer_term(term))) {
+                if global.is_some_and(|cluster| {
+                    !history::is_current(&world, &cluster, |term| store.newer_term(term))
+                }) {
                     return None;
                 }
                 let is_changed = catalog.advance(&world);
@@ -188,10 +231,19 @@ impl Node {
         Ok((self.options.max_stored)().saturating_sub(self.snapshots.borrow().zone_bytes()))
     }
 
-    /// What is not sent on the link of this zone: the number of resources, and examples with their reasons. `adapted` is the stream's own part.
+    /// What is not sent on the link of this zone: the number of resources, and examples with their
+    /// reasons. `adapted` is the stream's own part.
     pub fn not_sent(&self, zone: &str, adapted: (usize, Vec<String>)) -> (usize, Vec<String>) {
         let snapshot = self.snapshots.borrow().clone();
-        (adapted.0 + snapshot.not_sent(zone).count(), adapted.1.into_iter().chain(snapshot.not_sent(zone)).take(EXAMPLES).collect())
+        (
+            adapted.0 + snapshot.not_sent(zone).count(),
+            adapted
+                .1
+                .into_iter()
+                .chain(snapshot.not_sent(zone))
+                .take(EXAMPLES)
+                .collect(),
+        )
     }
 
     /// Keeps the catalog up to date, until the store ends.
@@ -214,21 +266,58 @@ impl Node {
     /// False: somebody else was faster.
     pub async fn propose(&self, ops: Vec<Op>) -> Result<bool, LinkError> {
         let store = &self.options.store;
-        Self::was_applied(store.propose(Command { id: store.new_id(), ops }).await).await
+        Self::was_applied(
+            store
+                .propose(Command {
+                    id: store.new_id(),
+                    ops,
+                })
+                .await,
+        )
+        .await
     }
 
-    /// [`Node::propose`] for what was received on the connection with a zone. The sender becomes the author.
-    pub async fn propose_received(&self, zone: &str, ops: Vec<Op>, traces: &[SpanContext]) -> Result<bool, LinkError> {
-        let (store, author) = (&*self.options.store, ikada_world::Author::peer(self.peer_name(zone)));
-        Self::was_applied(self.options.tracer.propose(store, Command { id: store.new_id(), ops }, author, traces).await).await
+    /// [`Node::propose`] for what was received on the connection with a zone. The sender becomes
+    /// the author.
+    pub async fn propose_received(
+        &self,
+        zone: &str,
+        ops: Vec<Op>,
+        traces: &[SpanContext],
+    ) -> Result<bool, LinkError> {
+        let (store, author) = (
+            &*self.options.store,
+            ikada_world::Author::peer(self.peer_name(zone)),
+        );
+        Self::was_applied(
+            self.options
+                .tracer
+                .propose(
+                    store,
+                    Command {
+                        id: store.new_id(),
+                        ops,
+                    },
+                    author,
+                    traces,
+                )
+                .await,
+        )
+        .await
     }
 
     /// The other end of the connection with a zone, as the author of what it sends.
     pub fn peer_name(&self, zone: &str) -> String {
-        if self.direction == Direction::ToZone { format!("zone {zone}") } else { "global".to_owned() }
+        if self.direction == Direction::ToZone {
+            format!("zone {zone}")
+        } else {
+            "global".to_owned()
+        }
     }
 
-    async fn was_applied(outcome: Result<ikada_world::Applied, ProposeError>) -> Result<bool, LinkError> {
+    async fn was_applied(
+        outcome: Result<ikada_world::Applied, ProposeError>,
+    ) -> Result<bool, LinkError> {
         match outcome {
             Ok(_) => Ok(true),
             Err(ProposeError::Rejected(_)) => {
@@ -239,11 +328,20 @@ impl Node {
         }
     }
 
-    /// Changes the insight of a zone. With `appears` the global makes the Zone; without, one that was deleted stays so.
-    pub async fn edit_insight<T>(&self, zone: &str, appears: bool, edit: impl Fn(&mut Insight) -> T) -> Result<T, LinkError> {
+    /// Changes the insight of a zone. With `appears` the global makes the Zone; without, one that
+    /// was deleted stays so.
+    pub async fn edit_insight<T>(
+        &self,
+        zone: &str,
+        appears: bool,
+        edit: impl Fn(&mut Insight) -> T,
+    ) -> Result<T, LinkError> {
         for _ in 0..ATTEMPTS {
             let world = self.options.store.world();
-            if !appears && self.direction == Direction::ToZone && world.find(Kind::Zone, "", zone).is_none() {
+            if !appears
+                && self.direction == Direction::ToZone
+                && world.find(Kind::Zone, "", zone).is_none()
+            {
                 return Err("the zone was deleted".into());
             }
             let mut insight = Insight::read(&world, zone);

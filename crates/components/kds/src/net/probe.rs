@@ -1,4 +1,5 @@
-//! Tests the address, CA and token of a global before a zone joins it. The test stores nothing on either side.
+//! Tests the address, CA and token of a global before a zone joins it. The test stores nothing on
+//! either side.
 
 use super::{
     diagnosis,
@@ -21,7 +22,8 @@ const MAX_ADDRESSES: usize = 32;
 
 /// Tests each address that the zone would dial if it joined with `offered`.
 ///
-/// Kuma and earlier versions check a token only in a call that also registers the zone. That call is made only with `may_register`.
+/// Kuma and earlier versions check a token only in a call that also registers the zone. That call
+/// is made only with `may_register`.
 ///
 /// # Errors
 /// A configured file cannot be read, or there are too many addresses.
@@ -35,25 +37,45 @@ pub async fn probe(
     let access = &tokens::with_renewed(dialing.over(offered)?, &options.store.world());
     let end = &Node::new(options, Direction::ToGlobal, zone).end(Direction::ToGlobal, zone);
     if access.addresses.len() > MAX_ADDRESSES {
-        return Err(LinkError(format!("a global has at most {MAX_ADDRESSES} addresses")));
+        return Err(LinkError(format!(
+            "a global has at most {MAX_ADDRESSES} addresses"
+        )));
     }
     let tests = access.addresses.iter().map(|address| async move {
         let tested = tokio::time::timeout(TIMEOUT, test(address, access, end, may_register)).await;
         let result = match tested.unwrap_or_else(|_| Err(diagnosis::NO_ANSWER.into())) {
             Ok(result) => result,
-            Err(why) => ProbeResult { error: Some(Connection::hinted(address, why).0), ..ProbeResult::default() },
+            Err(why) => ProbeResult {
+                error: Some(Connection::hinted(address, why).0),
+                ..ProbeResult::default()
+            },
         };
-        ProbeResult { address: address.clone(), ..result }
+        ProbeResult {
+            address: address.clone(),
+            ..result
+        }
     });
     Ok(futures::future::join_all(tests).await)
 }
 
-async fn test(address: &str, access: &GlobalAccess, end: &End, may_register: bool) -> Result<ProbeResult, LinkError> {
+async fn test(
+    address: &str,
+    access: &GlobalAccess,
+    end: &End,
+    may_register: bool,
+) -> Result<ProbeResult, LinkError> {
     let connection = Connection::open(address, access, end, None).await?;
     let status = match connection.clone().call(PROBE).await {
         Ok(answer) => {
-            let id = answer.metadata().get(DEPLOYMENT).and_then(|id| id.to_str().ok());
-            return Ok(ProbeResult { token_checked: true, global_cluster_id: id.map(str::to_owned), ..ProbeResult::default() });
+            let id = answer
+                .metadata()
+                .get(DEPLOYMENT)
+                .and_then(|id| id.to_str().ok());
+            return Ok(ProbeResult {
+                token_checked: true,
+                global_cluster_id: id.map(str::to_owned),
+                ..ProbeResult::default()
+            });
         }
         Err(status) if status.code() == Code::Unimplemented => status,
         Err(status) => return Err(connection.explain(status).await),
@@ -64,7 +86,15 @@ async fn test(address: &str, access: &GlobalAccess, end: &End, may_register: boo
         return Ok(ProbeResult::default());
     }
     match connection.clone().call(HEALTH_CHECK).await {
-        Err(status) if status.code() != Code::NotFound && !(is_kds && status.code() == Code::Unimplemented) => Err(connection.explain(status).await),
-        _ => Ok(ProbeResult { token_checked: true, ..ProbeResult::default() }),
+        Err(status)
+            if status.code() != Code::NotFound
+                && !(is_kds && status.code() == Code::Unimplemented) =>
+        {
+            Err(connection.explain(status).await)
+        }
+        _ => Ok(ProbeResult {
+            token_checked: true,
+            ..ProbeResult::default()
+        }),
     }
 }

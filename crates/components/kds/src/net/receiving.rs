@@ -19,13 +19,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long after Kuma's first response those of the other kinds are waited for: an older one does not know all.
+/// How long after Kuma's first response those of the other kinds are waited for: an older one does
+/// not know all.
 const ALL_KINDS: Duration = Duration::from_secs(10);
 
 type LockedReceiver = Arc<Mutex<Box<dyn Receiver>>>;
 
 /// Stores and answers until nothing is left to do.
-async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire, mut incoming: Option<Bytes>) -> Result<(), LinkError> {
+async fn settle(
+    node: &Node,
+    zone: &str,
+    receiver: &LockedReceiver,
+    wire: &Wire,
+    mut incoming: Option<Bytes>,
+) -> Result<(), LinkError> {
     let (mut lost, mut traces) = (0, ReceivedTraces::new(&node.options.tracer));
     while lost < ATTEMPTS {
         let room = node.room().await?;
@@ -33,7 +40,10 @@ async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire,
         let (world, received) = (node.options.store.world(), incoming.take());
         // The message holds its share of the memory budget until the step is done.
         let step = blocking(receiver, move |r| {
-            received.as_ref().map_or(Ok(()), |message| r.receive(message.clone(), &world)).and_then(|()| Ok((r.traces(), r.step(&world)?)))
+            received
+                .as_ref()
+                .map_or(Ok(()), |message| r.receive(message.clone(), &world))
+                .and_then(|()| Ok((r.traces(), r.step(&world)?)))
         });
         let (parents, step) = step.await??;
         traces.start(zone, parents);
@@ -50,7 +60,11 @@ async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire,
             Step::Send(message) => wire.send(message, node.options.patience).await?,
             Step::Idle => {
                 traces.finish(None);
-                receiver.lock().events().into_iter().for_each(|event| node.observe(zone, event));
+                receiver
+                    .lock()
+                    .events()
+                    .into_iter()
+                    .for_each(|event| node.observe(zone, event));
                 return Ok(());
             }
         }
@@ -58,26 +72,49 @@ async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire,
     Err("other writers keep changing the same resources".into())
 }
 
-async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) -> Result<(), LinkError> {
+async fn tell(
+    node: &Node,
+    end: &End,
+    report: &Report,
+    before: Option<&Report>,
+) -> Result<(), LinkError> {
     let (zone, sender) = (&end.zone, end.direction.origin());
-    for refusal in report.refused.iter().filter(|text| before.is_none_or(|before| !before.refused.contains(text))) {
+    for refusal in report
+        .refused
+        .iter()
+        .filter(|text| before.is_none_or(|before| !before.refused.contains(text)))
+    {
         tracing::warn!(zone, "refused from the {sender}: {refusal}");
     }
     let cause = |report: &Report| report.held.as_ref().map(|held| held.cause.clone());
     match &report.held {
         _ if cause(report) == before.and_then(cause) => {}
         Some(held) if held.frozen => {
-            tracing::warn!(zone, differences = held.count, "zone is frozen and keeps its meshes, keys and policies: {}. {CHOOSE}", held.reason);
+            tracing::warn!(
+                zone,
+                differences = held.count,
+                "zone is frozen and keeps its meshes, keys and policies: {}. {CHOOSE}",
+                held.reason
+            );
         }
-        Some(held) => tracing::warn!(zone, count = held.count, "changes from the {sender} are held back: {}", held.reason),
+        Some(held) => tracing::warn!(
+            zone,
+            count = held.count,
+            "changes from the {sender} are held back: {}",
+            held.reason
+        ),
         None => tracing::info!(zone, "changes from the {sender} are no longer held back"),
     }
-    node.observe(zone, Event::Held(report.held.as_ref().map_or(0, |held| held.count)));
-    node.edit_insight(zone, false, |insight| insight.note_report(report, "")).await
+    node.observe(
+        zone,
+        Event::Held(report.held.as_ref().map_or(0, |held| held.count)),
+    );
+    node.edit_insight(zone, false, |insight| insight.note_report(report, ""))
+        .await
 }
 
-/// Until the stream has to end. `identified` is called when the other side is known to be the right one, and `complete` when all that it had at
-/// the start is stored.
+/// Until the stream has to end. `identified` is called when the other side is known to be the right
+/// one, and `complete` when all that it had at the start is stored.
 pub(super) async fn receive(
     node: &Node,
     end: End,
@@ -109,8 +146,16 @@ pub(super) async fn receive(
             }
             _ = ticks.tick() => {}
         }
-        if !end.direction.missing(&node.options.store.member_capabilities().common()).eq(end.direction.missing(&end.capabilities)) {
-            return Err("the members of the receiving cluster now read other kinds or fields; the zone reconnects to sync them".into());
+        if !end
+            .direction
+            .missing(&node.options.store.member_capabilities().common())
+            .eq(end.direction.missing(&end.capabilities))
+        {
+            return Err(
+                "the members of the receiving cluster now read other kinds or fields; the zone \
+                 reconnects to sync them"
+                    .into(),
+            );
         }
         let report = receiver.lock().report();
         if complete.is_none() && told.as_ref() != Some(&report) {
@@ -120,9 +165,16 @@ pub(super) async fn receive(
         if first_heard.is_some_and(|at| at.elapsed() > ALL_KINDS) {
             receiver.lock().stop_waiting();
         }
-        if complete.is_some() && !may_be_silent && last_heard.elapsed().min(wire.activity.since_payload()) > node.options.patience {
+        if complete.is_some()
+            && !may_be_silent
+            && last_heard.elapsed().min(wire.activity.since_payload()) > node.options.patience
+        {
             let is_unanswered = protocol == Protocol::Kuma && first_heard.is_none();
-            let hint = if is_unanswered { " (if the global is a restored Ikada, it waits for `ikadactl zone confirm`)" } else { "" };
+            let hint = if is_unanswered {
+                " (if the global is a restored Ikada, it waits for `ikadactl zone confirm`)"
+            } else {
+                ""
+            };
             return Err(node.stalled(&end.zone, &format!("the subscriptions{hint}")));
         }
     }
@@ -144,7 +196,9 @@ mod tests {
     #[tokio::test]
     async fn a_zone_announces_what_all_members_read_and_reconnects_when_the_last_is_upgraded() {
         let store = FakeStore::new();
-        store.conditions().members = [("old".to_owned(), Capabilities::of_format(2))].into_iter().collect();
+        store.conditions().members = [("old".to_owned(), Capabilities::of_format(2))]
+            .into_iter()
+            .collect();
         let options = Options {
             store: store.clone(),
             cluster: "cluster".to_owned(),
@@ -161,15 +215,38 @@ mod tests {
             tracer: Default::default(),
             admin: None,
         };
-        let (node, (tx, mut sent)) = (Node::new(options, Direction::ToGlobal, "east"), mpsc::channel(4));
+        let (node, (tx, mut sent)) = (
+            Node::new(options, Direction::ToGlobal, "east"),
+            mpsc::channel(4),
+        );
         // The global never answers. A wire of Kuma's protocol waits for that without heartbeats.
-        let wire = Wire::new(Protocol::Kuma, Activity::default(), tx, std::future::pending());
+        let wire = Wire::new(
+            Protocol::Kuma,
+            Activity::default(),
+            tx,
+            std::future::pending(),
+        );
         let upgrade = async {
-            let Some(Said::Hello(hello)) = FromReceiver::decode(sent.recv().await.unwrap()).unwrap().said else { panic!("no Hello") };
+            let Some(Said::Hello(hello)) = FromReceiver::decode(sent.recv().await.unwrap())
+                .unwrap()
+                .said
+            else {
+                panic!("no Hello")
+            };
             assert_eq!(hello.capabilities, Capabilities::of_format(2).names());
             store.conditions().members = Default::default();
         };
-        let (Err(why), ()) = tokio::join!(receive(&node, node.end(Direction::ToZone, "east"), Protocol::Ikada, wire, || (), || ()), upgrade);
+        let (Err(why), ()) = tokio::join!(
+            receive(
+                &node,
+                node.end(Direction::ToZone, "east"),
+                Protocol::Ikada,
+                wire,
+                || (),
+                || ()
+            ),
+            upgrade
+        );
         assert!(why.0.contains("other kinds or fields"), "{why}");
     }
 }

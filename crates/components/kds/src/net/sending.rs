@@ -22,10 +22,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-const WITHHELD: &str = "this global was restored or recovered, and sends nothing to Kuma of its meshes, keys and policies: Kuma would delete what is \
-                        missing here. When all is here again, run `ikadactl zone confirm ZONE` here";
+const WITHHELD: &str = "this global was restored or recovered, and sends nothing to Kuma of its \
+                        meshes, keys and policies: Kuma would delete what is missing here. When \
+                        all is here again, run `ikadactl zone confirm ZONE` here";
 
-/// The pause before NACKed resources are sent again. It doubles from the first value to the second while the peer keeps rejecting them.
+/// The pause before NACKed resources are sent again. It doubles from the first value to the second
+/// while the peer keeps rejecting them.
 const RETRY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(300)];
 
 /// The zone of a stream.
@@ -71,26 +73,46 @@ pub(super) struct Sending<'a> {
 
 impl<'a> Sending<'a> {
     pub fn new(node: &'a Node, zone: &str, protocol: Protocol, caller: Caller) -> Self {
-        Sending { node, end: node.end(node.direction, zone), protocol, caller, ledger: Mutex::default() }
+        Sending {
+            node,
+            end: node.end(node.direction, zone),
+            protocol,
+            caller,
+            ledger: Mutex::default(),
+        }
     }
 
     pub fn id(&self) -> &str {
         &self.end.session
     }
 
-    fn subscribe(&self, insight: &mut Insight, peer: &Introduction, announced: &[String]) -> Result<(), String> {
-        let End { direction, introduction, zone, .. } = &self.end;
+    fn subscribe(
+        &self,
+        insight: &mut Insight,
+        peer: &Introduction,
+        announced: &[String],
+    ) -> Result<(), String> {
+        let End {
+            direction,
+            introduction,
+            zone,
+            ..
+        } = &self.end;
         if !self.caller.address.is_empty() {
             insight.admit(&self.caller.cluster, &self.caller.address, now())?;
         }
-        match insight.rivalry(&peer.instance).filter(|_| !self.caller.address.is_empty()) {
+        match insight
+            .rivalry(&peer.instance)
+            .filter(|_| !self.caller.address.is_empty())
+        {
             Some(text) => {
                 tracing::warn!(zone, "{text}");
                 insight.note_namesake(&text, now());
             }
             None => insight.note("namesake", ""),
         }
-        let mut subscription = insight::subscription(self.id(), *direction, introduction, peer, now());
+        let mut subscription =
+            insight::subscription(self.id(), *direction, introduction, peer, now());
         if self.caller.has_token {
             subscription["authTokenProvided"] = true.into();
         }
@@ -104,16 +126,23 @@ impl<'a> Sending<'a> {
 
     fn record(&self, progress: Progress, events: Vec<Event>, sent_bytes: usize) {
         let mut ledger = self.ledger.lock();
-        ledger.largest = if progress.waiting.is_some() { ledger.largest.max(sent_bytes) } else { 0 };
+        ledger.largest = if progress.waiting.is_some() {
+            ledger.largest.max(sent_bytes)
+        } else {
+            0
+        };
         for event in events {
             ledger.counts.add(event);
             self.node.observe(&self.end.zone, event);
         }
         // What cannot or may not be sent is behind too, and waits for no answer.
         let is_behind = |progress: &Progress| progress.waiting.is_some() || progress.behind > 0;
-        if progress.waiting != ledger.progress.waiting || is_behind(&progress) != is_behind(&ledger.progress) {
+        if progress.waiting != ledger.progress.waiting
+            || is_behind(&progress) != is_behind(&ledger.progress)
+        {
             if let Some((since, _)) = ledger.since.filter(|_| ledger.progress.waiting.is_some()) {
-                self.node.observe(&self.end.zone, Event::Delivered(since.elapsed()));
+                self.node
+                    .observe(&self.end.zone, Event::Delivered(since.elapsed()));
             }
             ledger.since = is_behind(&progress).then(|| (Instant::now(), now()));
         }
@@ -123,9 +152,19 @@ impl<'a> Sending<'a> {
         if progress.is_withheld && !ledger.progress.is_withheld {
             tracing::warn!(zone = self.end.zone, "{WITHHELD}");
         }
-        let is_frozen = |progress: &Progress| progress.report.held.as_ref().is_some_and(|held| held.frozen);
+        let is_frozen = |progress: &Progress| {
+            progress
+                .report
+                .held
+                .as_ref()
+                .is_some_and(|held| held.frozen)
+        };
         if is_frozen(&progress) && !is_frozen(&ledger.progress) {
-            tracing::warn!(zone = self.end.zone, "zone is frozen because this global has lost data; it gets no meshes, keys or policies. {CHOOSE}");
+            tracing::warn!(
+                zone = self.end.zone,
+                "zone is frozen because this global has lost data; it gets no meshes, keys or \
+                 policies. {CHOOSE}"
+            );
         }
         ledger.progress = progress;
     }
@@ -134,38 +173,90 @@ impl<'a> Sending<'a> {
     pub async fn run(&self, mut wire: Wire) -> Result<Infallible, LinkError> {
         let (node, zone, options) = (self.node, &self.end.zone, &self.node.options);
         let _counted = node.counted(&self.end);
-        let first = tokio::time::timeout(options.patience, wire.message()).await.map_err(|_| node.stalled(zone, "a new stream"))??;
+        let first = tokio::time::timeout(options.patience, wire.message())
+            .await
+            .map_err(|_| node.stalled(zone, "a new stream"))??;
         let mut snapshots = node.snapshots().await?;
-        let (sender, world) = (Arc::new(Mutex::new(self.protocol.sender(self.end.clone()))), options.store.world());
-        let peer = blocking(&sender, move |s| s.receive(first.clone(), &world).map(|()| s.peer().cloned().unwrap_or_default())).await??;
-        let announced = sender.lock().announcement().map(Capabilities::names).unwrap_or_default();
-        node.edit_insight(zone, false, |insight| self.subscribe(insight, &peer, &announced)).await?.map_err(LinkError)?;
+        let (sender, world) = (
+            Arc::new(Mutex::new(self.protocol.sender(self.end.clone()))),
+            options.store.world(),
+        );
+        let peer = blocking(&sender, move |s| {
+            s.receive(first.clone(), &world)
+                .map(|()| s.peer().cloned().unwrap_or_default())
+        })
+        .await??;
+        let announced = sender
+            .lock()
+            .announcement()
+            .map(Capabilities::names)
+            .unwrap_or_default();
+        node.edit_insight(zone, false, |insight| {
+            self.subscribe(insight, &peer, &announced)
+        })
+        .await?
+        .map_err(LinkError)?;
         let exchange = async {
             let (mut incoming, mut pause) = (None::<bytes::Bytes>, RETRY[0]);
             let mut retry_at = tokio::time::Instant::now() + pause;
-            let mut traces = SentTraces::new(&options.tracer, &self.end, self.protocol, node.peer_name(zone));
+            let mut traces = SentTraces::new(
+                &options.tracer,
+                &self.end,
+                self.protocol,
+                node.peer_name(zone),
+            );
             let (mut offered, mut was_idle, mut has_news) = (None, false, false);
             loop {
-                let (snapshot, world, received) = (snapshots.borrow_and_update().clone(), options.store.world(), incoming.take());
+                let (snapshot, world, received) = (
+                    snapshots.borrow_and_update().clone(),
+                    options.store.world(),
+                    incoming.take(),
+                );
                 let index = snapshot.index();
                 let (message, took, progress, events) = blocking(&sender, move |s| {
                     let began = Instant::now();
-                    let taken = received.as_ref().map_or(Ok(()), |message| s.receive(message.clone(), &world));
+                    let taken = received
+                        .as_ref()
+                        .map_or(Ok(()), |message| s.receive(message.clone(), &world));
                     taken.map(|()| (s.poll(&snapshot), began.elapsed(), s.progress(), s.events()))
                 })
                 .await??;
                 let is_changed = events.iter().any(|event| matches!(event, Event::Sent(..)));
                 let is_idle = progress.waiting.is_none() && progress.behind == 0;
-                let is_first_batch = self.protocol == Protocol::Ikada && progress.waiting.as_ref().is_some_and(|(batch, _)| *batch <= 1);
+                let is_first_batch = self.protocol == Protocol::Ikada
+                    && progress
+                        .waiting
+                        .as_ref()
+                        .is_some_and(|(batch, _)| *batch <= 1);
                 let is_resync = is_first_batch || (self.protocol == Protocol::Kuma && !was_idle);
                 was_idle |= is_idle;
                 if is_changed || (has_news && is_idle) {
-                    node.observe(zone, Event::Compared { is_resync, is_changed, took });
+                    node.observe(
+                        zone,
+                        Event::Compared {
+                            is_resync,
+                            is_changed,
+                            took,
+                        },
+                    );
                     has_news = false;
                 }
                 // The first batch leads to the state that was offered, and not to the latest one.
-                let message = traces.polled(if is_first_batch { *offered.get_or_insert(index) } else { index }, &events, is_idle, message);
-                self.record(progress, events, message.as_ref().map_or(0, |message| message.len()));
+                let message = traces.polled(
+                    if is_first_batch {
+                        *offered.get_or_insert(index)
+                    } else {
+                        index
+                    },
+                    &events,
+                    is_idle,
+                    message,
+                );
+                self.record(
+                    progress,
+                    events,
+                    message.as_ref().map_or(0, |message| message.len()),
+                );
                 match message {
                     Some(message) => wire.send(message, options.patience).await?,
                     None => tokio::select! {
@@ -192,29 +283,54 @@ impl<'a> Sending<'a> {
         ticks.reset();
         loop {
             ticks.tick().await;
-            if insight::open_subscription(&node.options.store.world(), zone).is_none_or(|open| open["id"] != self.id()) {
-                return Err("a newer connection of this zone has taken over, or the zone was deleted".into());
+            if insight::open_subscription(&node.options.store.world(), zone)
+                .is_none_or(|open| open["id"] != self.id())
+            {
+                return Err(
+                    "a newer connection of this zone has taken over, or the zone was deleted"
+                        .into(),
+                );
             }
-            let Ledger { counts, progress, since, stepped, largest } = self.ledger.lock().clone();
+            let Ledger {
+                counts,
+                progress,
+                since,
+                stepped,
+                largest,
+            } = self.ledger.lock().clone();
             let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
             node.observe(zone, Event::Behind(progress.behind, lag));
             let limit = node.options.patience + transfer_time(largest);
-            if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit) {
+            if let Some((_, what)) = progress
+                .waiting
+                .filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit)
+            {
                 return Err(node.stalled(zone, &what));
             }
             let sync_status = SyncStatus {
-                behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)),
+                behind: since
+                    .filter(|_| lag > TICK)
+                    .map(|(_, at)| (progress.behind, at)),
                 report: progress.report,
                 not_sent: node.not_sent(zone, progress.adapted),
                 is_withheld: progress.is_withheld,
             };
-            if written.as_ref().is_some_and(|(at, c, t)| *t == sync_status && (*c == counts || at.elapsed() < node.options.flush_interval)) {
+            if written.as_ref().is_some_and(|(at, c, t)| {
+                *t == sync_status && (*c == counts || at.elapsed() < node.options.flush_interval)
+            }) {
                 continue;
             }
-            for refusal in sync_status.report.refused.iter().filter(|text| written.as_ref().is_none_or(|(.., t)| !t.report.refused.contains(text))) {
+            for refusal in sync_status.report.refused.iter().filter(|text| {
+                written
+                    .as_ref()
+                    .is_none_or(|(.., t)| !t.report.refused.contains(text))
+            }) {
                 tracing::warn!(zone, "the other side does not have {refusal}");
             }
-            node.edit_insight(zone, false, |insight| self.tell(insight, &counts, &sync_status)).await?;
+            node.edit_insight(zone, false, |insight| {
+                self.tell(insight, &counts, &sync_status)
+            })
+            .await?;
             written = Some((Instant::now(), counts, sync_status));
         }
     }
@@ -222,7 +338,10 @@ impl<'a> Sending<'a> {
     fn tell(&self, insight: &mut Insight, counts: &Counts, sync_status: &SyncStatus) {
         if insight.count(self.id(), counts, now()) {
             insight.note("behind", sync_status.behind.map(|(count, _)| count));
-            insight.note("behindSince", json!(sync_status.behind.map(|(_, since)| since)));
+            insight.note(
+                "behindSince",
+                json!(sync_status.behind.map(|(_, since)| since)),
+            );
             insight.note("withheld", sync_status.is_withheld.then_some(WITHHELD));
             insight.note("notSentCount", sync_status.not_sent.0);
             insight.note("notSent", sync_status.not_sent.1.clone());
@@ -237,6 +356,11 @@ impl<'a> Sending<'a> {
             insight.count(self.id(), &counts, now());
             insight.close(self.id(), &why.0, now());
         };
-        tokio::time::timeout(2 * TICK, self.node.edit_insight(&self.end.zone, false, close)).await.ok();
+        tokio::time::timeout(
+            2 * TICK,
+            self.node.edit_insight(&self.end.zone, false, close),
+        )
+        .await
+        .ok();
     }
 }

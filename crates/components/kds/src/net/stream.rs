@@ -1,4 +1,5 @@
-//! A gRPC stream as messages of bytes. The transport writes from a queue and a task of its own reads: neither waits for the other.
+//! A gRPC stream as messages of bytes. The transport writes from a queue and a task of its own
+//! reads: neither waits for the other.
 
 use super::{
     activity::{Activity, transfer_time},
@@ -23,11 +24,13 @@ use tonic::{
 };
 
 pub(super) const HEALTH_CHECK: &str = "/kuma.mesh.v1alpha1.GlobalKDSService/HealthCheck";
-/// Authenticates a zone and stores nothing. It is in Kuma's service so that Kuma's answer tells its KDS port from its other gRPC ports.
+/// Authenticates a zone and stores nothing. It is in Kuma's service so that Kuma's answer tells its
+/// KDS port from its other gRPC ports.
 pub(super) const PROBE: &str = "/kuma.mesh.v1alpha1.KDSSyncService/IkadaProbe";
 /// The header of the answer to [`PROBE`] with the global's `kuma-cluster-id`.
 pub(super) const DEPLOYMENT: &str = "ikada-global-id";
-/// A zone sets this header in a [`PROBE`] to ask for a renewed token, and the answer has the token in it.
+/// A zone sets this header in a [`PROBE`] to ask for a renewed token, and the answer has the token
+/// in it.
 pub(super) const RENEWED_TOKEN: &str = "ikada-renewed-token";
 /// The global's answer to an unknown method. Zones recognize earlier versions by this text.
 pub(super) const NOT_A_METHOD: &str = "this port is for the sync of zones";
@@ -41,7 +44,8 @@ pub(super) const LINEAGE: &str = "ikada-lineage";
 pub(super) const OUTGOING: usize = 128;
 /// Messages that wait to be looked at.
 const INCOMING: usize = 2;
-/// Between Ikadas each end says something this often, and gives up on one that says nothing for so long.
+/// Between Ikadas each end says something this often, and gives up on one that says nothing for so
+/// long.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 const SILENCE: Duration = Duration::from_secs(7);
 
@@ -60,7 +64,12 @@ pub enum AdminRpc {
 
 impl AdminRpc {
     /// All of them.
-    pub const ALL: [AdminRpc; 4] = [AdminRpc::ConfigDump, AdminRpc::Stats, AdminRpc::Clusters, AdminRpc::Rollout];
+    pub const ALL: [AdminRpc; 4] = [
+        AdminRpc::ConfigDump,
+        AdminRpc::Stats,
+        AdminRpc::Clusters,
+        AdminRpc::Rollout,
+    ];
 
     /// The gRPC method.
     pub fn path(self) -> &'static str {
@@ -85,12 +94,17 @@ impl AdminRpc {
 
 /// The path of each gRPC method that a global serves, and whether it is unary.
 pub fn methods() -> impl Iterator<Item = (&'static str, bool)> {
-    let syncs =
-        [Protocol::Kuma, Protocol::Ikada].into_iter().flat_map(|protocol| [Direction::ToZone, Direction::ToGlobal].map(|to| protocol.path(to)));
-    syncs.chain(AdminRpc::ALL.map(AdminRpc::path)).map(|path| (path, false)).chain([(HEALTH_CHECK, true), (PROBE, true)])
+    let syncs = [Protocol::Kuma, Protocol::Ikada]
+        .into_iter()
+        .flat_map(|protocol| [Direction::ToZone, Direction::ToGlobal].map(|to| protocol.path(to)));
+    syncs
+        .chain(AdminRpc::ALL.map(AdminRpc::path))
+        .map(|path| (path, false))
+        .chain([(HEALTH_CHECK, true), (PROBE, true)])
 }
 
-/// The incoming messages of a stream. Each holds its share of the process's memory budget until it is dropped.
+/// The incoming messages of a stream. Each holds its share of the process's memory budget until it
+/// is dropped.
 pub type Messages = ikada_request_budget::grpc::Messages<tonic::body::Body>;
 
 /// One end of an open stream, in encoded messages.
@@ -101,7 +115,8 @@ pub struct Pipe {
     pub rx: Messages,
 }
 
-/// Serves the streams for Envoy's admin. The futures are dropped when the link ends. One that ends does not disturb sync: the zone opens it anew.
+/// Serves the streams for Envoy's admin. The futures are dropped when the link ends. One that ends
+/// does not disturb sync: the zone opens it anew.
 #[async_trait]
 pub trait AdminStreams: Send + Sync {
     /// A zone that was let in has opened one.
@@ -150,10 +165,17 @@ impl Decoder for Raw {
 impl From<Status> for LinkError {
     fn from(status: Status) -> Self {
         let is_transport = std::error::Error::source(&status).is_some();
-        let text = if status.message().is_empty() { status.code().description() } else { status.message() };
+        let text = if status.message().is_empty() {
+            status.code().description()
+        } else {
+            status.message()
+        };
         let text = shortened(text);
         LinkError(match status.code() {
-            _ if is_transport => format!("the connection has ended: the peer stopped, or a load balancer or firewall on the way closed it ({text})"),
+            _ if is_transport => format!(
+                "the connection has ended: the peer stopped, or a load balancer or firewall on \
+                 the way closed it ({text})"
+            ),
             Code::Unimplemented => format!("{} ({text})", diagnosis::NOT_KDS),
             _ => text,
         })
@@ -178,9 +200,21 @@ async fn read(
     activity: &Activity,
     to: &mpsc::Sender<Incoming>,
 ) -> Result<(), LinkError> {
-    let silent = || LinkError(format!("the other side has sent nothing for {silence:?}: it is down, or the network drops its packets"));
-    let mut messages = activity.unless_silent(silence, opened).await.ok_or_else(silent)??;
-    while let Some(message) = activity.unless_silent(silence, messages.message()).await.ok_or_else(silent)?? {
+    let silent = || {
+        LinkError(format!(
+            "the other side has sent nothing for {silence:?}: it is down, or the network drops \
+             its packets"
+        ))
+    };
+    let mut messages = activity
+        .unless_silent(silence, opened)
+        .await
+        .ok_or_else(silent)??;
+    while let Some(message) = activity
+        .unless_silent(silence, messages.message())
+        .await
+        .ok_or_else(silent)??
+    {
         if !message.is_empty() && to.send(Ok(message)).await.is_err() {
             break;
         }
@@ -196,14 +230,19 @@ async fn beat(tx: mpsc::Sender<Bytes>) -> Result<(), LinkError> {
 }
 
 impl Wire {
-    /// Messages can be sent before the stream is `opened`: Kuma sends its headers with its first response.
+    /// Messages can be sent before the stream is `opened`: Kuma sends its headers with its first
+    /// response.
     pub fn new(
         protocol: Protocol,
         activity: Activity,
         tx: mpsc::Sender<Bytes>,
         opened: impl Future<Output = Result<Messages, Status>> + Send + 'static,
     ) -> Wire {
-        let ((to, rx), beats, has_heartbeats) = (mpsc::channel(INCOMING), tx.clone(), protocol == Protocol::Ikada);
+        let ((to, rx), beats, has_heartbeats) = (
+            mpsc::channel(INCOMING),
+            tx.clone(),
+            protocol == Protocol::Ikada,
+        );
         let watched = activity.clone();
         let reader = tokio::spawn(async move {
             let ended = tokio::select! {
@@ -214,18 +253,30 @@ impl Wire {
                 to.send(Err(why)).await.ok();
             }
         });
-        Wire { tx, rx, activity, largest: AtomicUsize::new(0), _reader: AbortOnDropHandle::new(reader) }
+        Wire {
+            tx,
+            rx,
+            activity,
+            largest: AtomicUsize::new(0),
+            _reader: AbortOnDropHandle::new(reader),
+        }
     }
 
     /// May be dropped and called again.
     pub async fn message(&mut self) -> Incoming {
-        self.rx.recv().await.unwrap_or_else(|| Err("the other side has closed the connection".into()))
+        self.rx
+            .recv()
+            .await
+            .unwrap_or_else(|| Err("the other side has closed the connection".into()))
     }
 
     /// Of a stream that is closed, [`Wire::message`] tells why.
     pub async fn send(&self, message: Bytes, patience: Duration) -> Result<(), LinkError> {
         let largest = self.largest.fetch_max(message.len(), Ordering::Relaxed);
         let patience = patience + transfer_time(largest);
-        timeout(patience, self.tx.send(message)).await.map(drop).map_err(|_| LinkError(format!("the other side has read nothing for {patience:?}")))
+        timeout(patience, self.tx.send(message))
+            .await
+            .map(drop)
+            .map_err(|_| LinkError(format!("the other side has read nothing for {patience:?}")))
     }
 }

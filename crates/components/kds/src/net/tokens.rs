@@ -3,7 +3,8 @@
 use ikada_config_types::kds::Exemption;
 use ikada_model::{Kind, Resource};
 use ikada_pki::token::{
-    CLOCK_SKEW, KeyScope, Revocations, SigningKey, Validated, VerificationKeys, ZoneClaims, issue_with_id, unverified_claims, validate,
+    CLOCK_SKEW, KeyScope, Revocations, SigningKey, Validated, VerificationKeys, ZoneClaims,
+    issue_with_id, unverified_claims, validate,
 };
 use ikada_world::{World, secrets};
 use ikada_zone_state::zones::{self, GlobalAccess};
@@ -34,7 +35,11 @@ pub struct ZoneTokens {
 /// The secrets that decide about tokens.
 pub(super) fn deciding(world: &World) -> Vec<Arc<Resource>> {
     let (keys, revocations) = (KeyScope::Zone.prefix(), KeyScope::Zone.revocations_name());
-    world.list(Kind::GlobalSecret).filter(|r| r.name().starts_with(&keys) || r.name() == revocations).cloned().collect()
+    world
+        .list(Kind::GlobalSecret)
+        .filter(|r| r.name().starts_with(&keys) || r.name() == revocations)
+        .cloned()
+        .collect()
 }
 
 /// The command that makes the token of a zone's control planes.
@@ -42,7 +47,8 @@ pub(super) fn command(zone: &str) -> String {
     format!("ikadactl generate zone-token --zone {zone} --scope cp --valid-for 8760h")
 }
 
-/// Appends the likely cause of a rejected token, and how to get a working one. The advice of an earlier version, whose command fails, is removed.
+/// Appends the likely cause of a rejected token, and how to get a working one. The advice of an
+/// earlier version, whose command fails, is removed.
 pub(super) fn with_advice(reason: &str, zone: &str) -> String {
     let command = command(zone);
     if reason.contains(&command) {
@@ -52,32 +58,49 @@ pub(super) fn with_advice(reason: &str, zone: &str) -> String {
     // These are Kuma's texts, which every kind of global sends.
     let cause = match reason {
         _ if reason.contains("signature is invalid") => {
-            ": the token is from another global, its signing key was replaced, or the zone dials the wrong global"
+            ": the token is from another global, its signing key was replaced, or the zone dials \
+             the wrong global"
         }
-        _ if reason.contains("no signing key with KID") => "; otherwise the token is from another global",
+        _ if reason.contains("no signing key with KID") => {
+            "; otherwise the token is from another global"
+        }
         _ => "",
     };
     format!(
-        "{reason}{cause}. Run `{command}` against the global, and put the token into the zone's multizone.zone.kds.auth.tokenPath. \
-         If the zone was enrolled or joined, repeat that instead"
+        "{reason}{cause}. Run `{command}` against the global, and put the token into the zone's \
+         multizone.zone.kds.auth.tokenPath. If the zone was enrolled or joined, repeat that \
+         instead"
     )
 }
 
 impl ZoneTokens {
     fn check_without_token(&self, zone: &str, source: IpAddr) -> Result<(), String> {
         const SETTING: &str = "multizone.global.kds.auth.exemptZones";
-        let (source, mut exemptions) = (source.to_canonical(), self.exemptions.iter().filter(|exemption| exemption.zone == zone).peekable());
+        let (source, mut exemptions) = (
+            source.to_canonical(),
+            self.exemptions
+                .iter()
+                .filter(|exemption| exemption.zone == zone)
+                .peekable(),
+        );
         let is_listed = exemptions.peek().is_some();
         if !self.required || exemptions.any(|exemption| exemption.sources.contains(&source)) {
             return Ok(());
         }
         Err(match is_listed {
-            true => format!("a token is required, because {SETTING} does not exempt this zone at the source address {source}"),
-            false => format!("a token is required (a stock Kuma zone cannot send one: add \"{zone}={source}\" to the global's {SETTING})"),
+            true => format!(
+                "a token is required, because {SETTING} does not exempt this zone at the source \
+                 address {source}"
+            ),
+            false => format!(
+                "a token is required (a stock Kuma zone cannot send one: add \"{zone}={source}\" \
+                 to the global's {SETTING})"
+            ),
         })
     }
 
-    /// `opened`: when the stream began. A link outlives the end of its token, but not its revocation.
+    /// `opened`: when the stream began. A link outlives the end of its token, but not its
+    /// revocation.
     pub(super) fn check(
         &self,
         deciding: &[Arc<Resource>],
@@ -93,34 +116,84 @@ impl ZoneTokens {
         checked.map_err(|reason| with_advice(&reason.chars().take(300).collect::<String>(), zone))
     }
 
-    /// Signs a valid token again, with the same id and claims, so that one revocation ends all its versions.
-    pub(super) fn renew(&self, deciding: &[Arc<Resource>], zone: &str, token: &str, now: SystemTime) -> Result<String, String> {
+    /// Signs a valid token again, with the same id and claims, so that one revocation ends all its
+    /// versions.
+    pub(super) fn renew(
+        &self,
+        deciding: &[Arc<Resource>],
+        zone: &str,
+        token: &str,
+        now: SystemTime,
+    ) -> Result<String, String> {
         let Validated { id, claims, .. } = self.check_token(deciding, zone, token, now)?;
-        let life = claims.renew_for.filter(|_| !id.is_empty()).ok_or("the token was not issued as renewable")?;
-        let longest =
-            self.longest_renewal.filter(|_| self.use_secrets).ok_or("this global issues no zone tokens: see enableIssuer and useSecrets")?;
-        let stored: Vec<(&str, Vec<u8>)> = deciding.iter().filter_map(|r| Some((r.name(), secrets::data(r)?))).collect();
-        let key = SigningKey::latest(&KeyScope::Zone, stored.iter().map(|(name, data)| (*name, data.as_slice()))).map_err(|e| e.to_string())?;
+        let life = claims
+            .renew_for
+            .filter(|_| !id.is_empty())
+            .ok_or("the token was not issued as renewable")?;
+        let longest = self
+            .longest_renewal
+            .filter(|_| self.use_secrets)
+            .ok_or("this global issues no zone tokens: see enableIssuer and useSecrets")?;
+        let stored: Vec<(&str, Vec<u8>)> = deciding
+            .iter()
+            .filter_map(|r| Some((r.name(), secrets::data(r)?)))
+            .collect();
+        let key = SigningKey::latest(
+            &KeyScope::Zone,
+            stored.iter().map(|(name, data)| (*name, data.as_slice())),
+        )
+        .map_err(|e| e.to_string())?;
         let key = key.ok_or("there is no signing key for zone tokens")?;
-        issue_with_id(&claims, &key, id, Duration::from_secs(life).min(longest), now).map_err(|e| e.to_string())
+        issue_with_id(
+            &claims,
+            &key,
+            id,
+            Duration::from_secs(life).min(longest),
+            now,
+        )
+        .map_err(|e| e.to_string())
     }
 
-    fn check_token(&self, deciding: &[Arc<Resource>], zone: &str, token: &str, opened: SystemTime) -> Result<Validated<ZoneClaims>, String> {
-        let stored: Vec<(&str, Vec<u8>)> = deciding.iter().filter_map(|r| Some((r.name(), secrets::data(r)?))).collect();
-        let counting = stored.iter().filter(|_| self.use_secrets).map(|(name, data)| (*name, data.as_slice()));
+    fn check_token(
+        &self,
+        deciding: &[Arc<Resource>],
+        zone: &str,
+        token: &str,
+        opened: SystemTime,
+    ) -> Result<Validated<ZoneClaims>, String> {
+        let stored: Vec<(&str, Vec<u8>)> = deciding
+            .iter()
+            .filter_map(|r| Some((r.name(), secrets::data(r)?)))
+            .collect();
+        let counting = stored
+            .iter()
+            .filter(|_| self.use_secrets)
+            .map(|(name, data)| (*name, data.as_slice()));
         let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, counting);
         for (kid, pem) in &self.public_keys {
-            keys.add_static(kid, pem.as_bytes()).map_err(|e| e.to_string())?;
+            keys.add_static(kid, pem.as_bytes())
+                .map_err(|e| e.to_string())?;
         }
         let mut revoked = Revocations::default();
-        stored.iter().filter(|(name, _)| *name == KeyScope::Zone.revocations_name()).for_each(|(_, data)| revoked.add(data));
-        let validated = validate::<ZoneClaims>(token, &keys, &revoked, opened).map_err(|e| e.to_string())?;
+        stored
+            .iter()
+            .filter(|(name, _)| *name == KeyScope::Zone.revocations_name())
+            .for_each(|(_, data)| revoked.add(data));
+        let validated =
+            validate::<ZoneClaims>(token, &keys, &revoked, opened).map_err(|e| e.to_string())?;
         let claims = &validated.claims;
         if !claims.scope.iter().any(|scope| scope == "cp") {
-            return Err(format!("token cannot be used to authenticate zone entity (cp is out of token's scope: [{}])", claims.scope.join(" ")));
+            return Err(format!(
+                "token cannot be used to authenticate zone entity (cp is out of token's scope: \
+                 [{}])",
+                claims.scope.join(" ")
+            ));
         }
         if claims.zone != zone {
-            return Err(format!("zone from requestor: {zone} is different than in token: {}", claims.zone));
+            return Err(format!(
+                "zone from requestor: {zone} is different than in token: {}",
+                claims.zone
+            ));
         }
         Ok(validated)
     }
@@ -129,22 +202,35 @@ impl ZoneTokens {
 /// Whether `renewed` is a later version of `token`. Only the global checks signatures.
 pub(super) fn is_renewal(renewed: &str, token: &str) -> bool {
     let both = unverified_claims(renewed).zip(unverified_claims(token));
-    both.is_some_and(|(new, old)| old["jti"].is_string() && new["jti"] == old["jti"] && new["iat"].as_u64() > old["iat"].as_u64())
+    both.is_some_and(|(new, old)| {
+        old["jti"].is_string()
+            && new["jti"] == old["jti"]
+            && new["iat"].as_u64() > old["iat"].as_u64()
+    })
 }
 
-/// The stored renewal of a zone's token, or else that token. A token with another id is the operator's, and wins.
+/// The stored renewal of a zone's token, or else that token. A token with another id is the
+/// operator's, and wins.
 pub fn current_token(token: String, world: &World) -> String {
     // A limit of the global can make a renewal end before the original does.
     let end = |token: &str| unverified_claims(token).and_then(|claims| claims["exp"].as_i64());
-    let is_usable = |renewed: &str| end(renewed) > Some(ikada_model::now().seconds()) || end(renewed) > end(&token);
-    zones::renewed_token(world).filter(|renewed| is_renewal(renewed, &token) && is_usable(renewed)).unwrap_or(token)
+    let is_usable = |renewed: &str| {
+        end(renewed) > Some(ikada_model::now().seconds()) || end(renewed) > end(&token)
+    };
+    zones::renewed_token(world)
+        .filter(|renewed| is_renewal(renewed, &token) && is_usable(renewed))
+        .unwrap_or(token)
 }
 
 pub(super) fn with_renewed(access: GlobalAccess, world: &World) -> GlobalAccess {
-    GlobalAccess { token: current_token(access.token, world), ..access }
+    GlobalAccess {
+        token: current_token(access.token, world),
+        ..access
+    }
 }
 
-/// A tenth of the life of a renewable token, once that has passed. A zone can therefore be away for most of its token's life.
+/// A tenth of the life of a renewable token, once that has passed. A zone can therefore be away for
+/// most of its token's life.
 pub(super) fn renewal_interval(token: &str, now: u64) -> Option<Duration> {
     let claims = unverified_claims(token).filter(|claims| claims["RenewFor"].is_u64())?;
     let issued = claims["iat"].as_u64()?.saturating_add(CLOCK_SKEW.as_secs());
@@ -152,7 +238,8 @@ pub(super) fn renewal_interval(token: &str, now: u64) -> Option<Duration> {
     (now.saturating_sub(issued) >= interval).then_some(Duration::from_secs(interval))
 }
 
-/// When a token ends, in seconds since 1970, if that is soon or past. Its signature is not looked at.
+/// When a token ends, in seconds since 1970, if that is soon or past. Its signature is not looked
+/// at.
 pub(super) fn ends_soon(token: &str, now: u64) -> Option<u64> {
     let claims = unverified_claims(token)?;
     let end = claims["exp"].as_u64()?;
@@ -169,17 +256,55 @@ mod tests {
 
     #[test]
     fn an_exemption_holds_for_one_name_from_its_networks_only() {
-        let exemptions = ["kube=10.8.0.0/16", " kube = fd00::/8", "edge=192.0.2.7"].map(|text| text.parse().unwrap()).into();
-        let tokens = ZoneTokens { required: true, exemptions, use_secrets: true, public_keys: Vec::new(), longest_renewal: None };
-        let check = |zone, source: &str, token| tokens.check(&[], (zone, source.parse().unwrap()), token, SystemTime::now());
-        for (zone, source) in [("kube", "10.8.255.1"), ("kube", "::ffff:10.8.0.1"), ("kube", "fd12::1"), ("edge", "192.0.2.7")] {
+        let exemptions = ["kube=10.8.0.0/16", " kube = fd00::/8", "edge=192.0.2.7"]
+            .map(|text| text.parse().unwrap())
+            .into();
+        let tokens = ZoneTokens {
+            required: true,
+            exemptions,
+            use_secrets: true,
+            public_keys: Vec::new(),
+            longest_renewal: None,
+        };
+        let check = |zone, source: &str, token| {
+            tokens.check(
+                &[],
+                (zone, source.parse().unwrap()),
+                token,
+                SystemTime::now(),
+            )
+        };
+        for (zone, source) in [
+            ("kube", "10.8.255.1"),
+            ("kube", "::ffff:10.8.0.1"),
+            ("kube", "fd12::1"),
+            ("edge", "192.0.2.7"),
+        ] {
             assert_eq!(check(zone, source, None), Ok(()), "{zone} at {source}");
         }
-        assert!(check("kube", "10.9.0.1", None).unwrap_err().contains("at the source address 10.9.0.1"));
+        assert!(
+            check("kube", "10.9.0.1", None)
+                .unwrap_err()
+                .contains("at the source address 10.9.0.1")
+        );
         assert!(check("edge", "10.8.0.1", None).is_err());
-        assert!(check("west", "10.8.0.1", None).unwrap_err().contains("add \"west=10.8.0.1\""));
-        assert!(check("kube", "10.8.0.1", Some("forged")).is_err(), "a token that is sent is always checked");
-        for invalid in ["kube", "kube=", "=10.0.0.0/8", "*=10.0.0.0/8", "kube=10.0.0.0/33", "kube=example.org"] {
+        assert!(
+            check("west", "10.8.0.1", None)
+                .unwrap_err()
+                .contains("add \"west=10.8.0.1\"")
+        );
+        assert!(
+            check("kube", "10.8.0.1", Some("forged")).is_err(),
+            "a token that is sent is always checked"
+        );
+        for invalid in [
+            "kube",
+            "kube=",
+            "=10.0.0.0/8",
+            "*=10.0.0.0/8",
+            "kube=10.0.0.0/33",
+            "kube=example.org",
+        ] {
             assert!(invalid.parse::<Exemption>().is_err(), "{invalid}");
         }
     }
@@ -188,48 +313,127 @@ mod tests {
     fn only_a_valid_renewable_token_is_renewed_and_one_revocation_ends_all_versions() {
         let (pem, start) = (generate_signing_key().unwrap(), SystemTime::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let secret = |name: &str, data: &str| Arc::new(Resource::new(Key::new(Kind::GlobalSecret, "", name), secrets::spec(data.as_bytes())));
+        let secret = |name: &str, data: &str| {
+            Arc::new(Resource::new(
+                Key::new(Kind::GlobalSecret, "", name),
+                secrets::spec(data.as_bytes()),
+            ))
+        };
         let keys = [secret("zone-token-signing-key-1", &pem)];
         let token = |renew_for| {
-            let claims = ZoneClaims { zone: "west".to_owned(), scope: vec!["cp".to_owned()], renew_for };
-            issue(&claims, &SigningKey::parse("1", pem.as_bytes()).unwrap(), Duration::from_secs(100), start).unwrap()
+            let claims = ZoneClaims {
+                zone: "west".to_owned(),
+                scope: vec!["cp".to_owned()],
+                renew_for,
+            };
+            issue(
+                &claims,
+                &SigningKey::parse("1", pem.as_bytes()).unwrap(),
+                Duration::from_secs(100),
+                start,
+            )
+            .unwrap()
         };
         let longest_renewal = Some(Duration::from_secs(500));
-        let tokens = ZoneTokens { required: true, exemptions: Vec::new(), use_secrets: true, public_keys: Vec::new(), longest_renewal };
+        let tokens = ZoneTokens {
+            required: true,
+            exemptions: Vec::new(),
+            use_secrets: true,
+            public_keys: Vec::new(),
+            longest_renewal,
+        };
         let (first, source) = (token(Some(9000)), ("west", IpAddr::from([127, 0, 0, 1])));
         let second = tokens.renew(&keys, "west", &first, at(50)).unwrap();
-        assert!(is_renewal(&second, &first) && !is_renewal(&first, &second) && !is_renewal(&second, &token(Some(9000))));
-        assert_eq!([540, 560].map(|seconds| tokens.check(&keys, source, Some(&second), at(seconds)).is_ok()), [true, false]);
-        let seconds = |seconds| at(seconds).duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-        assert_eq!([9, 10].map(|after| renewal_interval(&first, seconds(after)).is_some()), [false, true]);
+        assert!(
+            is_renewal(&second, &first)
+                && !is_renewal(&first, &second)
+                && !is_renewal(&second, &token(Some(9000)))
+        );
+        assert_eq!(
+            [540, 560].map(|seconds| tokens
+                .check(&keys, source, Some(&second), at(seconds))
+                .is_ok()),
+            [true, false]
+        );
+        let seconds = |seconds| {
+            at(seconds)
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap()
+                .as_secs()
+        };
+        assert_eq!(
+            [9, 10].map(|after| renewal_interval(&first, seconds(after)).is_some()),
+            [false, true]
+        );
 
-        let revoked = [keys[0].clone(), secret("zone-token-revocations", unverified_claims(&first).unwrap()["jti"].as_str().unwrap())];
+        let revoked = [
+            keys[0].clone(),
+            secret(
+                "zone-token-revocations",
+                unverified_claims(&first).unwrap()["jti"].as_str().unwrap(),
+            ),
+        ];
         for (refusal, reason) in [
             (tokens.renew(&keys, "west", &first, at(101)), "expired"),
             (tokens.renew(&keys, "east", &first, at(50)), "different"),
-            (tokens.renew(&keys, "west", &token(None), at(50)), "not issued as renewable"),
+            (
+                tokens.renew(&keys, "west", &token(None), at(50)),
+                "not issued as renewable",
+            ),
             (tokens.renew(&revoked, "west", &second, at(60)), "revoked"),
-            (ZoneTokens { longest_renewal: None, ..tokens.clone() }.renew(&keys, "west", &first, at(50)), "enableIssuer"),
+            (
+                ZoneTokens {
+                    longest_renewal: None,
+                    ..tokens.clone()
+                }
+                .renew(&keys, "west", &first, at(50)),
+                "enableIssuer",
+            ),
         ] {
-            assert!(refusal.as_ref().is_err_and(|why| why.contains(reason)), "{reason}: {refusal:?}");
+            assert!(
+                refusal.as_ref().is_err_and(|why| why.contains(reason)),
+                "{reason}: {refusal:?}"
+            );
         }
     }
 
     #[test]
     fn the_advice_of_an_earlier_global_is_replaced_once() {
-        let old = "authentication failed: a token is required: `ikadactl generate zone-token --zone west --scope cp`, for multizone.zone.kds.auth.tokenPath";
+        let old = "authentication failed: a token is required: `ikadactl generate zone-token \
+                   --zone west --scope cp`, for multizone.zone.kds.auth.tokenPath";
         let new = with_advice(old, "west");
-        assert!(new.matches("ikadactl").count() == 1 && new.contains("--valid-for"), "{new}");
+        assert!(
+            new.matches("ikadactl").count() == 1 && new.contains("--valid-for"),
+            "{new}"
+        );
         assert_eq!(with_advice(&new, "west"), new);
-        assert!(with_advice("could not parse token: token signature is invalid", "west").contains("from another global"));
+        assert!(
+            with_advice("could not parse token: token signature is invalid", "west")
+                .contains("from another global")
+        );
     }
 
     #[test]
     fn the_end_of_a_token_is_told_in_time() {
         const DAY: u64 = 24 * 3600;
-        let token = |days: u64| format!("x.{}.y", URL_SAFE_NO_PAD.encode(format!(r#"{{"iat":0,"exp":{}}}"#, days * DAY)));
-        for (life, today, is_told) in [(365, 350, false), (365, 352, true), (365, 400, true), (8, 5, false), (8, 7, true)] {
-            assert_eq!(ends_soon(&token(life), today * DAY).is_some(), is_told, "day {today} of {life}");
+        let token = |days: u64| {
+            format!(
+                "x.{}.y",
+                URL_SAFE_NO_PAD.encode(format!(r#"{{"iat":0,"exp":{}}}"#, days * DAY))
+            )
+        };
+        for (life, today, is_told) in [
+            (365, 350, false),
+            (365, 352, true),
+            (365, 400, true),
+            (8, 5, false),
+            (8, 7, true),
+        ] {
+            assert_eq!(
+                ends_soon(&token(life), today * DAY).is_some(),
+                is_told,
+                "day {today} of {life}"
+            );
         }
         assert_eq!(ends_soon("no token", 0), None);
     }

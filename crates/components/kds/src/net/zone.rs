@@ -47,12 +47,16 @@ const STEADY: Duration = Duration::from_secs(5);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(300);
 /// What goes on is said again after this.
 const REMINDER: Duration = Duration::from_secs(600);
-const NOT_JOINED: &str =
-    "this zone has meshes of its own and does not sync with its global, which would replace them: see `ikadactl zone join --help`";
-const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone.globalAddress is not set on its leader, so sync has stopped: set it on \
-                          every node, or run `ikadactl zone leave`";
+const NOT_JOINED: &str = "this zone has meshes of its own and does not sync with its global, \
+                          which would replace them: see `ikadactl zone join --help`";
+const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone.globalAddress is \
+                          not set on its leader, so sync has stopped: set it on every node, or \
+                          run `ikadactl zone leave`";
 
-static HEALTH: Message = Message { name: "kuma.mesh.v1alpha1.ZoneHealthCheckResponse", fields: &[field(1, "interval", Type::Duration)] };
+static HEALTH: Message = Message {
+    name: "kuma.mesh.v1alpha1.ZoneHealthCheckResponse",
+    fields: &[field(1, "interval", Type::Duration)],
+};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Standing {
@@ -70,11 +74,20 @@ struct Zone<'a> {
 }
 
 /// Runs on every node of a zone, and acts while that leads and the zone has a global.
-pub async fn run_zone(options: Options, name: String, dialing: watch::Receiver<Dialing>, stop: CancellationToken) {
+pub async fn run_zone(
+    options: Options,
+    name: String,
+    dialing: watch::Receiver<Dialing>,
+    stop: CancellationToken,
+) {
     let mut leads = options.store.leadership();
     let terms = async {
         while leads.wait_for(|leads| *leads).await.is_ok() {
-            let zone = Zone { name: &name, node: Node::new(options.clone(), Direction::ToGlobal, &name), dialing: &dialing };
+            let zone = Zone {
+                name: &name,
+                node: Node::new(options.clone(), Direction::ToGlobal, &name),
+                dialing: &dialing,
+            };
             let standing = zone.standing(&options.store.world());
             tokio::select! {
                 _ = leads.wait_for(|leads| !*leads) => {}
@@ -93,8 +106,17 @@ fn random() -> usize {
 /// Kuma can be told to end links whose zone does not call.
 async fn check_health(connection: &Connection, mut answer: Bytes) -> Result<Infallible, LinkError> {
     loop {
-        let asked = wire::decode(&HEALTH, &answer).ok().and_then(|answer| GoDuration::parse(answer["interval"].as_str()?).ok()?.to_std());
-        sleep(asked.filter(|interval| !interval.is_zero()).map_or(HEALTH_INTERVAL, |interval| interval.max(TICK))).await;
+        let asked = wire::decode(&HEALTH, &answer).ok().and_then(|answer| {
+            GoDuration::parse(answer["interval"].as_str()?)
+                .ok()?
+                .to_std()
+        });
+        sleep(
+            asked
+                .filter(|interval| !interval.is_zero())
+                .map_or(HEALTH_INTERVAL, |interval| interval.max(TICK)),
+        )
+        .await;
         answer = connection.clone().check_health().await?.1;
     }
 }
@@ -122,8 +144,12 @@ impl Zone<'_> {
         let (mut changes, mut dialing) = (store.subscribe(), self.dialing.clone());
         while self.standing(&store.world()) == standing {
             let is_closed = tokio::select! {
-                change = timeout(RECHECK, changes.recv()) => matches!(change, Ok(Err(RecvError::Closed))),
-                // The address may also come from the settings of another node, without a change of the store.
+                change = timeout(RECHECK, changes.recv()) => matches!(
+                    change,
+                    Ok(Err(RecvError::Closed))
+                ),
+                // The address may also come from the settings of another node, without a change of
+                // the store.
                 Ok(()) = dialing.changed() => false,
             };
             if is_closed {
@@ -140,10 +166,17 @@ impl Zone<'_> {
             Standing::Alone => {
                 self.note_offline("").await;
                 // A zone that has left is no longer frozen.
-                self.node.edit_insight(self.name, false, |insight| insight.note("held", "")).await.ok();
+                self.node
+                    .edit_insight(self.name, false, |insight| insight.note("held", ""))
+                    .await
+                    .ok();
             }
             Standing::NoAddress | Standing::NotJoined => {
-                let why = if standing == Standing::NoAddress { NO_ADDRESS } else { NOT_JOINED };
+                let why = if standing == Standing::NoAddress {
+                    NO_ADDRESS
+                } else {
+                    NOT_JOINED
+                };
                 tracing::warn!("{why}");
                 self.note_offline(why).await;
             }
@@ -158,7 +191,9 @@ impl Zone<'_> {
     /// Also ends what an earlier leader has left open.
     async fn note_offline(&self, why: &str) {
         let world = self.node.options.store.world();
-        let open = insight::open_subscription(&world, self.name).and_then(|open| open["id"].as_str()).unwrap_or_default();
+        let open = insight::open_subscription(&world, self.name)
+            .and_then(|open| open["id"].as_str())
+            .unwrap_or_default();
         let note = |insight: &mut Insight| {
             insight.close(open, why, now());
             insight.note_error(why, now());
@@ -171,14 +206,28 @@ impl Zone<'_> {
         let (first, mut pause, mut said) = (random(), PAUSES[0], (String::new(), Instant::now()));
         loop {
             let began = Instant::now();
-            let (why, was_steady) = self.round(first, CONNECT[usize::from(pause == PAUSES[1])]).await;
+            let (why, was_steady) = self
+                .round(first, CONNECT[usize::from(pause == PAUSES[1])])
+                .await;
             if !was_steady && (why != said.0 || said.1.elapsed() > REMINDER) {
-                tracing::warn!("no KDS connection to the global; the zone keeps serving its current state: {why}");
+                tracing::warn!(
+                    "no KDS connection to the global; the zone keeps serving its current state: \
+                     {why}"
+                );
                 said = (why.clone(), Instant::now());
             }
             self.note_offline(&why).await;
-            pause = if was_steady { PAUSES[0] } else { (pause * 2).min(PAUSES[1]) };
-            sleep(pause.mul_f64(0.5 + (random() % 100) as f64 / 100.0).saturating_sub(began.elapsed())).await;
+            pause = if was_steady {
+                PAUSES[0]
+            } else {
+                (pause * 2).min(PAUSES[1])
+            };
+            sleep(
+                pause
+                    .mul_f64(0.5 + (random() % 100) as f64 / 100.0)
+                    .saturating_sub(began.elapsed()),
+            )
+            .await;
         }
     }
 
@@ -187,12 +236,21 @@ impl Zone<'_> {
         let (mut reasons, mut was_steady) = (Vec::new(), false);
         loop {
             let access = match self.access() {
-                Ok(access) if access.addresses.is_empty() => return ("multizone.zone.globalAddress is not set".to_owned(), false),
+                Ok(access) if access.addresses.is_empty() => {
+                    return ("multizone.zone.globalAddress is not set".to_owned(), false);
+                }
                 Ok(access) => access,
                 Err(why) => return (why.0, false),
             };
             let count = access.addresses.len();
-            let Some(address) = access.addresses.iter().cycle().skip(first % count).take(count).nth(reasons.len()) else {
+            let Some(address) = access
+                .addresses
+                .iter()
+                .cycle()
+                .skip(first % count)
+                .take(count)
+                .nth(reasons.len())
+            else {
                 return (reasons.join("; "), was_steady);
             };
             let why = match timeout(limit, self.connect(address, &access)).await {
@@ -201,7 +259,10 @@ impl Zone<'_> {
                     let why = self.link(address, &access, &connection, health).await;
                     if began.elapsed() > STEADY {
                         was_steady = true;
-                        tracing::warn!(address, "the KDS connection to the global has closed: {why}");
+                        tracing::warn!(
+                            address,
+                            "the KDS connection to the global has closed: {why}"
+                        );
                         why
                     } else {
                         Connection::hinted(address, why)
@@ -214,42 +275,76 @@ impl Zone<'_> {
         }
     }
 
-    async fn connect(&self, address: &str, access: &GlobalAccess) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
+    async fn connect(
+        &self,
+        address: &str,
+        access: &GlobalAccess,
+    ) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
-        let (end, own) = (self.node.end(Direction::ToGlobal, self.name), (self.node.options.incarnation)());
+        let (end, own) = (
+            self.node.end(Direction::ToGlobal, self.name),
+            (self.node.options.incarnation)(),
+        );
         let mut connection = Connection::open(address, access, &end, own).await?;
         let health = match connection.check_health().await {
             Ok(health) => health,
             Err(status) => return Err(connection.explain(status).await),
         };
-        if let Some((known, offered)) = Peer::read(&self.node.options.store.world(), None).zip(connection.incarnation.as_ref()) {
-            known.check_incarnation(offered, None).map_err(|why| LinkError(why.to_string()))?;
+        if let Some((known, offered)) =
+            Peer::read(&self.node.options.store.world(), None).zip(connection.incarnation.as_ref())
+        {
+            known
+                .check_incarnation(offered, None)
+                .map_err(|why| LinkError(why.to_string()))?;
         }
         Ok((connection, health))
     }
 
     /// All streams of a connection, until one of those of sync ends.
-    async fn link(&self, address: &str, access: &GlobalAccess, connection: &Connection, (protocol, health): (Protocol, Bytes)) -> LinkError {
+    async fn link(
+        &self,
+        address: &str,
+        access: &GlobalAccess,
+        connection: &Connection,
+        (protocol, health): (Protocol, Bytes),
+    ) -> LinkError {
         let (node, known) = (&self.node, Notify::new());
         let wire = |direction| {
             let (tx, opened) = connection.stream(protocol.path(direction), node.options.intake());
             Wire::new(protocol, connection.activity.clone(), tx, opened)
         };
-        let caller = Caller { cluster: node.options.cluster.clone(), has_token: !access.token.is_empty(), ..Caller::default() };
+        let caller = Caller {
+            cluster: node.options.cluster.clone(),
+            has_token: !access.token.is_empty(),
+            ..Caller::default()
+        };
         let sending = Sending::new(node, self.name, protocol, caller);
-        let complete = || tracing::info!(address, protocol = protocol.name(), "in sync with the global");
+        let complete = || {
+            tracing::info!(
+                address,
+                protocol = protocol.name(),
+                "in sync with the global"
+            )
+        };
         let giving = async {
             // Another global than this zone's own is given nothing.
             known.notified().await;
-            let rpcs = AdminRpc::ALL.into_iter().filter(|rpc| protocol == Protocol::Ikada || !matches!(rpc, AdminRpc::Rollout));
-            let admin = futures::future::select_all(rpcs.map(|rpc| Box::pin(self.serve_admin(connection, rpc))));
+            let rpcs = AdminRpc::ALL
+                .into_iter()
+                .filter(|rpc| protocol == Protocol::Ikada || !matches!(rpc, AdminRpc::Rollout));
+            let admin = futures::future::select_all(
+                rpcs.map(|rpc| Box::pin(self.serve_admin(connection, rpc))),
+            );
             tokio::select! {
                 biased;
                 ended = sending.run(wire(Direction::ToGlobal)) => ended,
                 (never, ..) = admin => Ok(never),
             }
         };
-        let end = End { incarnation: connection.incarnation.clone(), ..node.end(Direction::ToZone, self.name) };
+        let end = End {
+            incarnation: connection.incarnation.clone(),
+            ..node.end(Direction::ToZone, self.name)
+        };
         let Err(why) = tokio::select! {
             ended = receive(node, end, protocol, wire(Direction::ToZone), || known.notify_one(), complete) => ended,
             ended = giving => ended,
@@ -266,7 +361,11 @@ impl Zone<'_> {
             match opened.await {
                 Ok(rx) => admin.on_zone(rpc, Pipe { tx, rx }).await,
                 Err(status) if status.code() == Code::Unimplemented => break,
-                Err(status) => tracing::debug!(stream = rpc.name(), "cannot be opened: {}", status.message()),
+                Err(status) => tracing::debug!(
+                    stream = rpc.name(),
+                    "cannot be opened: {}",
+                    status.message()
+                ),
             }
             sleep(PAUSES[1]).await;
         }
@@ -275,27 +374,44 @@ impl Zone<'_> {
 
     /// Exchanges the token for one with a later end, and stores that in the cluster for all nodes.
     async fn renew_token(&self, connection: &Connection, token: &str) -> Result<String, LinkError> {
-        let renewed = timeout(CONNECT[1], connection.clone().renew_token()).await.map_err(|_| diagnosis::NO_ANSWER)??;
+        let renewed = timeout(CONNECT[1], connection.clone().renew_token())
+            .await
+            .map_err(|_| diagnosis::NO_ANSWER)??;
         if !tokens::is_renewal(&renewed, token) {
-            return Err("the global's token is not newer than the present one: compare the clocks".into());
+            return Err(
+                "the global's token is not newer than the present one: compare the clocks".into(),
+            );
         }
-        self.node.propose(vec![zones::write_renewed_token(&renewed)]).await?;
+        self.node
+            .propose(vec![zones::write_renewed_token(&renewed)])
+            .await?;
         connection.use_token(&renewed);
         tracing::info!("renewed the zone's token");
         Ok(renewed)
     }
 
-    /// Renews the token or warns before it ends. It ends the link when there is another one: so a wrong one shows while the operator looks.
-    async fn watch_token(&self, connection: &Connection, mut token: String) -> Result<Infallible, LinkError> {
+    /// Renews the token or warns before it ends. It ends the link when there is another one: so a
+    /// wrong one shows while the operator looks.
+    async fn watch_token(
+        &self,
+        connection: &Connection,
+        mut token: String,
+    ) -> Result<Infallible, LinkError> {
         let (mut ticks, mut warned, mut failed) = (ticks(), None::<Instant>, None::<Instant>);
         loop {
             ticks.tick().await;
             ticks.reset_after(PAUSES[1]);
-            if self.access().is_ok_and(|access| !access.token.is_empty() && access.token != token && !tokens::is_renewal(&token, &access.token)) {
+            if self.access().is_ok_and(|access| {
+                !access.token.is_empty()
+                    && access.token != token
+                    && !tokens::is_renewal(&token, &access.token)
+            }) {
                 return Err("there is a new token".into());
             }
-            let is_due = |interval: Duration| failed.is_none_or(|at| at.elapsed() > interval.min(REMINDER));
-            if tokens::renewal_interval(&token, now().seconds().unsigned_abs()).is_some_and(is_due) {
+            let is_due =
+                |interval: Duration| failed.is_none_or(|at| at.elapsed() > interval.min(REMINDER));
+            if tokens::renewal_interval(&token, now().seconds().unsigned_abs()).is_some_and(is_due)
+            {
                 match self.renew_token(connection, &token).await {
                     Ok(renewed) => (token, failed) = (renewed, None),
                     Err(why) => {
@@ -304,11 +420,19 @@ impl Zone<'_> {
                     }
                 }
             }
-            if let Some(end) = tokens::ends_soon(&token, now().seconds().unsigned_abs()).filter(|_| warned.is_none_or(|at| at.elapsed() > REMINDER)) {
+            if let Some(end) = tokens::ends_soon(&token, now().seconds().unsigned_abs())
+                .filter(|_| warned.is_none_or(|at| at.elapsed() > REMINDER))
+            {
                 let end = Timestamp::from_millis(end.saturating_mul(1000));
                 tracing::warn!(
                     "{}",
-                    tokens::with_advice(&format!("the token of this zone expires at {end}, and it cannot reconnect after that"), self.name)
+                    tokens::with_advice(
+                        &format!(
+                            "the token of this zone expires at {end}, and it cannot reconnect \
+                             after that"
+                        ),
+                        self.name
+                    )
                 );
                 warned = Some(Instant::now());
             }

@@ -10,28 +10,59 @@ use serde_json::json;
 #[test]
 fn a_reconnect_writes_nothing_and_an_update_keeps_the_status_of_the_zone() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+        let (mut global, mut east, mut west) =
+            (Site::global(), Site::new("east"), Site::new("west"));
         west.put([
             service("web", 80),
             dataplane("web", 80),
-            json!({"type": "ZoneIngress", "name": "in", "networking": {"address": "10.0.0.1", "port": 1}}),
+            json!({
+                "type": "ZoneIngress",
+                "name": "in",
+                "networking": {"address": "10.0.0.1", "port": 1},
+            }),
         ]);
         Stream::open(protocol, &mut west, &mut global);
         Stream::open(protocol, &mut global, &mut east);
-        assert_eq!(east.world.list(Kind::ZoneIngress).next().unwrap().spec.value()["zone"], "west");
-        let (web, status) = (east.world.list(Kind::MeshService).next().unwrap().clone(), Json::from_value(&json!({"vips": [{"ip": "241.0.0.7"}]})));
-        east.apply(vec![Op::Put(Put { status: Some(status.clone()), ..Put::new(web.key.clone(), web.labels.clone(), web.spec.clone()) })]);
+        assert_eq!(
+            east.world
+                .list(Kind::ZoneIngress)
+                .next()
+                .unwrap()
+                .spec
+                .value()["zone"],
+            "west"
+        );
+        let (web, status) = (
+            east.world.list(Kind::MeshService).next().unwrap().clone(),
+            Json::from_value(&json!({"vips": [{"ip": "241.0.0.7"}]})),
+        );
+        east.apply(vec![Op::Put(Put {
+            status: Some(status.clone()),
+            ..Put::new(web.key.clone(), web.labels.clone(), web.spec.clone())
+        })]);
 
         let before = [global.world.clone(), east.world.clone()];
-        let (mut up, mut down) = (Stream::open(protocol, &mut west, &mut global), Stream::open(protocol, &mut global, &mut east));
+        let (mut up, mut down) = (
+            Stream::open(protocol, &mut west, &mut global),
+            Stream::open(protocol, &mut global, &mut east),
+        );
         for (site, before) in [&global, &east].into_iter().zip(before) {
-            assert!(site.world.changes_since(&before).policy.iter().all(|change| change.key().unwrap().name.starts_with("ikada-sync-")));
+            assert!(
+                site.world
+                    .changes_since(&before)
+                    .policy
+                    .iter()
+                    .all(|change| change.key().unwrap().name.starts_with("ikada-sync-"))
+            );
         }
         west.put([service("web", 81)]);
         up.settle(&mut west, &mut global).unwrap();
         down.settle(&mut global, &mut east).unwrap();
         let web = east.world.get(&web.key).unwrap();
-        assert_eq!((&web.spec.value()["ports"][0]["port"], &web.status), (&json!(81), &status));
+        assert_eq!(
+            (&web.spec.value()["ports"][0]["port"], &web.status),
+            (&json!(81), &status)
+        );
     }
 }
 
@@ -47,25 +78,50 @@ fn a_reconnect_takes_less_than_a_hundredth_of_the_full_state() {
     println!("{full} bytes in full, {again} for a reconnect");
     assert!(again * 100 <= full, "{again} of {full}");
     assert_eq!(global.names(Kind::Dataplane).len(), 4999);
-    assert!(global.world.list(Kind::Dataplane).any(|r| r.spec.text().contains("9999")));
+    assert!(
+        global
+            .world
+            .list(Kind::Dataplane)
+            .any(|r| r.spec.text().contains("9999"))
+    );
 }
 
 #[test]
 fn a_global_from_a_backup_or_an_old_disk_deletes_nothing() {
     for (is_new_cluster, writes_since) in [(true, 0), (false, 0), (false, 20)] {
         let (mut global, mut zone) = (Site::global(), Site::new("east"));
-        let mut old = if is_new_cluster { global.restored() } else { global.stale_disk() };
+        let mut old = if is_new_cluster {
+            global.restored()
+        } else {
+            global.stale_disk()
+        };
         global.put([policy("later", 1)]);
         Stream::open(Ikada, &mut global, &mut zone);
         (0..writes_since).for_each(|i| old.put([secret(&format!("s{i}"), i)]));
         let mut stream = Stream::open(Ikada, &mut old, &mut zone);
-        assert_eq!((zone.names(Kind::MeshTimeout), zone.names(Kind::Secret).len()), (vec!["later"], 0));
+        assert_eq!(
+            (
+                zone.names(Kind::MeshTimeout),
+                zone.names(Kind::Secret).len()
+            ),
+            (vec!["later"], 0)
+        );
         let held = stream.sender.progress().report.held.unwrap();
         assert_eq!(held.count, 1 + writes_since as u64, "the global is told");
-        assert!(held.examples[0].ends_with(if writes_since == 0 { "(would be deleted)" } else { "(would be created)" }));
+        assert!(held.examples[0].ends_with(if writes_since == 0 {
+            "(would be deleted)"
+        } else {
+            "(would be created)"
+        }));
         assert!(zone.confirm(GLOBAL));
         stream.settle(&mut old, &mut zone).unwrap();
-        assert_eq!((zone.names(Kind::MeshTimeout), stream.sender.progress().report.held), (vec![], None));
+        assert_eq!(
+            (
+                zone.names(Kind::MeshTimeout),
+                stream.sender.progress().report.held
+            ),
+            (vec![], None)
+        );
         assert_eq!(zone.names(Kind::Secret).len(), writes_since);
     }
 }
@@ -76,7 +132,13 @@ fn a_copy_that_is_deleted_in_a_zone_comes_back() {
     global.put([secret("key", 1)]);
     let mut stream = Stream::open(Ikada, &mut global, &mut zone);
     zone.delete(Kind::Secret, "key");
-    assert!(stream.settle(&mut global, &mut zone).unwrap_err().0.starts_with("Secret \"key\""));
+    assert!(
+        stream
+            .settle(&mut global, &mut zone)
+            .unwrap_err()
+            .0
+            .starts_with("Secret \"key\"")
+    );
     Stream::open(Ikada, &mut global, &mut zone);
     assert_eq!(zone.names(Kind::Secret), ["key"]);
 }
@@ -86,7 +148,12 @@ fn joining_and_leaving() {
     for protocol in PROTOCOLS {
         let (mut global, mut zone) = (Site::global(), Site::new("east"));
         assert!(zones::may_sync(&zone.world));
-        zone.put([json!({"type": "Mesh", "name": "own"}), policy("own", 1), secret("equal", 1), secret("other", 1)]);
+        zone.put([
+            json!({"type": "Mesh", "name": "own"}),
+            policy("own", 1),
+            secret("equal", 1),
+            secret("other", 1),
+        ]);
         let mut remote = service("web", 80);
         remote["labels"] = json!({"kuma.io/origin": "global", "kuma.io/zone": "west"});
         zone.put([remote]);
@@ -94,13 +161,35 @@ fn joining_and_leaving() {
         assert!(!zones::may_sync(&zone.world));
         zone.apply(zones::join(GlobalAccess::default()));
         let mut stream = Stream::open(protocol, &mut global, &mut zone);
-        assert_eq!((stream.held(), zone.names(Kind::MeshService)), (1, vec!["web"]), "west has not joined yet");
-        let synced = |zone: &Site| zone.world.list(Kind::Secret).map(|r| r.label("kuma.io/origin").is_some()).collect::<Vec<_>>();
-        assert_eq!((zone.names(Kind::Mesh), zone.names(Kind::MeshTimeout), synced(&zone)), (vec!["default"], vec!["own"], vec![true, false]));
-        assert!(stream.sender.progress().report.refused[0].contains("already exists: type=\"Secret\" name=\"other\""));
+        assert_eq!(
+            (stream.held(), zone.names(Kind::MeshService)),
+            (1, vec!["web"]),
+            "west has not joined yet"
+        );
+        let synced = |zone: &Site| {
+            zone.world
+                .list(Kind::Secret)
+                .map(|r| r.label("kuma.io/origin").is_some())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            (
+                zone.names(Kind::Mesh),
+                zone.names(Kind::MeshTimeout),
+                synced(&zone)
+            ),
+            (vec!["default"], vec!["own"], vec![true, false])
+        );
+        assert!(
+            stream.sender.progress().report.refused[0]
+                .contains("already exists: type=\"Secret\" name=\"other\"")
+        );
         zone.delete(Kind::Secret, "other");
         stream.settle(&mut global, &mut zone).unwrap();
-        assert_eq!((synced(&zone), stream.receiver.report().refused), (vec![true, true], vec![]));
+        assert_eq!(
+            (synced(&zone), stream.receiver.report().refused),
+            (vec![true, true], vec![])
+        );
         zone.apply(zones::leave());
         global.delete(Kind::Mesh, "default");
         assert!(stream.settle(&mut global, &mut zone).is_err() && !zones::may_sync(&zone.world));
@@ -113,14 +202,26 @@ fn of_the_policies_of_zones_only_those_of_producers_cross() {
     let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
     let labelled = |name, namespace: &str| {
         let mut policy = policy(name, 1);
-        policy["labels"] = json!({"kuma.io/policy-role": "producer", "k8s.kuma.io/namespace": "shop"});
-        policy["spec"]["to"][0]["targetRef"] = json!({"kind": "MeshService", "name": "web", "namespace": namespace});
+        policy["labels"] =
+            json!({"kuma.io/policy-role": "producer", "k8s.kuma.io/namespace": "shop"});
+        policy["spec"]["to"][0]["targetRef"] =
+            json!({"kind": "MeshService", "name": "web", "namespace": namespace});
         policy
     };
-    west.put([policy("plain", 1), labelled("producer", "shop"), labelled("pretender", "bank")]);
+    west.put([
+        policy("plain", 1),
+        labelled("producer", "shop"),
+        labelled("pretender", "bank"),
+    ]);
     Stream::open(Kuma, &mut west, &mut global);
     Stream::open(Kuma, &mut global, &mut east);
-    assert_eq!((global.names(Kind::MeshTimeout).len(), east.names(Kind::MeshTimeout)), (3, vec!["producer"]));
+    assert_eq!(
+        (
+            global.names(Kind::MeshTimeout).len(),
+            east.names(Kind::MeshTimeout)
+        ),
+        (3, vec!["producer"])
+    );
 }
 
 #[test]
@@ -134,7 +235,10 @@ fn kuma_gets_changes_in_pieces_but_never_a_part_for_the_whole() {
     let mut stream = Stream::open(Kuma, &mut global, &mut zone);
     stream.receiver.stop_waiting();
     stream.settle(&mut global, &mut zone).unwrap();
-    assert!(stream.receiver.is_complete() && stream.sender.progress().report.refused[0].contains("MeshTimeout is not synced"));
+    assert!(
+        stream.receiver.is_complete()
+            && stream.sender.progress().report.refused[0].contains("MeshTimeout is not synced")
+    );
     assert_eq!(zone.names(Kind::MeshTimeout).len(), 50);
 }
 
@@ -149,6 +253,13 @@ fn a_sender_names_what_it_waits_for() {
             assert_eq!(sender.poll(global.snapshot()).is_some(), is_sent);
         }
         let progress = sender.progress();
-        assert!(progress.behind == 2 && progress.waiting.unwrap().1.starts_with("MeshTimeout \"lost-"));
+        assert!(
+            progress.behind == 2
+                && progress
+                    .waiting
+                    .unwrap()
+                    .1
+                    .starts_with("MeshTimeout \"lost-")
+        );
     }
 }

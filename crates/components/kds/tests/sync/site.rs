@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use ikada_kds::{Catalog, Direction, End, Introduction, LinkError, Protocol, Receiver, Sender, Snapshot, Step};
+use ikada_kds::{
+    Catalog, Direction, End, Introduction, LinkError, Protocol, Receiver, Sender, Snapshot, Step,
+};
 use ikada_model::{Key, Kind, Timestamp, rest};
 use ikada_world::{Capabilities, Command, EntryMeta, Expect, NewTerm, Op, Put, RESTORE_GAP, World};
 use ikada_zone_state::{
@@ -34,7 +36,11 @@ pub struct Site {
 }
 
 fn direction_from(name: &str) -> Direction {
-    if name == GLOBAL { Direction::ToZone } else { Direction::ToGlobal }
+    if name == GLOBAL {
+        Direction::ToZone
+    } else {
+        Direction::ToGlobal
+    }
 }
 
 impl Site {
@@ -59,22 +65,36 @@ impl Site {
     /// A global with its id and a mesh.
     pub fn global() -> Site {
         let mut global = Site::new(GLOBAL);
-        global.put([json!({"type": "Config", "name": "kuma-cluster-id", "config": next().to_string()}), json!({"type": "Mesh", "name": "default"})]);
+        global.put([
+            json!({"type": "Config", "name": "kuma-cluster-id", "config": next().to_string()}),
+            json!({"type": "Mesh", "name": "default"}),
+        ]);
         global
     }
 
     /// A new process is elected, and begins a history.
     pub fn restart(&mut self) {
         self.catalog = Catalog::new(direction_from(&self.name), &self.name, Vec::new());
-        let newer = NewTerm { term: next().unsigned_abs(), first_index: self.world.index() + 1 };
-        assert!(self.apply(history::begin(&self.world, &self.cluster, |_| Some(newer), next().to_string())));
+        let newer = NewTerm {
+            term: next().unsigned_abs(),
+            first_index: self.world.index() + 1,
+        };
+        assert!(self.apply(history::begin(
+            &self.world,
+            &self.cluster,
+            |_| Some(newer),
+            next().to_string()
+        )));
         self.snapshot();
     }
 
     /// A new cluster from a backup of this moment.
     pub fn restored(&self) -> Site {
         let base = self.world.index() + RESTORE_GAP;
-        let mut site = Site { world: self.world.clone().at(base, base, base), ..Site::empty(&self.name) };
+        let mut site = Site {
+            world: self.world.clone().at(base, base, base),
+            ..Site::empty(&self.name)
+        };
         site.restart();
         site
     }
@@ -88,7 +108,10 @@ impl Site {
 
     /// As an earlier version has it.
     pub fn without_histories(mut self) -> Site {
-        self.apply(vec![Op::Delete { key: Key::new(Kind::Config, "", "ikada-sync-history"), expect: Expect::Exists }]);
+        self.apply(vec![Op::Delete {
+            key: Key::new(Kind::Config, "", "ikada-sync-history"),
+            expect: Expect::Exists,
+        }]);
         self
     }
 
@@ -98,12 +121,28 @@ impl Site {
 
     /// Another node of the same cluster.
     pub fn copy(&self) -> Site {
-        Site { cluster: self.cluster.clone(), world: self.world.clone(), ..Site::empty(&self.name) }
+        Site {
+            cluster: self.cluster.clone(),
+            world: self.world.clone(),
+            ..Site::empty(&self.name)
+        }
     }
 
     pub fn apply(&mut self, ops: Vec<Op>) -> bool {
-        let entry = EntryMeta { index: self.world.index() + 1, time: Timestamp(next()) };
-        self.world.advance(entry, &Command { id: i128::from(next()).to_be_bytes(), ops }).1.is_ok()
+        let entry = EntryMeta {
+            index: self.world.index() + 1,
+            time: Timestamp(next()),
+        };
+        self.world
+            .advance(
+                entry,
+                &Command {
+                    id: i128::from(next()).to_be_bytes(),
+                    ops,
+                },
+            )
+            .1
+            .is_ok()
     }
 
     pub fn put(&mut self, bodies: impl IntoIterator<Item = Value>) {
@@ -115,7 +154,8 @@ impl Site {
     }
 
     pub fn confirm(&mut self, zone: &str) -> bool {
-        zones::confirm(&self.world, (self.name == GLOBAL).then_some(zone)).is_some_and(|op| self.apply(vec![op]))
+        zones::confirm(&self.world, (self.name == GLOBAL).then_some(zone))
+            .is_some_and(|op| self.apply(vec![op]))
     }
 
     pub fn snapshot(&mut self) -> &Snapshot {
@@ -128,8 +168,17 @@ impl Site {
     }
 
     pub fn end(&self, direction: Direction, zone: &str) -> End {
-        let version = json!({"version": "2.14.3", "gitTag": "unknown", "gitCommit": "unknown", "buildDate": "unknown"});
-        let introduction = Introduction { instance: self.name.clone(), version, config: String::new() };
+        let version = json!({
+            "version": "2.14.3",
+            "gitTag": "unknown",
+            "gitCommit": "unknown",
+            "buildDate": "unknown",
+        });
+        let introduction = Introduction {
+            instance: self.name.clone(),
+            version,
+            config: String::new(),
+        };
         let (cluster, session) = (self.cluster.clone(), next().to_string());
         End {
             direction,
@@ -162,24 +211,45 @@ impl Site {
 
 pub fn put(body: &Value) -> Op {
     let r = rest::from_value_verbatim(body).unwrap();
-    Op::Put(Put { status: Some(r.status), ..Put::new(r.key, r.labels.clone(), r.spec) })
+    Op::Put(Put {
+        status: Some(r.status),
+        ..Put::new(r.key, r.labels.clone(), r.spec)
+    })
 }
 
 pub fn delete(kind: Kind, name: &str) -> Op {
-    Op::Delete { key: Key::new(kind, "default", name), expect: Expect::Any }
+    Op::Delete {
+        key: Key::new(kind, "default", name),
+        expect: Expect::Any,
+    }
 }
 
 pub fn policy(name: &str, n: usize) -> Value {
     let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{n}s")}});
-    json!({"type": "MeshTimeout", "name": name, "spec": {"targetRef": {"kind": "Mesh"}, "to": [to]}})
+    json!({
+        "type": "MeshTimeout",
+        "name": name,
+        "spec": {"targetRef": {"kind": "Mesh"}, "to": [to]},
+    })
 }
 
 pub fn service(name: &str, port: usize) -> Value {
-    json!({"type": "MeshService", "name": name, "spec": {"selector": {"dataplaneTags": {"app": name}}, "ports": [{"port": port}]}})
+    json!({
+        "type": "MeshService",
+        "name": name,
+        "spec": {"selector": {"dataplaneTags": {"app": name}}, "ports": [{"port": port}]},
+    })
 }
 
 pub fn dataplane(name: &str, port: usize) -> Value {
-    json!({"type": "Dataplane", "name": name, "networking": {"address": "10.0.0.1", "inbound": [{"port": port, "tags": {"kuma.io/service": name}}]}})
+    json!({
+        "type": "Dataplane",
+        "name": name,
+        "networking": {
+            "address": "10.0.0.1",
+            "inbound": [{"port": port, "tags": {"kuma.io/service": name}}],
+        },
+    })
 }
 
 pub fn secret(name: &str, n: usize) -> Value {
@@ -195,10 +265,28 @@ pub struct Stream {
 
 impl Stream {
     pub fn new(protocol: Protocol, from: &Site, to: &Site) -> Stream {
-        let (direction, zone) = (direction_from(&from.name), if from.name == GLOBAL { &to.name } else { &from.name });
-        let lineage = if protocol == Protocol::Ikada && direction == Direction::ToGlobal { from.lineage() } else { Vec::new() };
-        let receiver = protocol.receiver(End { lineage, ..to.end(direction, zone) });
-        Stream { sender: protocol.sender(from.end(direction, zone)), receiver, messages: Vec::new() }
+        let (direction, zone) = (
+            direction_from(&from.name),
+            if from.name == GLOBAL {
+                &to.name
+            } else {
+                &from.name
+            },
+        );
+        let lineage = if protocol == Protocol::Ikada && direction == Direction::ToGlobal {
+            from.lineage()
+        } else {
+            Vec::new()
+        };
+        let receiver = protocol.receiver(End {
+            lineage,
+            ..to.end(direction, zone)
+        });
+        Stream {
+            sender: protocol.sender(from.end(direction, zone)),
+            receiver,
+            messages: Vec::new(),
+        }
     }
 
     /// A new stream that has done all there is to do.
@@ -213,13 +301,20 @@ impl Stream {
     }
 
     /// With something on the way.
-    pub fn settle_through(&mut self, from: &mut Site, to: &mut Site, mut way: impl FnMut(Bytes) -> Bytes) -> Result<(), LinkError> {
+    pub fn settle_through(
+        &mut self,
+        from: &mut Site,
+        to: &mut Site,
+        mut way: impl FnMut(Bytes) -> Bytes,
+    ) -> Result<(), LinkError> {
         loop {
             for message in to.serve(&mut *self.receiver)? {
                 self.messages.push(message.clone());
                 self.sender.receive(way(message), &from.world)?;
             }
-            let Some(message) = self.sender.poll(from.snapshot()) else { return Ok(()) };
+            let Some(message) = self.sender.poll(from.snapshot()) else {
+                return Ok(());
+            };
             self.messages.push(message.clone());
             self.receiver.receive(way(message), &to.world)?;
         }

@@ -1,4 +1,5 @@
-//! A peer of another version, as global and as zone: messages are rewritten on their way to what it would say.
+//! A peer of another version, as global and as zone: messages are rewritten on their way to what it
+//! would say.
 
 use crate::site::{GLOBAL, PROTOCOLS, Site, Stream, dataplane, policy, secret};
 use bytes::Bytes;
@@ -35,25 +36,46 @@ impl Link {
     /// Both protocols in both directions: sides that were in sync, and a new stream between them.
     fn all() -> impl Iterator<Item = Link> {
         PROTOCOLS.into_iter().flat_map(|protocol| {
-            [(Site::global(), Site::new("east")), (Site::new("east"), Site::global())].map(|(mut from, mut to)| {
-                let flat = if from.name == GLOBAL { secret } else { dataplane };
+            [
+                (Site::global(), Site::new("east")),
+                (Site::new("east"), Site::global()),
+            ]
+            .map(|(mut from, mut to)| {
+                let flat = if from.name == GLOBAL {
+                    secret
+                } else {
+                    dataplane
+                };
                 from.put([policy("p", 1), flat("a", 1), flat("b", 1), flat("c", 1)]);
                 Stream::open(protocol, &mut from, &mut to);
-                Link { protocol, stream: Stream::new(protocol, &from, &to), before: to.world.clone(), from, to }
+                Link {
+                    protocol,
+                    stream: Stream::new(protocol, &from, &to),
+                    before: to.world.clone(),
+                    from,
+                    to,
+                }
             })
         })
     }
 
     /// Until both rest, with nothing unanswered or held back. Gives what the receiver has said.
     fn settle(&mut self, of_sender: Dialect, of_receiver: Dialect) -> Vec<Bytes> {
-        let Stream { sender, receiver, .. } = &mut self.stream;
+        let Stream {
+            sender, receiver, ..
+        } = &mut self.stream;
         let (mut said, mut heard) = (self.to.serve(&mut **receiver).unwrap(), Vec::new());
         loop {
             heard.extend(said.iter().cloned());
-            for message in said.drain(..).flat_map(|message| of_receiver(self.protocol, message)) {
+            for message in said
+                .drain(..)
+                .flat_map(|message| of_receiver(self.protocol, message))
+            {
                 sender.receive(message, &self.from.world).unwrap();
             }
-            let Some(message) = sender.poll(self.from.snapshot()) else { break };
+            let Some(message) = sender.poll(self.from.snapshot()) else {
+                break;
+            };
             for message in of_sender(self.protocol, message) {
                 receiver.receive(message, &self.to.world).unwrap();
                 said.extend(self.to.serve(&mut **receiver).unwrap());
@@ -61,16 +83,37 @@ impl Link {
         }
         receiver.stop_waiting();
         self.to.serve(&mut **receiver).unwrap();
-        assert_eq!((receiver.is_complete(), sender.progress().waiting, receiver.report().held), (true, None, None));
+        assert_eq!(
+            (
+                receiver.is_complete(),
+                sender.progress().waiting,
+                receiver.report().held
+            ),
+            (true, None, None)
+        );
         heard
     }
 
     /// Nothing has changed at the receiver so far, and the next writes arrive.
     fn goes_on(&mut self, of_sender: Dialect, of_receiver: Dialect) {
         let changes = self.to.world.changes_since(&self.before);
-        let changed: Vec<_> = changes.policy.iter().filter_map(|change| change.key()).filter(|key| !key.name.starts_with("ikada-sync-")).collect();
-        assert!(changed.is_empty(), "{:?} from {}: {changed:?}", self.protocol, self.from.name);
-        let (kind, body) = if self.from.name == GLOBAL { (Kind::Secret, secret("d", 1)) } else { (Kind::Dataplane, dataplane("d", 1)) };
+        let changed: Vec<_> = changes
+            .policy
+            .iter()
+            .filter_map(|change| change.key())
+            .filter(|key| !key.name.starts_with("ikada-sync-"))
+            .collect();
+        assert!(
+            changed.is_empty(),
+            "{:?} from {}: {changed:?}",
+            self.protocol,
+            self.from.name
+        );
+        let (kind, body) = if self.from.name == GLOBAL {
+            (Kind::Secret, secret("d", 1))
+        } else {
+            (Kind::Dataplane, dataplane("d", 1))
+        };
         self.from.put([body]);
         self.from.delete(kind, "a");
         self.settle(of_sender, of_receiver);
@@ -104,17 +147,30 @@ fn with_specs(protocol: Protocol, message: &Bytes, edit: fn(&mut Value)) -> Byte
         let any = named.resource.as_mut().unwrap();
         any.value = edited(&any.value, |r: &mut KumaResource| {
             let spec = r.spec.as_mut().unwrap();
-            spec.value = if spec.type_url.is_empty() { json(&spec.value).into() } else { extended(&spec.value) };
+            spec.value = if spec.type_url.is_empty() {
+                json(&spec.value).into()
+            } else {
+                extended(&spec.value)
+            };
         });
     };
     match protocol {
-        Kuma => edited(message, |response: &mut Response| response.resources.iter_mut().for_each(|r| *r = edited(r, of_kuma))),
-        Ikada => edited(message, |message: &mut FromSender| match &mut message.said {
-            Some(from_sender::Said::Batch(batch)) => {
-                batch.resources.iter_mut().for_each(|r| *r = edited(r, |r: &mut Resource| r.spec = json(r.spec.as_bytes())));
+        Kuma => edited(message, |response: &mut Response| {
+            response
+                .resources
+                .iter_mut()
+                .for_each(|r| *r = edited(r, of_kuma))
+        }),
+        Ikada => edited(message, |message: &mut FromSender| {
+            match &mut message.said {
+                Some(from_sender::Said::Batch(batch)) => {
+                    batch.resources.iter_mut().for_each(|r| {
+                        *r = edited(r, |r: &mut Resource| r.spec = json(r.spec.as_bytes()))
+                    });
+                }
+                Some(from_sender::Said::Offer(offer)) => offer.kinds.push(NEW_KIND.to_owned()),
+                None => {}
             }
-            Some(from_sender::Said::Offer(offer)) => offer.kinds.push(NEW_KIND.to_owned()),
-            None => {}
         }),
     }
 }
@@ -141,7 +197,11 @@ fn unknown_fields_are_left_out() {
 #[test]
 fn a_resource_with_an_unknown_value_stays_as_it_was_and_is_named() {
     let later: Dialect = |protocol, message| {
-        vec![with_specs(protocol, &message, |spec| spec.pointer_mut("/targetRef/kind").into_iter().for_each(|kind| *kind = NEW_KIND.into()))]
+        vec![with_specs(protocol, &message, |spec| {
+            spec.pointer_mut("/targetRef/kind")
+                .into_iter()
+                .for_each(|kind| *kind = NEW_KIND.into())
+        })]
     };
     for mut link in Link::all() {
         link.from.put([policy("p", 2)]);
@@ -156,19 +216,32 @@ fn an_unknown_kind_or_message_is_passed_over() {
     let later: Dialect = |protocol, message| {
         let add = |message: &mut FromSender| {
             if let Some(from_sender::Said::Batch(batch)) = &mut message.said {
-                let new = Resource { kind: NEW_KIND.to_owned(), name: "n".to_owned(), ..Resource::default() };
+                let new = Resource {
+                    kind: NEW_KIND.to_owned(),
+                    name: "n".to_owned(),
+                    ..Resource::default()
+                };
                 batch.resources.insert(0, new.encode_to_vec().into());
                 batch.removed.insert(0, new);
             }
         };
         match protocol {
-            Kuma => vec![edited(&message, |response: &mut Response| response.type_url = NEW_KIND.to_owned()), message],
+            Kuma => vec![
+                edited(&message, |response: &mut Response| {
+                    response.type_url = NEW_KIND.to_owned()
+                }),
+                message,
+            ],
             Ikada => vec![NEW_FIELD.into(), edited(&message, add)],
         }
     };
     for mut link in Link::all() {
         let answers = link.settle(later, same);
-        assert!(answers.iter().any(|answer| String::from_utf8_lossy(answer).contains("does not know the kind")));
+        assert!(
+            answers
+                .iter()
+                .any(|answer| String::from_utf8_lossy(answer).contains("does not know the kind"))
+        );
         link.goes_on(later, same);
     }
 }
@@ -187,20 +260,33 @@ fn a_later_receiver_is_served_and_hears_nothing_of_kinds_that_it_alone_knows() {
         }
         let mut request = codec::decode_request(&message).unwrap();
         if let Some(metadata) = request.pointer_mut("/node/metadata") {
-            metadata["features"].as_array_mut().unwrap().insert(0, "novelty".into());
+            metadata["features"]
+                .as_array_mut()
+                .unwrap()
+                .insert(0, "novelty".into());
             metadata["version"]["kumaCp"]["version"] = "3.0.0".into();
         }
-        let other = json!({"node": request["node"], "typeUrl": NEW_KIND, "resourceNamesSubscribe": ["*"]});
-        [other, request].iter().map(|request| extended(&codec::encode_request(request).unwrap())).collect()
+        let other =
+            json!({"node": request["node"], "typeUrl": NEW_KIND, "resourceNamesSubscribe": ["*"]});
+        [other, request]
+            .iter()
+            .map(|request| extended(&codec::encode_request(request).unwrap()))
+            .collect()
     };
     let checked: Dialect = |_, message| {
-        assert!(!String::from_utf8_lossy(&message).contains(NEW_KIND), "it would delete what it has of them");
+        assert!(
+            !String::from_utf8_lossy(&message).contains(NEW_KIND),
+            "it would delete what it has of them"
+        );
         vec![message]
     };
     for mut link in Link::all() {
         link.settle(checked, later);
         link.goes_on(checked, later);
-        assert_eq!(link.stream.sender.peer().unwrap().version["version"], "3.0.0");
+        assert_eq!(
+            link.stream.sender.peer().unwrap().version["version"],
+            "3.0.0"
+        );
     }
 }
 

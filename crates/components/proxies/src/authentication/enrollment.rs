@@ -1,7 +1,8 @@
 //! Issues and renews the tokens of enrolled proxies.
 //!
-//! Only a token with the claim `RenewFor` is renewed, so every other token still expires when its issuer said. A renewal keeps the token's id
-//! and claims. One revocation therefore ends the enrollment token, every token that was exchanged for it, and every stolen copy. The first
+//! Only a token with the claim `RenewFor` is renewed, so every other token still expires when its
+//! issuer said. A renewal keeps the token's id and claims. One revocation therefore ends the
+//! enrollment token, every token that was exchanged for it, and every stolen copy. The first
 //! renewal also binds the token to one proxy's name, and to the names of that proxy's clones.
 
 use super::{AuthError, zone_proxy_keys::ZoneProxyKey};
@@ -52,7 +53,10 @@ pub enum RenewalRejection {
 pub enum SigningError {
     #[error("these are not the claims of a proxy")]
     NotForProxy,
-    #[error("this control plane does not sign such tokens: see enableIssuer and useSecrets in dpServer.authn")]
+    #[error(
+        "this control plane does not sign such tokens: see enableIssuer and useSecrets in \
+         dpServer.authn"
+    )]
     Disabled,
     #[error("there is no mesh {0:?}")]
     NoMesh(String),
@@ -72,21 +76,42 @@ impl Claims for AnyClaims {}
 /// The name that a verified token of an enrolled proxy is bound to.
 pub(crate) fn bound_name(token: &str) -> Option<String> {
     let claims = unverified_claims(token).filter(|claims| claims.get(RENEW_FOR).is_some())?;
-    claims[NAME].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
+    claims[NAME]
+        .as_str()
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
 }
 
 impl Proxies {
-    pub(super) fn signing_key(&self, world: &World, scope: &KeyScope) -> Result<SigningKey, SigningError> {
+    pub(super) fn signing_key(
+        &self,
+        world: &World,
+        scope: &KeyScope,
+    ) -> Result<SigningKey, SigningError> {
         let required = self.required();
         let key = match scope {
-            KeyScope::Dataplane { mesh } if required.dataplane_token_secrets && required.issues_dataplane_tokens => {
-                world.mesh(mesh).ok_or_else(|| SigningError::NoMesh(mesh.clone()))?;
-                let stored = world.list_in(Kind::Secret, mesh).filter(|secret| scope.serial_of(secret.name()).is_some());
-                let stored: Vec<_> = stored.filter_map(|secret| Some((secret.name(), secret_data(secret)?))).collect();
-                SigningKey::latest(scope, stored.iter().map(|(name, data)| (*name, data.as_slice())))
+            KeyScope::Dataplane { mesh }
+                if required.dataplane_token_secrets && required.issues_dataplane_tokens =>
+            {
+                world
+                    .mesh(mesh)
+                    .ok_or_else(|| SigningError::NoMesh(mesh.clone()))?;
+                let stored = world
+                    .list_in(Kind::Secret, mesh)
+                    .filter(|secret| scope.serial_of(secret.name()).is_some());
+                let stored: Vec<_> = stored
+                    .filter_map(|secret| Some((secret.name(), secret_data(secret)?)))
+                    .collect();
+                SigningKey::latest(
+                    scope,
+                    stored.iter().map(|(name, data)| (*name, data.as_slice())),
+                )
             }
             KeyScope::Zone if required.zone_token_secrets && required.issues_zone_tokens => {
-                ZoneProxyKey::all(world).last().map(|key| SigningKey::parse(&key.id, key.pem())).transpose()
+                ZoneProxyKey::all(world)
+                    .last()
+                    .map(|key| SigningKey::parse(&key.id, key.pem()))
+                    .transpose()
             }
             _ => return Err(SigningError::Disabled),
         };
@@ -94,41 +119,79 @@ impl Proxies {
     }
 
     /// Issues the token of an enrollment, from dataplane or zone claims.
-    pub async fn enroll(&self, claims: Value, valid_for: Duration, renew_for: Duration) -> Result<String, EnrollmentError> {
-        let (Some(scope), Value::Object(mut claims)) = (KeyScope::of_claims(&claims), claims) else {
+    pub async fn enroll(
+        &self,
+        claims: Value,
+        valid_for: Duration,
+        renew_for: Duration,
+    ) -> Result<String, EnrollmentError> {
+        let (Some(scope), Value::Object(mut claims)) = (KeyScope::of_claims(&claims), claims)
+        else {
             return Err(SigningError::NotForProxy.into());
         };
-        if scope == KeyScope::Zone && ZoneProxyKey::all(&*self.store.linearizable().await?).is_empty() {
+        if scope == KeyScope::Zone
+            && ZoneProxyKey::all(&*self.store.linearizable().await?).is_empty()
+        {
             self.create_zone_proxy_key(None).await?;
         }
         claims.insert(RENEW_FOR.to_owned(), renew_for.as_secs().into());
         let key = self.signing_key(&*self.store.linearizable().await?, &scope)?;
-        issue_with_id(&AnyClaims(claims), &key, uuid::Uuid::new_v4().to_string(), valid_for, SystemTime::now())
-            .map_err(|e| SigningError::from(e).into())
+        issue_with_id(
+            &AnyClaims(claims),
+            &key,
+            uuid::Uuid::new_v4().to_string(),
+            valid_for,
+            SystemTime::now(),
+        )
+        .map_err(|e| SigningError::from(e).into())
     }
 
-    /// The name of an enrolled ingress or egress whose token has an older key than the newest. It is renewed without asking.
+    /// The name of an enrolled ingress or egress whose token has an older key than the newest. It
+    /// is renewed without asking.
     pub fn name_to_renew(&self, token: &str) -> Option<String> {
         let world = self.store.world();
         let key = ZoneProxyKey::find(&world, &key_id(token)?)?;
-        bound_name(token).filter(|_| ZoneProxyKey::all(&world).last().is_some_and(|newest| newest.id != key.id))
+        bound_name(token).filter(|_| {
+            ZoneProxyKey::all(&world)
+                .last()
+                .is_some_and(|newest| newest.id != key.id)
+        })
     }
 
-    /// Renews a valid token for the proxy `name`, with the newest signing key and at most the lifetime `limit`.
-    pub fn renew(&self, token: &str, name: &str, limit: Limit, peer: Option<SocketAddr>) -> Result<String, EnrollmentError> {
+    /// Renews a valid token for the proxy `name`, with the newest signing key and at most the
+    /// lifetime `limit`.
+    pub fn renew(
+        &self,
+        token: &str,
+        name: &str,
+        limit: Limit,
+        peer: Option<SocketAddr>,
+    ) -> Result<String, EnrollmentError> {
         let world = self.store.world();
         let claims = unverified_claims(token).ok_or(RenewalRejection::Malformed)?;
         let scope = KeyScope::of_claims(&claims).ok_or(RenewalRejection::NotForProxy)?;
-        let (tokens, attempt) = (&self.authentication.tokens, self.authentication.attempt(&world, Some(token)));
+        let (tokens, attempt) = (
+            &self.authentication.tokens,
+            self.authentication.attempt(&world, Some(token)),
+        );
         let verified = match &scope {
-            KeyScope::Dataplane { mesh } => tokens.dataplane_token(&attempt, &mesh.as_str().into()).map(drop),
+            KeyScope::Dataplane { mesh } => tokens
+                .dataplane_token(&attempt, &mesh.as_str().into())
+                .map(drop),
             KeyScope::Zone => tokens.zone_token(&attempt).map(drop),
             KeyScope::User => return Err(RenewalRejection::NotForProxy.into()),
         };
         verified.map_err(RenewalRejection::Invalid)?;
-        let id = claims["jti"].as_str().filter(|id| !id.is_empty()).map(str::to_owned);
-        let (id, life) = id.zip(claims[RENEW_FOR].as_u64()).ok_or(RenewalRejection::NotEnrolled)?;
-        if name_error(name).is_some() || bound_name(token).is_some_and(|bound| !may_renew_as(&bound, name)) {
+        let id = claims["jti"]
+            .as_str()
+            .filter(|id| !id.is_empty())
+            .map(str::to_owned);
+        let (id, life) = id
+            .zip(claims[RENEW_FOR].as_u64())
+            .ok_or(RenewalRejection::NotEnrolled)?;
+        if name_error(name).is_some()
+            || bound_name(token).is_some_and(|bound| !may_renew_as(&bound, name))
+        {
             return Err(RenewalRejection::OtherName.into());
         }
         let mut claims = claims.as_object().cloned().unwrap_or_default();
@@ -136,8 +199,13 @@ impl Proxies {
         claims.insert(NAME.to_owned(), name.into());
         let key = self.signing_key(&world, &scope)?;
         let life = limit.shorten(Duration::from_secs(life));
-        let renewed = issue_with_id(&AnyClaims(claims), &key, id, life, SystemTime::now()).map_err(SigningError::from)?;
-        let reason = if bound_name(token).is_none() { "an enrollment token was exchanged" } else { "a token was renewed" };
+        let renewed = issue_with_id(&AnyClaims(claims), &key, id, life, SystemTime::now())
+            .map_err(SigningError::from)?;
+        let reason = if bound_name(token).is_none() {
+            "an enrollment token was exchanged"
+        } else {
+            "a token was renewed"
+        };
         self.audit_issue(&scope, reason, &renewed, peer);
         Ok(renewed)
     }

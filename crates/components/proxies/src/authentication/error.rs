@@ -23,24 +23,38 @@ pub enum AuthError {
     #[error("{key} belongs to another zone, and this is zone {zone:?}")]
     OtherZone { key: Key, zone: String },
     #[error(
-        "the dataplane has a {listener} listener, which its token does not allow: use a token from `ikadactl generate dataplane-token \
-         --proxy-type {proxy_type}`, or store the Dataplane through the API and use a token for its name"
+        "the dataplane has a {listener} listener, which its token does not allow: use a token \
+         from `ikadactl generate dataplane-token --proxy-type {proxy_type}`, or store the \
+         Dataplane through the API and use a token for its name"
     )]
-    Role { listener: &'static str, proxy_type: &'static str },
+    Role {
+        listener: &'static str,
+        proxy_type: &'static str,
+    },
     #[error(
-        "the dataplane has the label {label}={value:?}, which its token does not allow: give the token and the inbounds that tag, or store \
-         the Dataplane through the API"
+        "the dataplane has the label {label}={value:?}, which its token does not allow: give the \
+         token and the inbounds that tag, or store the Dataplane through the API"
     )]
     KubernetesLabel { label: &'static str, value: String },
-    #[error("the dataplane has the tag k8s.kuma.io/namespace={0:?}, by which it could join a Service: give its token that tag too")]
+    #[error(
+        "the dataplane has the tag k8s.kuma.io/namespace={0:?}, by which it could join a Service: \
+         give its token that tag too"
+    )]
     NamespaceTag(String),
     #[error("the dataplane is a {actual}, and its token is for a {bound}")]
-    ProxyType { actual: &'static str, bound: &'static str },
-    #[error("the dataplane needs the label {label:?} with one of the values {values:?}, because its token binds that label")]
+    ProxyType {
+        actual: &'static str,
+        bound: &'static str,
+    },
+    #[error(
+        "the dataplane needs the label {label:?} with one of the values {values:?}, because its \
+         token binds that label"
+    )]
     MissingLabel { label: String, values: Vec<String> },
     #[error(
-        "the dataplane has the label or tag {name:?} with the value {value:?}, which its token does not list: create a token with --label, or \
-         for an IAM role or a JWT see dpServer.authn.login.freeLabels"
+        "the dataplane has the label or tag {name:?} with the value {value:?}, which its token \
+         does not list: create a token with --label, or for an IAM role or a JWT see \
+         dpServer.authn.login.freeLabels"
     )]
     UnlistedLabel { name: String, value: String },
     #[error("the cluster requires tokens now, and this stream was opened without a token check")]
@@ -70,7 +84,10 @@ pub enum AuthError {
 impl From<AuthError> for Status {
     fn from(error: AuthError) -> Status {
         match error {
-            AuthError::Overloaded | AuthError::Timeout | AuthError::ApiServer(_) | AuthError::PodPending(_) => Status::unavailable(error.to_string()),
+            AuthError::Overloaded
+            | AuthError::Timeout
+            | AuthError::ApiServer(_)
+            | AuthError::PodPending(_) => Status::unavailable(error.to_string()),
             _ => unauthenticated(error),
         }
     }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// SPIFFE IDs and policies rely on these labels, which only a control plane on Kubernetes computes.
 const KUBERNETES_LABELS: [&str; 2] = [labels::NAMESPACE, "k8s.kuma.io/service-account"];
 
-/// The roles that a Dataplane takes by its `networking.listeners`. Each includes the ones before it.
+/// The roles that a Dataplane takes by its `networking.listeners`. Each includes the ones before
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
     Sidecar,
@@ -20,8 +21,20 @@ enum Role {
 
 impl Role {
     fn of(dataplane: &Resource) -> Role {
-        let listeners = dataplane.view::<Dataplane>().into_iter().flat_map(|d| &d.networking.listeners);
-        listeners.map(|listener| if listener.kind == "ZoneIngress" { Role::Ingress } else { Role::Egress }).max().unwrap_or(Role::Sidecar)
+        let listeners = dataplane
+            .view::<Dataplane>()
+            .into_iter()
+            .flat_map(|d| &d.networking.listeners);
+        listeners
+            .map(|listener| {
+                if listener.kind == "ZoneIngress" {
+                    Role::Ingress
+                } else {
+                    Role::Egress
+                }
+            })
+            .max()
+            .unwrap_or(Role::Sidecar)
     }
 }
 
@@ -34,9 +47,11 @@ pub struct Grant {
     signing_key: Option<Arc<Resource>>,
     /// The role that the token names.
     role: Role,
-    /// Whether the proxy must be a gateway, or must not be one. It is `None` if the token allows both.
+    /// Whether the proxy must be a gateway, or must not be one. It is `None` if the token allows
+    /// both.
     is_gateway: Option<bool>,
-    /// The token is for one name or one workload, so the holder may have the role that is stored for it.
+    /// The token is for one name or one workload, so the holder may have the role that is stored
+    /// for it.
     is_specific: bool,
     /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
     pub is_bound: bool,
@@ -47,22 +62,38 @@ pub struct Grant {
 impl Grant {
     /// For a Dataplane that needs no token.
     pub fn unrestricted() -> Grant {
-        Grant { token_id: None, signing_key: None, role: Role::Egress, is_gateway: None, is_specific: true, is_bound: true, pod: None }
+        Grant {
+            token_id: None,
+            signing_key: None,
+            role: Role::Egress,
+            is_gateway: None,
+            is_specific: true,
+            is_bound: true,
+            pod: None,
+        }
     }
 
     /// For the token of a Pod. The cluster decides the role and the labels of its proxy.
     pub fn of_pod(uid: &str) -> Grant {
-        Grant { pod: Some(uid.into()), ..Grant::unrestricted() }
+        Grant {
+            pod: Some(uid.into()),
+            ..Grant::unrestricted()
+        }
     }
 
     /// For a dataplane token.
-    pub fn of_dataplane(token_id: &str, signing_key: Option<Arc<Resource>>, claims: &DataplaneClaims) -> Grant {
+    pub fn of_dataplane(
+        token_id: &str,
+        signing_key: Option<Arc<Resource>>,
+        claims: &DataplaneClaims,
+    ) -> Grant {
         let role = match claims.proxy_type.as_str() {
             "ingress" => Role::Ingress,
             "egress" => Role::Egress,
             _ => Role::Sidecar,
         };
-        let is_gateway = matches!(claims.proxy_type.as_str(), "sidecar" | "gateway").then(|| claims.proxy_type == "gateway");
+        let is_gateway = matches!(claims.proxy_type.as_str(), "sidecar" | "gateway")
+            .then(|| claims.proxy_type == "gateway");
         let is_bound = !claims.workload.is_empty();
         Grant {
             token_id: Some(token_id.into()),
@@ -75,7 +106,8 @@ impl Grant {
         }
     }
 
-    /// For a ZoneIngress or ZoneEgress. It cannot change its type, so the scope of its token is checked only when the stream opens.
+    /// For a ZoneIngress or ZoneEgress. It cannot change its type, so the scope of its token is
+    /// checked only when the stream opens.
     pub fn of_zone_proxy(token_id: Option<&str>, signing_key: Option<Arc<Resource>>) -> Grant {
         Grant {
             token_id: token_id.map(Box::from),
@@ -88,23 +120,51 @@ impl Grant {
         }
     }
 
-    /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under its name.
-    pub fn check_role(&self, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
-        let is_gateway = dataplane.view::<Dataplane>().is_some_and(|spec| spec.networking.gateway.is_some());
+    /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under
+    /// its name.
+    pub fn check_role(
+        &self,
+        dataplane: &Resource,
+        stored: Option<&Resource>,
+    ) -> Result<(), AuthError> {
+        let is_gateway = dataplane
+            .view::<Dataplane>()
+            .is_some_and(|spec| spec.networking.gateway.is_some());
         if self.is_gateway == Some(!is_gateway) {
-            let (actual, bound) = if is_gateway { ("gateway", "sidecar") } else { ("sidecar", "gateway") };
+            let (actual, bound) = if is_gateway {
+                ("gateway", "sidecar")
+            } else {
+                ("sidecar", "gateway")
+            };
             return Err(AuthError::ProxyType { actual, bound });
         }
-        let (wanted, stored) = (Role::of(dataplane), stored.filter(|_| self.is_specific).map_or(Role::Sidecar, Role::of));
+        let (wanted, stored) = (
+            Role::of(dataplane),
+            stored
+                .filter(|_| self.is_specific)
+                .map_or(Role::Sidecar, Role::of),
+        );
         if wanted <= self.role.max(stored) {
             return Ok(());
         }
-        let (listener, proxy_type) = if wanted == Role::Egress { ("ZoneEgress", "egress") } else { ("ZoneIngress", "ingress") };
-        Err(AuthError::Role { listener, proxy_type })
+        let (listener, proxy_type) = if wanted == Role::Egress {
+            ("ZoneEgress", "egress")
+        } else {
+            ("ZoneIngress", "ingress")
+        };
+        Err(AuthError::Role {
+            listener,
+            proxy_type,
+        })
     }
 
-    /// Whether the stream would still be accepted after another node of the cluster has stricter settings.
-    pub fn check_settings(&self, requires_token: bool, uses_secrets: bool) -> Result<(), AuthError> {
+    /// Whether the stream would still be accepted after another node of the cluster has stricter
+    /// settings.
+    pub fn check_settings(
+        &self,
+        requires_token: bool,
+        uses_secrets: bool,
+    ) -> Result<(), AuthError> {
         if requires_token && self.token_id.is_none() && self.pod.is_none() {
             return Err(AuthError::TokenRequired);
         }
@@ -114,35 +174,71 @@ impl Grant {
         }
     }
 
-    /// Whether the token is still good. Its expiry does not matter, because an open stream outlives that, as in Kuma.
+    /// Whether the token is still good. Its expiry does not matter, because an open stream outlives
+    /// that, as in Kuma.
     pub fn check_token(&self, world: &World, revoked: &Revocations) -> Result<(), AuthError> {
-        if self.token_id.as_deref().is_some_and(|id| revoked.contains(id)) {
+        if self
+            .token_id
+            .as_deref()
+            .is_some_and(|id| revoked.contains(id))
+        {
             return Err(TokenError::Revoked.into());
         }
         match &self.signing_key {
-            Some(key) if world.get(&key.key).is_none_or(|now| now.spec != key.spec) => Err(AuthError::KeyReplaced(key.key.name.clone())),
+            Some(key) if world.get(&key.key).is_none_or(|now| now.spec != key.spec) => {
+                Err(AuthError::KeyReplaced(key.key.name.clone()))
+            }
             _ => Ok(()),
         }
     }
 }
 
-/// A proxy may claim a Kubernetes namespace or service account only if its token lists that value as a tag, or its stored Dataplane has it.
-pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
-    for (label, value) in KUBERNETES_LABELS.into_iter().filter_map(|label| Some((label, dataplane.label(label)?))) {
-        let is_in_token = claims.tags.get(label).is_some_and(|allowed| allowed.iter().any(|allowed| allowed == value));
+/// A proxy may claim a Kubernetes namespace or service account only if its token lists that value
+/// as a tag, or its stored Dataplane has it.
+pub fn check_kubernetes_labels(
+    claims: &DataplaneClaims,
+    dataplane: &Resource,
+    stored: Option<&Resource>,
+) -> Result<(), AuthError> {
+    for (label, value) in KUBERNETES_LABELS
+        .into_iter()
+        .filter_map(|label| Some((label, dataplane.label(label)?)))
+    {
+        let is_in_token = claims
+            .tags
+            .get(label)
+            .is_some_and(|allowed| allowed.iter().any(|allowed| allowed == value));
         if !is_in_token && stored.and_then(|stored| stored.label(label)) != Some(value) {
-            return Err(AuthError::KubernetesLabel { label, value: value.to_owned() });
+            return Err(AuthError::KubernetesLabel {
+                label,
+                value: value.to_owned(),
+            });
         }
     }
     Ok(())
 }
 
-/// The MeshService of a Kubernetes Service selects inbounds by the tag of their namespace. So a proxy may send that tag only as it may the label.
-pub fn check_namespace_tags(claims: &DataplaneClaims, sent: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
-    let namespaces =
-        |dataplane: &Resource| dataplane.view::<Dataplane>().and_then(|spec| spec.tag_set().remove(labels::NAMESPACE)).unwrap_or_default();
-    let (known, listed) = (stored.map(namespaces).unwrap_or_default(), claims.tags.get(labels::NAMESPACE));
-    match namespaces(sent).into_iter().find(|value| !known.contains(value) && !listed.is_some_and(|values| has(values, value))) {
+/// The MeshService of a Kubernetes Service selects inbounds by the tag of their namespace. So a
+/// proxy may send that tag only as it may the label.
+pub fn check_namespace_tags(
+    claims: &DataplaneClaims,
+    sent: &Resource,
+    stored: Option<&Resource>,
+) -> Result<(), AuthError> {
+    let namespaces = |dataplane: &Resource| {
+        dataplane
+            .view::<Dataplane>()
+            .and_then(|spec| spec.tag_set().remove(labels::NAMESPACE))
+            .unwrap_or_default()
+    };
+    let (known, listed) = (
+        stored.map(namespaces).unwrap_or_default(),
+        claims.tags.get(labels::NAMESPACE),
+    );
+    match namespaces(sent)
+        .into_iter()
+        .find(|value| !known.contains(value) && !listed.is_some_and(|values| has(values, value)))
+    {
         Some(value) => Err(AuthError::NamespaceTag(value)),
         None => Ok(()),
     }
@@ -152,21 +248,39 @@ fn has(values: &[String], value: &str) -> bool {
     values.iter().any(|allowed| allowed == value)
 }
 
-/// Checks that a Dataplane has the labels that its token binds. One that `is_replaced` may lack them, as after an earlier enrollment. An
-/// empty value in the token makes the label optional.
-pub fn check_bound_labels(claims: &DataplaneClaims, dataplane: &Resource, is_replaced: bool) -> Result<(), AuthError> {
+/// Checks that a Dataplane has the labels that its token binds. One that `is_replaced` may lack
+/// them, as after an earlier enrollment. An empty value in the token makes the label optional.
+pub fn check_bound_labels(
+    claims: &DataplaneClaims,
+    dataplane: &Resource,
+    is_replaced: bool,
+) -> Result<(), AuthError> {
     for (label, values) in claims.labels.iter().flatten() {
-        if !has(values, "*") && !dataplane.label(label).map_or(is_replaced || has(values, ""), |value| has(values, value)) {
-            return Err(AuthError::MissingLabel { label: label.clone(), values: values.clone() });
+        if !has(values, "*")
+            && !dataplane
+                .label(label)
+                .map_or(is_replaced || has(values, ""), |value| has(values, value))
+        {
+            return Err(AuthError::MissingLabel {
+                label: label.clone(),
+                values: values.clone(),
+            });
         }
     }
     Ok(())
 }
 
-/// Checks the Dataplane that a proxy has sent against a token that binds labels. MeshServices and policies select by labels and by tags, so any
-/// one that the token does not list could put the proxy into another service.
-pub fn check_labels(claims: &DataplaneClaims, dataplane: &Resource, zone: &str) -> Result<(), AuthError> {
-    let Some(bound) = &claims.labels else { return Ok(()) };
+/// Checks the Dataplane that a proxy has sent against a token that binds labels. MeshServices and
+/// policies select by labels and by tags, so any one that the token does not list could put the
+/// proxy into another service.
+pub fn check_labels(
+    claims: &DataplaneClaims,
+    dataplane: &Resource,
+    zone: &str,
+) -> Result<(), AuthError> {
+    let Some(bound) = &claims.labels else {
+        return Ok(());
+    };
     check_bound_labels(claims, dataplane, false)?;
     let is_allowed = |name: &str, value: &str| {
         let is_true = match name {
@@ -180,15 +294,32 @@ pub fn check_labels(claims: &DataplaneClaims, dataplane: &Resource, zone: &str) 
             _ => false,
         };
         is_true
-            || bound.get(name).is_some_and(|values| has(values, value) || has(values, "*"))
-            || claims.tags.get(name).is_some_and(|values| has(values, value))
+            || bound
+                .get(name)
+                .is_some_and(|values| has(values, value) || has(values, "*"))
+            || claims
+                .tags
+                .get(name)
+                .is_some_and(|values| has(values, value))
     };
-    let tags = dataplane.view::<Dataplane>().map(Dataplane::tag_set).unwrap_or_default();
-    let tags = tags.iter().flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
+    let tags = dataplane
+        .view::<Dataplane>()
+        .map(Dataplane::tag_set)
+        .unwrap_or_default();
+    let tags = tags
+        .iter()
+        .flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
     // The control plane replaces the label of the proxy's type.
-    let mut claimed = dataplane.labels.iter().filter(|(name, _)| *name != labels::PROXY_TYPE).chain(tags);
+    let mut claimed = dataplane
+        .labels
+        .iter()
+        .filter(|(name, _)| *name != labels::PROXY_TYPE)
+        .chain(tags);
     match claimed.find(|(name, value)| !is_allowed(name, value)) {
-        Some((name, value)) => Err(AuthError::UnlistedLabel { name: name.clone(), value: value.clone() }),
+        Some((name, value)) => Err(AuthError::UnlistedLabel {
+            name: name.clone(),
+            value: value.clone(),
+        }),
         None => Ok(()),
     }
 }

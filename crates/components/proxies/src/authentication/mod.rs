@@ -1,8 +1,10 @@
 //! Decides whether a stream may act as a proxy, in two steps.
 //!
-//! 1. An [`Authenticator`] turns the credential into claims. It may wait for another service, so this step is limited in number and time.
-//! 2. [`Authentication::authorize`] compares those claims with the proxy's resources. It never waits, and it reads the `World` of that moment,
-//!    so a token that was revoked during the first step registers nothing.
+//! 1. An [`Authenticator`] turns the credential into claims. It may wait for another service, so
+//!    this step is limited in number and time.
+//! 2. [`Authentication::authorize`] compares those claims with the proxy's resources. It never
+//!    waits, and it reads the `World` of that moment, so a token that was revoked during the first
+//!    step registers nothing.
 
 mod audit;
 mod enrollment;
@@ -31,7 +33,10 @@ use crate::{Proxies, ProxiesOptions};
 use async_trait::async_trait;
 use ikada_access::audit::Audit;
 use ikada_model::{Dataplane, Mesh, ProxyId, ProxyKind, Resource, labels};
-use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Validated, ZoneClaims, ZoneProxy, check_dataplane, check_zone};
+use ikada_pki::token::{
+    DataplaneClaims, DataplaneFacts, KeyScope, Validated, ZoneClaims, ZoneProxy, check_dataplane,
+    check_zone,
+};
 use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -61,22 +66,34 @@ pub struct Attempt<'a> {
 pub struct Verified<C> {
     /// Its claims, and the id by which it can be revoked.
     pub token: Arc<Validated<C>>,
-    /// The stored key that has verified it. Open streams close when that key is deleted or replaced.
+    /// The stored key that has verified it. Open streams close when that key is deleted or
+    /// replaced.
     pub signing_key: Option<Arc<Resource>>,
 }
 
 /// Verifies the credentials of proxies.
 ///
-/// Each stream causes one call of [`Authenticator::any_proxy`] and one other call, so an implementation that asks another service should cache
-/// its answers. The caller holds no lock, and drops the future when the client disconnects or the time is up.
+/// Each stream causes one call of [`Authenticator::any_proxy`] and one other call, so an
+/// implementation that asks another service should cache its answers. The caller holds no lock, and
+/// drops the future when the client disconnects or the time is up.
 #[async_trait]
 pub trait Authenticator: Send + Sync {
-    /// Checks that the credential is valid for some proxy. It is called before the request that names the proxy is read.
+    /// Checks that the credential is valid for some proxy. It is called before the request that
+    /// names the proxy is read.
     async fn any_proxy(&self, attempt: &Attempt<'_>) -> Result<(), AuthError>;
     /// Verifies the credential of a Dataplane. The caller compares the claims with the Dataplane.
-    async fn dataplane(&self, attempt: &Attempt<'_>, id: &ProxyId) -> Result<Verified<DataplaneClaims>, AuthError>;
-    /// Verifies the credential of a ZoneIngress or ZoneEgress. The caller checks the zone and the scope in the claims.
-    async fn zone_proxy(&self, attempt: &Attempt<'_>, id: &ProxyId) -> Result<Verified<ZoneClaims>, AuthError>;
+    async fn dataplane(
+        &self,
+        attempt: &Attempt<'_>,
+        id: &ProxyId,
+    ) -> Result<Verified<DataplaneClaims>, AuthError>;
+    /// Verifies the credential of a ZoneIngress or ZoneEgress. The caller checks the zone and the
+    /// scope in the claims.
+    async fn zone_proxy(
+        &self,
+        attempt: &Attempt<'_>,
+        id: &ProxyId,
+    ) -> Result<Verified<ZoneClaims>, AuthError>;
 }
 
 /// An authenticated stream that is not yet authorized.
@@ -101,14 +118,28 @@ pub(crate) struct Authentication {
 }
 
 /// Checks that a proxy has sent its resource, or that one is stored.
-pub(crate) fn check_exists(world: &World, id: &ProxyId, sent: Option<&Resource>) -> Result<(), AuthError> {
-    if sent.is_some() || world.get(&id.key()).is_some() { Ok(()) } else { Err(AuthError::NotFound(id.clone())) }
+pub(crate) fn check_exists(
+    world: &World,
+    id: &ProxyId,
+    sent: Option<&Resource>,
+) -> Result<(), AuthError> {
+    if sent.is_some() || world.get(&id.key()).is_some() {
+        Ok(())
+    } else {
+        Err(AuthError::NotFound(id.clone()))
+    }
 }
 
 impl Authentication {
     /// `wrap` gets the authenticator of this control plane's tokens, and returns the one to use.
-    pub fn new(options: &ProxiesOptions, wrap: impl FnOnce(Arc<dyn Authenticator>) -> Arc<dyn Authenticator>) -> Authentication {
-        let tokens = Arc::new(TokenAuthenticator::new(options.token_keys.clone(), options.zone_proxies.token_keys.clone()));
+    pub fn new(
+        options: &ProxiesOptions,
+        wrap: impl FnOnce(Arc<dyn Authenticator>) -> Arc<dyn Authenticator>,
+    ) -> Authentication {
+        let tokens = Arc::new(TokenAuthenticator::new(
+            options.token_keys.clone(),
+            options.zone_proxies.token_keys.clone(),
+        ));
         Authentication {
             zone: options.zone.clone(),
             required: Mutex::new(Required::of(options)),
@@ -122,90 +153,189 @@ impl Authentication {
     }
 
     fn attempt<'a>(&self, world: &'a World, credential: Option<&'a str>) -> Attempt<'a> {
-        Attempt { credential: credential.unwrap_or(""), world, required: *self.required.lock() }
+        Attempt {
+            credential: credential.unwrap_or(""),
+            world,
+            required: *self.required.lock(),
+        }
     }
 
-    async fn limited<T>(&self, verification: impl Future<Output = Result<T, AuthError>>) -> Result<T, AuthError> {
-        let _permit = self.pending.try_acquire().map_err(|_| AuthError::Overloaded)?;
-        tokio::time::timeout(TIMEOUT, verification).await.map_err(|_| AuthError::Timeout)?
+    async fn limited<T>(
+        &self,
+        verification: impl Future<Output = Result<T, AuthError>>,
+    ) -> Result<T, AuthError> {
+        let _permit = self
+            .pending
+            .try_acquire()
+            .map_err(|_| AuthError::Overloaded)?;
+        tokio::time::timeout(TIMEOUT, verification)
+            .await
+            .map_err(|_| AuthError::Timeout)?
     }
 
     /// Checks that a credential is valid for some proxy.
-    pub async fn check_credential(&self, world: &World, credential: Option<&str>) -> Result<(), AuthError> {
+    pub async fn check_credential(
+        &self,
+        world: &World,
+        credential: Option<&str>,
+    ) -> Result<(), AuthError> {
         let attempt = self.attempt(world, credential);
         // Anybody can claim to be of a type that needs no token.
-        if !attempt.required.dataplane_token || !attempt.required.zone_token || self.pod(attempt.credential).await?.is_some() {
+        if !attempt.required.dataplane_token
+            || !attempt.required.zone_token
+            || self.pod(attempt.credential).await?.is_some()
+        {
             return Ok(());
         }
         self.limited(self.authenticator.any_proxy(&attempt)).await
     }
 
-    /// Verifies a credential for the proxy's type, mesh and zone. It reads none of the proxy's resources.
-    pub async fn authenticate(&self, world: &World, id: &ProxyId, credential: Option<&str>) -> Result<Principal, AuthError> {
+    /// Verifies a credential for the proxy's type, mesh and zone. It reads none of the proxy's
+    /// resources.
+    pub async fn authenticate(
+        &self,
+        world: &World,
+        id: &ProxyId,
+        credential: Option<&str>,
+    ) -> Result<Principal, AuthError> {
         let attempt = self.attempt(world, credential);
-        let is_required = if id.kind == ProxyKind::Dataplane { attempt.required.dataplane_token } else { attempt.required.zone_token };
+        let is_required = if id.kind == ProxyKind::Dataplane {
+            attempt.required.dataplane_token
+        } else {
+            attempt.required.zone_token
+        };
         if is_required && let Some(Pod { name, uid }) = self.pod(attempt.credential).await? {
             if *name != *id.name {
-                return Err(AuthError::OtherName { requested: id.name.clone(), bound: name });
+                return Err(AuthError::OtherName {
+                    requested: id.name.clone(),
+                    bound: name,
+                });
             }
-            return Ok(Principal { grant: Grant::of_pod(&uid), dataplane_token: None });
+            return Ok(Principal {
+                grant: Grant::of_pod(&uid),
+                dataplane_token: None,
+            });
         }
         let grant = match id.kind {
             ProxyKind::Dataplane if attempt.required.dataplane_token => {
-                let Verified { token, signing_key } = self.limited(self.authenticator.dataplane(&attempt, id)).await?;
-                return Ok(Principal { grant: Grant::of_dataplane(&token.id, signing_key, &token.claims), dataplane_token: Some(token) });
+                let Verified { token, signing_key } = self
+                    .limited(self.authenticator.dataplane(&attempt, id))
+                    .await?;
+                return Ok(Principal {
+                    grant: Grant::of_dataplane(&token.id, signing_key, &token.claims),
+                    dataplane_token: Some(token),
+                });
             }
             ProxyKind::Dataplane => Grant::unrestricted(),
             kind if attempt.required.zone_token => {
-                let Verified { token, signing_key } = self.limited(self.authenticator.zone_proxy(&attempt, id)).await?;
-                check_zone(&token.claims, if kind == ProxyKind::Ingress { ZoneProxy::Ingress } else { ZoneProxy::Egress }, &self.zone)?;
+                let Verified { token, signing_key } = self
+                    .limited(self.authenticator.zone_proxy(&attempt, id))
+                    .await?;
+                check_zone(
+                    &token.claims,
+                    if kind == ProxyKind::Ingress {
+                        ZoneProxy::Ingress
+                    } else {
+                        ZoneProxy::Egress
+                    },
+                    &self.zone,
+                )?;
                 Grant::of_zone_proxy(Some(&token.id), signing_key)
             }
             _ => Grant::of_zone_proxy(None, None),
         };
-        Ok(Principal { grant, dataplane_token: None })
+        Ok(Principal {
+            grant,
+            dataplane_token: None,
+        })
     }
 
-    /// Checks a principal against the resource that the proxy has `sent`. Unlike Kuma, it also checks the resource that is stored under the
-    /// proxy's name, so that a token cannot take over another proxy.
-    pub fn authorize(&self, world: &World, id: &ProxyId, principal: &Principal, sent: Option<&Resource>) -> Result<(), AuthError> {
+    /// Checks a principal against the resource that the proxy has `sent`. Unlike Kuma, it also
+    /// checks the resource that is stored under the proxy's name, so that a token cannot take over
+    /// another proxy.
+    pub fn authorize(
+        &self,
+        world: &World,
+        id: &ProxyId,
+        principal: &Principal,
+        sent: Option<&Resource>,
+    ) -> Result<(), AuthError> {
         if principal.grant.pod.is_some() {
             if sent.is_some() {
                 return Err(AuthError::PodResource);
             }
-            world.get(&id.key()).ok_or_else(|| AuthError::PodPending(id.clone()))?;
+            world
+                .get(&id.key())
+                .ok_or_else(|| AuthError::PodPending(id.clone()))?;
         }
         check_exists(world, id, sent)?;
         self.check_token(world, id, &principal.grant)?;
         let stored = world.get(&id.key()).map(|stored| &**stored);
         if id.kind != ProxyKind::Dataplane {
-            return sent.into_iter().chain(stored).try_for_each(|resource| self.check_own_zone(resource));
+            return sent
+                .into_iter()
+                .chain(stored)
+                .try_for_each(|resource| self.check_own_zone(resource));
         }
-        let Some(token) = &principal.dataplane_token else { return Ok(()) };
+        let Some(token) = &principal.dataplane_token else {
+            return Ok(());
+        };
         let check = |dataplane: &Resource| {
-            self.check_claims(world, id, &token.claims, principal.grant.is_bound, dataplane)?;
+            self.check_claims(
+                world,
+                id,
+                &token.claims,
+                principal.grant.is_bound,
+                dataplane,
+            )?;
             principal.grant.check_role(dataplane, stored)?;
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
         sent.map_or(Ok(()), check)?;
-        sent.filter(|_| self.pods.get().is_some()).map_or(Ok(()), |sent| grant::check_namespace_tags(&token.claims, sent, stored))?;
-        sent.map_or(Ok(()), |sent| grant::check_labels(&token.claims, sent, &self.zone))?;
-        let check_stored = |stored| check(stored).and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()));
-        stored.map_or(Ok(()), check_stored).map_err(|error| if sent.is_some() { AuthError::Override(Box::new(error)) } else { error })
+        sent.filter(|_| self.pods.get().is_some())
+            .map_or(Ok(()), |sent| {
+                grant::check_namespace_tags(&token.claims, sent, stored)
+            })?;
+        sent.map_or(Ok(()), |sent| {
+            grant::check_labels(&token.claims, sent, &self.zone)
+        })?;
+        let check_stored = |stored| {
+            check(stored)
+                .and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()))
+        };
+        stored.map_or(Ok(()), check_stored).map_err(|error| {
+            if sent.is_some() {
+                AuthError::Override(Box::new(error))
+            } else {
+                error
+            }
+        })
     }
 
     /// Checks that the grant of an open stream still holds.
     pub fn check_grant(&self, world: &World, id: &ProxyId, grant: &Grant) -> Result<(), AuthError> {
         self.check_token(world, id, grant)?;
-        world.get(&id.key()).map_or(Ok(()), |stored| grant.check_role(stored, Some(stored)))
+        world
+            .get(&id.key())
+            .map_or(Ok(()), |stored| grant.check_role(stored, Some(stored)))
     }
 
     /// Checks a grant against the current settings, revocation lists and signing keys.
     fn check_token(&self, world: &World, id: &ProxyId, grant: &Grant) -> Result<(), AuthError> {
         let required = *self.required.lock();
         let (scope, requires_token, uses_secrets) = match id.kind {
-            ProxyKind::Dataplane => (KeyScope::Dataplane { mesh: id.mesh.to_string() }, required.dataplane_token, required.dataplane_token_secrets),
-            ProxyKind::Ingress | ProxyKind::Egress => (KeyScope::Zone, required.zone_token, required.zone_token_secrets),
+            ProxyKind::Dataplane => (
+                KeyScope::Dataplane {
+                    mesh: id.mesh.to_string(),
+                },
+                required.dataplane_token,
+                required.dataplane_token_secrets,
+            ),
+            ProxyKind::Ingress | ProxyKind::Egress => (
+                KeyScope::Zone,
+                required.zone_token,
+                required.zone_token_secrets,
+            ),
         };
         grant.check_settings(requires_token, uses_secrets)?;
         if requires_token {
@@ -214,22 +344,51 @@ impl Authentication {
         grant.check_token(world, &self.tokens.revocations(world, &scope))
     }
 
-    fn check_claims(&self, world: &World, id: &ProxyId, claims: &DataplaneClaims, is_bound: bool, dataplane: &Resource) -> Result<(), AuthError> {
-        let tags = dataplane.view::<Dataplane>().map(Dataplane::tag_set).unwrap_or_default();
+    fn check_claims(
+        &self,
+        world: &World,
+        id: &ProxyId,
+        claims: &DataplaneClaims,
+        is_bound: bool,
+        dataplane: &Resource,
+    ) -> Result<(), AuthError> {
+        let tags = dataplane
+            .view::<Dataplane>()
+            .map(Dataplane::tag_set)
+            .unwrap_or_default();
         let mesh = world.mesh(&id.mesh).and_then(|mesh| mesh.view::<Mesh>());
-        // If the mesh has a CA of its own, a proxy whose token names no workload gets its certificate from that CA.
-        let workload_identity = match mesh.map(|mesh| selected_identity(world, mesh, dataplane, &self.zone, is_bound)) {
-            Some(Selected::Identity(resource, terms)) if terms.spec.names_workload() => Some(resource.name()),
+        // If the mesh has a CA of its own, a proxy whose token names no workload gets its
+        // certificate from that CA.
+        let workload_identity = match mesh
+            .map(|mesh| selected_identity(world, mesh, dataplane, &self.zone, is_bound))
+        {
+            Some(Selected::Identity(resource, terms)) if terms.spec.names_workload() => {
+                Some(resource.name())
+            }
             _ => None,
         };
-        let facts = DataplaneFacts { name: &id.name, mesh: &id.mesh, tags: &tags, workload: dataplane.label(labels::WORKLOAD), workload_identity };
+        let facts = DataplaneFacts {
+            name: &id.name,
+            mesh: &id.mesh,
+            tags: &tags,
+            workload: dataplane.label(labels::WORKLOAD),
+            workload_identity,
+        };
         Ok(check_dataplane(claims, &facts)?)
     }
 
     fn check_own_zone(&self, zone_proxy: &Resource) -> Result<(), AuthError> {
-        let names_other = zone_proxy.spec.value().get("zone").and_then(Value::as_str).is_some_and(|zone| !zone.is_empty() && zone != self.zone);
+        let names_other = zone_proxy
+            .spec
+            .value()
+            .get("zone")
+            .and_then(Value::as_str)
+            .is_some_and(|zone| !zone.is_empty() && zone != self.zone);
         if names_other || zone_proxy.label(labels::ORIGIN) == Some("global") {
-            return Err(AuthError::OtherZone { key: zone_proxy.key.clone(), zone: self.zone.clone() });
+            return Err(AuthError::OtherZone {
+                key: zone_proxy.key.clone(),
+                zone: self.zone.clone(),
+            });
         }
         Ok(())
     }
@@ -241,15 +400,32 @@ impl Proxies {
     /// # Errors
     /// `UNAUTHENTICATED`, or `UNAVAILABLE` if the credential cannot be verified now.
     pub async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
-        Ok(self.authentication.check_credential(&self.store.world(), credential).await?)
+        Ok(self
+            .authentication
+            .check_credential(&self.store.world(), credential)
+            .await?)
     }
 
-    pub(crate) async fn authenticate(&self, id: &ProxyId, credential: Option<&str>) -> Result<Principal, Status> {
-        Ok(self.authentication.authenticate(&self.store.world(), id, credential).await?)
+    pub(crate) async fn authenticate(
+        &self,
+        id: &ProxyId,
+        credential: Option<&str>,
+    ) -> Result<Principal, Status> {
+        Ok(self
+            .authentication
+            .authenticate(&self.store.world(), id, credential)
+            .await?)
     }
 
-    pub(crate) fn authorize(&self, id: &ProxyId, principal: &Principal, sent: Option<&Resource>) -> Result<(), Status> {
-        Ok(self.authentication.authorize(&self.store.world(), id, principal, sent)?)
+    pub(crate) fn authorize(
+        &self,
+        id: &ProxyId,
+        principal: &Principal,
+        sent: Option<&Resource>,
+    ) -> Result<(), Status> {
+        Ok(self
+            .authentication
+            .authorize(&self.store.world(), id, principal, sent)?)
     }
 }
 

@@ -1,4 +1,5 @@
-//! What proxies have to prove. It follows the strictest settings of the cluster while the node runs.
+//! What proxies have to prove. It follows the strictest settings of the cluster while the node
+//! runs.
 
 use crate::{Proxies, ProxiesOptions};
 use ikada_config::{Config, ProxyAuth};
@@ -46,11 +47,15 @@ impl Proxies {
         *self.authentication.required.lock()
     }
 
-    /// Applies the authentication settings of this configuration from now on, and closes the streams that they do not allow.
+    /// Applies the authentication settings of this configuration from now on, and closes the
+    /// streams that they do not allow.
     pub fn require(&self, config: &Config) {
         let required = Required {
             mode: config.mode,
-            dataplane_token: config.dp.as_ref().is_none_or(|dp| dp.dp_auth == ProxyAuth::Token),
+            dataplane_token: config
+                .dp
+                .as_ref()
+                .is_none_or(|dp| dp.dp_auth == ProxyAuth::Token),
             dataplane_token_secrets: config.dp.as_ref().is_none_or(|dp| dp.token_keys.secrets),
             zone_token: config.zone_proxies.require_token,
             zone_token_secrets: config.zone_proxies.token_keys.secrets,

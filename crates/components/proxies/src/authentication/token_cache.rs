@@ -1,8 +1,9 @@
 //! Caches tokens whose signature was verified a moment ago.
 //!
-//! A stream's token is checked twice: before its first request is read, and then against the proxy that the request names. The instances of a
-//! workload often share a token too. Only the signature and the claims are cached. Expiry and revocation are checked every time, and a change of
-//! the keys makes every entry a miss.
+//! A stream's token is checked twice: before its first request is read, and then against the proxy
+//! that the request names. The instances of a workload often share a token too. Only the signature
+//! and the claims are cached. Expiry and revocation are checked every time, and a change of the
+//! keys makes every entry a miss.
 
 use ikada_pki::{
     sha256,
@@ -28,8 +29,16 @@ struct Entry {
 }
 
 impl Entry {
-    fn is_valid(&self, keys: &Arc<VerificationKeys>, revoked: &Revocations, now: SystemTime) -> bool {
-        let seconds = now.duration_since(UNIX_EPOCH).unwrap_or(Duration::MAX).as_secs();
+    fn is_valid(
+        &self,
+        keys: &Arc<VerificationKeys>,
+        revoked: &Revocations,
+        now: SystemTime,
+    ) -> bool {
+        let seconds = now
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or(Duration::MAX)
+            .as_secs();
         std::ptr::eq(self.keys.as_ptr(), Arc::as_ptr(keys))
             && self.verified_at <= now
             && self.token.expires.is_none_or(|expires| seconds < expires)
@@ -54,7 +63,12 @@ impl TokenCache {
             return validate(token, keys, revoked, now).map(Arc::new);
         }
         let hash = sha256(token.as_bytes());
-        if let Some(entry) = self.0.lock().get(&hash).filter(|entry| entry.is_valid(keys, revoked, now)) {
+        if let Some(entry) = self
+            .0
+            .lock()
+            .get(&hash)
+            .filter(|entry| entry.is_valid(keys, revoked, now))
+        {
             return Ok(entry.token.clone());
         }
         let token = Arc::new(validate(token, keys, revoked, now)?);
@@ -62,7 +76,14 @@ impl TokenCache {
         if all.len() >= MAX_TOKENS {
             all.clear();
         }
-        all.insert(hash, Entry { keys: Arc::downgrade(keys), verified_at: now, token: token.clone() });
+        all.insert(
+            hash,
+            Entry {
+                keys: Arc::downgrade(keys),
+                verified_at: now,
+                token: token.clone(),
+            },
+        );
         Ok(token)
     }
 }
@@ -74,13 +95,38 @@ mod tests {
 
     #[test]
     fn a_cached_token_is_rejected_whenever_a_new_one_would_be() {
-        let (scope, pem) = (KeyScope::Dataplane { mesh: "default".into() }, generate_signing_key().unwrap());
-        let keys = Arc::new(VerificationKeys::from_secrets(scope.clone(), [(scope.secret_name("1").as_str(), pem.as_bytes())]));
-        let (now, hour) = (UNIX_EPOCH + Duration::from_secs(2_000_000_000), Duration::from_secs(3600));
-        let token = issue(&DataplaneClaims::default(), &SigningKey::parse("1", pem.as_bytes()).unwrap(), hour, now).unwrap();
+        let (scope, pem) = (
+            KeyScope::Dataplane {
+                mesh: "default".into(),
+            },
+            generate_signing_key().unwrap(),
+        );
+        let keys = Arc::new(VerificationKeys::from_secrets(
+            scope.clone(),
+            [(scope.secret_name("1").as_str(), pem.as_bytes())],
+        ));
+        let (now, hour) = (
+            UNIX_EPOCH + Duration::from_secs(2_000_000_000),
+            Duration::from_secs(3600),
+        );
+        let token = issue(
+            &DataplaneClaims::default(),
+            &SigningKey::parse("1", pem.as_bytes()).unwrap(),
+            hour,
+            now,
+        )
+        .unwrap();
         let (cache, none) = (TokenCache::default(), Revocations::default());
         let first = cache.validate(&token, &keys, &none, now).unwrap();
-        assert!(Arc::ptr_eq(&first, &cache.validate(&token, &keys, &none, now + hour / 2).unwrap()), "the signature is verified once");
+        assert!(
+            Arc::ptr_eq(
+                &first,
+                &cache
+                    .validate(&token, &keys, &none, now + hour / 2)
+                    .unwrap()
+            ),
+            "the signature is verified once"
+        );
 
         let mut revoked = Revocations::default();
         revoked.add(&first.id);
@@ -93,8 +139,17 @@ mod tests {
             ("another signature", &forged, &keys, &none, now),
         ];
         for (case, token, keys, revoked, now) in cases {
-            let expected = validate::<DataplaneClaims>(token, keys, revoked, now).unwrap_err().to_string();
-            assert_eq!(cache.validate(token, keys, revoked, now).unwrap_err().to_string(), expected, "{case}");
+            let expected = validate::<DataplaneClaims>(token, keys, revoked, now)
+                .unwrap_err()
+                .to_string();
+            assert_eq!(
+                cache
+                    .validate(token, keys, revoked, now)
+                    .unwrap_err()
+                    .to_string(),
+                expected,
+                "{case}"
+            );
         }
     }
 }

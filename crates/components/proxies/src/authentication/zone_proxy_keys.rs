@@ -1,4 +1,5 @@
-//! The keys of the tokens of enrolled ingresses and egresses. A zone of a global has no private key for zone tokens, so it has these.
+//! The keys of the tokens of enrolled ingresses and egresses. A zone of a global has no private key
+//! for zone tokens, so it has these.
 
 use super::{EnrollmentError, SigningError};
 use crate::Proxies;
@@ -26,34 +27,75 @@ pub(crate) fn is_zone_proxy_key(key: &Key) -> bool {
 impl ZoneProxyKey {
     fn read(stored: &Arc<Resource>) -> Option<ZoneProxyKey> {
         let suffix = stored.name().strip_prefix(FIRST_NAME)?;
-        let serial = if suffix.is_empty() { 1 } else { suffix.strip_prefix('-')?.parse().ok()? };
-        Some(ZoneProxyKey { serial, id: format!("{FIRST_ID}{suffix}"), stored: stored.clone() })
+        let serial = if suffix.is_empty() {
+            1
+        } else {
+            suffix.strip_prefix('-')?.parse().ok()?
+        };
+        Some(ZoneProxyKey {
+            serial,
+            id: format!("{FIRST_ID}{suffix}"),
+            stored: stored.clone(),
+        })
     }
 
     /// The key with this id.
     pub fn find(world: &World, id: &str) -> Option<ZoneProxyKey> {
-        ZoneProxyKey::read(world.find(Kind::Config, "", &format!("{FIRST_NAME}{}", id.strip_prefix(FIRST_ID)?))?)
+        ZoneProxyKey::read(world.find(
+            Kind::Config,
+            "",
+            &format!("{FIRST_NAME}{}", id.strip_prefix(FIRST_ID)?),
+        )?)
     }
 
     /// All keys, oldest first.
     pub fn all(world: &World) -> Vec<ZoneProxyKey> {
-        let mut all: Vec<ZoneProxyKey> = world.list(Kind::Config).filter_map(ZoneProxyKey::read).collect();
+        let mut all: Vec<ZoneProxyKey> = world
+            .list(Kind::Config)
+            .filter_map(ZoneProxyKey::read)
+            .collect();
         all.sort_by_key(|key| key.serial);
         all
     }
 
     pub fn pem(&self) -> &[u8] {
-        self.stored.spec.value()["key"].as_str().unwrap_or_default().as_bytes()
+        self.stored.spec.value()["key"]
+            .as_str()
+            .unwrap_or_default()
+            .as_bytes()
     }
 }
 
 impl Proxies {
     /// Creates the key that follows `newest`.
-    pub(super) async fn create_zone_proxy_key(&self, newest: Option<ZoneProxyKey>) -> Result<(), EnrollmentError> {
-        let name = newest.map_or_else(|| FIRST_NAME.to_owned(), |key| format!("{FIRST_NAME}-{}", key.serial + 1));
-        let pem = tokio::task::spawn_blocking(generate_signing_key).await.map_err(SigningError::from)?.map_err(SigningError::from)?;
-        let put = Put::new(Key::new(Kind::Config, "", &name), Labels::new(), Json::from_value(&json!({"key": pem})));
-        match self.store.propose(Command { id: self.store.new_id(), ops: vec![Op::Put(Put { expect: Expect::Absent, ..put })] }).await {
+    pub(super) async fn create_zone_proxy_key(
+        &self,
+        newest: Option<ZoneProxyKey>,
+    ) -> Result<(), EnrollmentError> {
+        let name = newest.map_or_else(
+            || FIRST_NAME.to_owned(),
+            |key| format!("{FIRST_NAME}-{}", key.serial + 1),
+        );
+        let pem = tokio::task::spawn_blocking(generate_signing_key)
+            .await
+            .map_err(SigningError::from)?
+            .map_err(SigningError::from)?;
+        let put = Put::new(
+            Key::new(Kind::Config, "", &name),
+            Labels::new(),
+            Json::from_value(&json!({"key": pem})),
+        );
+        match self
+            .store
+            .propose(Command {
+                id: self.store.new_id(),
+                ops: vec![Op::Put(Put {
+                    expect: Expect::Absent,
+                    ..put
+                })],
+            })
+            .await
+        {
             // Another node has created it meanwhile.
             Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
             Err(e) => Err(e.into()),
@@ -61,7 +103,10 @@ impl Proxies {
     }
 
     async fn enrollment_key_ids(&self) -> Result<Vec<String>, EnrollmentError> {
-        Ok(ZoneProxyKey::all(&*self.store.linearizable().await?).into_iter().map(|key| key.id).collect())
+        Ok(ZoneProxyKey::all(&*self.store.linearizable().await?)
+            .into_iter()
+            .map(|key| key.id)
+            .collect())
     }
 
     /// Creates the key that signs from now on, and returns the ids of all keys, oldest first.
@@ -71,12 +116,26 @@ impl Proxies {
         self.enrollment_key_ids().await
     }
 
-    /// Deletes all keys but the newest, which closes the streams that were opened with their tokens. It returns the ids that remain.
+    /// Deletes all keys but the newest, which closes the streams that were opened with their
+    /// tokens. It returns the ids that remain.
     pub async fn delete_old_enrollment_keys(&self) -> Result<Vec<String>, EnrollmentError> {
         let all = ZoneProxyKey::all(&*self.store.linearizable().await?);
-        let ops: Vec<Op> = all.iter().rev().skip(1).map(|old| Op::Delete { key: old.stored.key.clone(), expect: Expect::Any }).collect();
+        let ops: Vec<Op> = all
+            .iter()
+            .rev()
+            .skip(1)
+            .map(|old| Op::Delete {
+                key: old.stored.key.clone(),
+                expect: Expect::Any,
+            })
+            .collect();
         if !ops.is_empty() {
-            self.store.propose(Command { id: self.store.new_id(), ops }).await?;
+            self.store
+                .propose(Command {
+                    id: self.store.new_id(),
+                    ops,
+                })
+                .await?;
         }
         self.enrollment_key_ids().await
     }

@@ -34,8 +34,18 @@ impl<T> Default for Cache<T> {
 }
 
 impl<T> Cache<T> {
-    fn get(&self, world: &World, key: Key, secrets: &[Key], make: impl FnOnce() -> Result<T, CaError>) -> Result<Arc<T>, CaError> {
-        let versions: Vec<u64> = secrets.iter().chain([&key]).map(|k| world.get(k).map_or(0, |r| r.version)).collect();
+    fn get(
+        &self,
+        world: &World,
+        key: Key,
+        secrets: &[Key],
+        make: impl FnOnce() -> Result<T, CaError>,
+    ) -> Result<Arc<T>, CaError> {
+        let versions: Vec<u64> = secrets
+            .iter()
+            .chain([&key])
+            .map(|k| world.get(k).map_or(0, |r| r.version))
+            .collect();
         let mut locked = self.0.lock();
         let (cache, lookups) = &mut *locked;
         if let Some((_, made)) = cache.get(&key).filter(|(known, _)| *known == versions) {
@@ -65,7 +75,8 @@ pub(super) struct MeshCa {
     pub(super) signer: Signer,
     /// What proxies trust for it. Of an external CA that is the root.
     pub(super) cert_pem: String,
-    /// Earlier releases signed the xDS versions with this key, which is derived from the CA's. It lets proxies keep their certificates in an upgrade.
+    /// Earlier releases signed the xDS versions with this key, which is derived from the CA's. It
+    /// lets proxies keep their certificates in an upgrade.
     pub(super) former_version_key: Option<MacKey>,
 }
 
@@ -88,9 +99,11 @@ pub(super) enum Signer {
 pub(super) struct TrustBundle {
     /// The certificates of the CAs.
     pub(super) pem: String,
-    /// The entries that a rotation and a new root add to `supportedBackends` of a proxy that has this bundle.
+    /// The entries that a rotation and a new root add to `supportedBackends` of a proxy that has
+    /// this bundle.
     pub(super) entries: Vec<String>,
-    /// The entry for the last step of a rotation. The proxy also needs a certificate of the CA that issues.
+    /// The entry for the last step of a rotation. The proxy also needs a certificate of the CA that
+    /// issues.
     pub(super) receipt: Option<String>,
     /// The external CA that is about to issue. The receipt also says that this node can use it.
     pub(super) awaited: Option<External>,
@@ -98,91 +111,189 @@ pub(super) struct TrustBundle {
 
 impl MeshCa {
     fn new(pair: PemPair) -> Result<Self, ikada_pki::Error> {
-        let former_version_key = Some(MacKey::derive(pair.key_pem.as_bytes(), "ikada: versions of identity certificates, 1"));
-        Ok(MeshCa { signer: Signer::Own(Box::new(Ca::from_pair(&pair)?)), cert_pem: pair.cert_pem, former_version_key })
+        let former_version_key = Some(MacKey::derive(
+            pair.key_pem.as_bytes(),
+            "ikada: versions of identity certificates, 1",
+        ));
+        Ok(MeshCa {
+            signer: Signer::Own(Box::new(Ca::from_pair(&pair)?)),
+            cert_pem: pair.cert_pem,
+            former_version_key,
+        })
     }
 
     fn external(world: &World, external: &External) -> Result<Self, CaError> {
-        let (link, mut cert_pem) = (external.id(), external.usable_root(world).ok_or(CaError::NoRoot)?);
+        let (link, mut cert_pem) = (
+            external.id(),
+            external.usable_root(world).ok_or(CaError::NoRoot)?,
+        );
         let signer = if external.backend.intermediate().is_none() {
-            Signer::Direct { link, fingerprint: external.fingerprint(world) }
+            Signer::Direct {
+                link,
+                fingerprint: external.fingerprint(world),
+            }
         } else {
             // An intermediate under a former root goes on until the zone has another one.
-            let is_trusted = |root: &String| *root == cert_pem || external.roots(world).is_some_and(|roots| roots.former().any(|r| r == *root));
-            let stored = external.intermediate(world).filter(|stored| is_trusted(&stored.root));
-            let ca = stored.as_ref().map(|i| Ca::from_pem(&i.chain, &i.key).map(|ca| (Box::new(ca), i.expires.system_time()))).transpose()?;
+            let is_trusted = |root: &String| {
+                *root == cert_pem
+                    || external
+                        .roots(world)
+                        .is_some_and(|roots| roots.former().any(|r| r == *root))
+            };
+            let stored = external
+                .intermediate(world)
+                .filter(|stored| is_trusted(&stored.root));
+            let ca = stored
+                .as_ref()
+                .map(|i| {
+                    Ca::from_pem(&i.chain, &i.key).map(|ca| (Box::new(ca), i.expires.system_time()))
+                })
+                .transpose()?;
             cert_pem = stored.map_or(cert_pem, |stored| stored.root);
             Signer::Intermediate { link, ca }
         };
-        Ok(MeshCa { signer, cert_pem, former_version_key: None })
+        Ok(MeshCa {
+            signer,
+            cert_pem,
+            former_version_key: None,
+        })
     }
 }
 
 /// What a CA is loaded from, besides its Mesh or MeshIdentity.
 fn secret_keys(mesh: &str, backend: &CaBackend) -> Vec<Key> {
-    let secrets = backend.secrets(mesh).into_iter().map(|name| Key::new(Kind::Secret, mesh, &name));
-    secrets.chain(External::of_mesh(mesh, backend).iter().flat_map(|external| [external.roots_key(), external.intermediate_key()])).collect()
+    let secrets = backend
+        .secrets(mesh)
+        .into_iter()
+        .map(|name| Key::new(Kind::Secret, mesh, &name));
+    secrets
+        .chain(
+            External::of_mesh(mesh, backend)
+                .iter()
+                .flat_map(|external| [external.roots_key(), external.intermediate_key()]),
+        )
+        .collect()
 }
 
 impl CaCache {
     pub(super) fn lookups(&self) -> [(&'static str, usize); 3] {
-        let Lookups { hits, misses, errors } = self.issuers.0.lock().1;
+        let Lookups {
+            hits,
+            misses,
+            errors,
+        } = self.issuers.0.lock().1;
         [("hit", hits), ("miss", misses), ("error", errors)]
     }
     /// The CA of the enabled backend of a mesh.
-    pub(super) fn of_mesh(&self, world: &World, mesh: &str, backend: &CaBackend) -> Result<Arc<MeshCa>, CaError> {
-        self.issuers.get(world, Key::new(Kind::Mesh, "", mesh), &secret_keys(mesh, backend), || {
-            if let Some(external) = External::of_mesh(mesh, backend) {
-                return MeshCa::external(world, &external);
-            }
-            MeshCa::new(mesh_ca::load(world, mesh, backend).map_err(CaError::Source)?).map_err(|e| CaError::InvalidBackend(backend.name.clone(), e))
-        })
+    pub(super) fn of_mesh(
+        &self,
+        world: &World,
+        mesh: &str,
+        backend: &CaBackend,
+    ) -> Result<Arc<MeshCa>, CaError> {
+        self.issuers.get(
+            world,
+            Key::new(Kind::Mesh, "", mesh),
+            &secret_keys(mesh, backend),
+            || {
+                if let Some(external) = External::of_mesh(mesh, backend) {
+                    return MeshCa::external(world, &external);
+                }
+                MeshCa::new(mesh_ca::load(world, mesh, backend).map_err(CaError::Source)?)
+                    .map_err(|e| CaError::InvalidBackend(backend.name.clone(), e))
+            },
+        )
     }
     /// The trust bundle of a mesh with this enabled backend.
-    pub(super) fn trust_bundle(&self, world: &World, mesh: &str, backend: &CaBackend) -> Result<Arc<TrustBundle>, CaError> {
+    pub(super) fn trust_bundle(
+        &self,
+        world: &World,
+        mesh: &str,
+        backend: &CaBackend,
+    ) -> Result<Arc<TrustBundle>, CaError> {
         let mut secrets = secret_keys(mesh, backend);
         secrets.push(Rotation::key(mesh));
         let rotation = Rotation::of(world, mesh, &backend.name);
-        secrets.extend(rotation.iter().flat_map(|r| secret_keys(mesh, &r.idle(&backend.name).backend())));
-        self.bundles.get(world, Key::new(Kind::Mesh, "", mesh), &secrets, || {
-            let mut bundle = TrustBundle::default();
-            let idle = rotation.as_ref().and_then(|rotation| External::of_mesh(mesh, &rotation.idle(&backend.name).backend()));
-            if let Some(rotation) = &rotation {
-                bundle.pem = rotation.old.pem() + &rotation.new.pem();
-                bundle.entries = vec![rotation.idle(&backend.name).name.clone()];
-                bundle.receipt = rotation.is_at_hand(world, mesh, backend).then(|| rotation.receipt(&backend.name));
-                bundle.awaited = idle.clone().filter(|_| rotation.awaits_switch(&backend.name));
-            }
-            for roots in External::of_mesh(mesh, backend).iter().chain(&idle).filter_map(|external| external.roots(world)) {
-                roots.trusted().for_each(|root| add_pem(&mut bundle.pem, &root));
-                bundle.entries.extend(roots.receipt());
-            }
-            add_pem(&mut bundle.pem, &self.of_mesh(world, mesh, backend)?.cert_pem);
-            Ok(bundle)
-        })
+        secrets.extend(
+            rotation
+                .iter()
+                .flat_map(|r| secret_keys(mesh, &r.idle(&backend.name).backend())),
+        );
+        self.bundles
+            .get(world, Key::new(Kind::Mesh, "", mesh), &secrets, || {
+                let mut bundle = TrustBundle::default();
+                let idle = rotation.as_ref().and_then(|rotation| {
+                    External::of_mesh(mesh, &rotation.idle(&backend.name).backend())
+                });
+                if let Some(rotation) = &rotation {
+                    bundle.pem = rotation.old.pem() + &rotation.new.pem();
+                    bundle.entries = vec![rotation.idle(&backend.name).name.clone()];
+                    bundle.receipt = rotation
+                        .is_at_hand(world, mesh, backend)
+                        .then(|| rotation.receipt(&backend.name));
+                    bundle.awaited = idle
+                        .clone()
+                        .filter(|_| rotation.awaits_switch(&backend.name));
+                }
+                for roots in External::of_mesh(mesh, backend)
+                    .iter()
+                    .chain(&idle)
+                    .filter_map(|external| external.roots(world))
+                {
+                    roots
+                        .trusted()
+                        .for_each(|root| add_pem(&mut bundle.pem, &root));
+                    bundle.entries.extend(roots.receipt());
+                }
+                add_pem(
+                    &mut bundle.pem,
+                    &self.of_mesh(world, mesh, backend)?.cert_pem,
+                );
+                Ok(bundle)
+            })
     }
     /// The CA of a MeshIdentity.
-    pub(super) fn of_identity(&self, world: &World, resource: &Resource, identity: &MeshIdentity, bundled: &Bundled) -> Result<Arc<MeshCa>, CaError> {
+    pub(super) fn of_identity(
+        &self,
+        world: &World,
+        resource: &Resource,
+        identity: &MeshIdentity,
+        bundled: &Bundled,
+    ) -> Result<Arc<MeshCa>, CaError> {
         let secrets = identity_ca::secrets(resource, identity);
         self.issuers.get(world, resource.key.clone(), &secrets, || {
-            Ok(MeshCa::new(identity_ca::load(world, resource, identity, bundled).map_err(CaError::Source)?)?)
+            Ok(MeshCa::new(
+                identity_ca::load(world, resource, identity, bundled).map_err(CaError::Source)?,
+            )?)
         })
     }
     /// The external CA of a MeshIdentity.
-    pub(super) fn of_extension(&self, world: &World, external: &External) -> Result<Arc<MeshCa>, CaError> {
+    pub(super) fn of_extension(
+        &self,
+        world: &World,
+        external: &External,
+    ) -> Result<Arc<MeshCa>, CaError> {
         let keys = [external.secret_keys(), vec![external.intermediate_key()]].concat();
-        self.issuers.get(world, external.owner.clone(), &keys, || MeshCa::external(world, external))
+        self.issuers.get(world, external.owner.clone(), &keys, || {
+            MeshCa::external(world, external)
+        })
     }
     /// The key for the xDS versions of certificates, once the zone has one.
     pub(super) fn version_key(&self, world: &World) -> Option<Arc<MacKey>> {
-        self.version_key.get(world, version_key::key(), &[], || version_key::load(world).ok_or_else(|| CaError::Source(String::new()))).ok()
+        self.version_key
+            .get(world, version_key::key(), &[], || {
+                version_key::load(world).ok_or_else(|| CaError::Source(String::new()))
+            })
+            .ok()
     }
     /// The CA of admin listeners, and its certificate.
     pub(super) fn admin(&self, world: &World) -> Result<Arc<(Ca, String)>, CaError> {
         let key = Key::new(Kind::GlobalSecret, "", "envoy-admin-ca");
         let stored = world.get(&key);
         self.admin.get(world, key, &[], || {
-            let bundle = stored.and_then(|r| String::from_utf8(secret_data(r)?).ok()).ok_or(CaError::AdminMissing)?;
+            let bundle = stored
+                .and_then(|r| String::from_utf8(secret_data(r)?).ok())
+                .ok_or(CaError::AdminMissing)?;
             let pair = PemPair::from_bundle(&bundle).map_err(CaError::AdminInvalid)?;
             Ok((Ca::from_pair(&pair)?, pair.cert_pem))
         })

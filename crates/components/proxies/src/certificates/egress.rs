@@ -43,7 +43,14 @@ struct Certificate {
 impl EgressCertificates {
     /// When the first of them has to be replaced.
     pub fn renew_at(&self) -> Option<SystemTime> {
-        self.0.values().filter_map(|of_mesh| of_mesh.retry_at.or(of_mesh.certificate.as_ref().map(|c| c.renew_at))).min()
+        self.0
+            .values()
+            .filter_map(|of_mesh| {
+                of_mesh
+                    .retry_at
+                    .or(of_mesh.certificate.as_ref().map(|c| c.renew_at))
+            })
+            .min()
     }
 
     pub fn is_awaiting(&self) -> bool {
@@ -52,25 +59,46 @@ impl EgressCertificates {
 
     /// When its certificate in a mesh expires, if that is from this backend.
     pub fn expiration(&self, mesh: &str, backend: &str) -> Option<SystemTime> {
-        self.0.get(mesh)?.certificate.as_ref().filter(|c| c.backend == backend).map(|c| c.not_after)
+        self.0
+            .get(mesh)?
+            .certificate
+            .as_ref()
+            .filter(|c| c.backend == backend)
+            .map(|c| c.not_after)
     }
 
-    /// Whether this is the secret of a mesh in which the egress waits for its first certificate from this node.
+    /// Whether this is the secret of a mesh in which the egress waits for its first certificate
+    /// from this node.
     pub fn lacks(&self, secret: &str) -> bool {
-        let mesh = secret.strip_prefix("identity_cert:secret:").or_else(|| secret.strip_prefix("system_mtls_identity_"));
-        mesh.and_then(|mesh| self.0.get(mesh)).is_some_and(|of_mesh| of_mesh.certificate.is_none())
+        let mesh = secret
+            .strip_prefix("identity_cert:secret:")
+            .or_else(|| secret.strip_prefix("system_mtls_identity_"));
+        mesh.and_then(|mesh| self.0.get(mesh))
+            .is_some_and(|of_mesh| of_mesh.certificate.is_none())
     }
 }
 
 impl Certificates {
-    /// In a mesh whose CA fails, the egress keeps its certificate. The other meshes are not held up.
-    pub(super) fn egress_secrets(&self, world: &World, holder: &Arc<Holder>) -> Result<ProxySecrets, CertificateError> {
-        let has_external =
-            |mesh: &str| [Kind::MeshExternalService, Kind::ExternalService].into_iter().any(|k| world.list_in(k, mesh).next().is_some());
+    /// In a mesh whose CA fails, the egress keeps its certificate. The other meshes are not held
+    /// up.
+    pub(super) fn egress_secrets(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+    ) -> Result<ProxySecrets, CertificateError> {
+        let has_external = |mesh: &str| {
+            [Kind::MeshExternalService, Kind::ExternalService]
+                .into_iter()
+                .any(|k| world.list_in(k, mesh).next().is_some())
+        };
         let state = &mut *holder.state.lock();
         let mut before = std::mem::take(&mut state.egress);
-        let (mut secrets, mut trust, mut is_early) = (ProxySecrets::default(), Trust::default(), false);
-        for (mesh, backend) in world.list(Kind::Mesh).filter_map(|m| Some((m.name(), m.view::<Mesh>()?.enabled_backend()?))) {
+        let (mut secrets, mut trust, mut is_early) =
+            (ProxySecrets::default(), Trust::default(), false);
+        for (mesh, backend) in world
+            .list(Kind::Mesh)
+            .filter_map(|m| Some((m.name(), m.view::<Mesh>()?.enabled_backend()?)))
+        {
             let (bundle, mut is_current) = (self.cas.trust_bundle(world, mesh, backend).ok(), true);
             if has_external(mesh) {
                 let mut of_mesh = before.0.remove(mesh).unwrap_or_default();
@@ -79,49 +107,116 @@ impl Certificates {
                 is_current = result.is_ok();
                 match result {
                     Ok(()) => {}
-                    Err(CertificateError::Awaited(None)) => is_early |= of_mesh.wait.as_ref().is_some_and(|wait| wait.is_new()),
+                    Err(CertificateError::Awaited(None)) => {
+                        is_early |= of_mesh.wait.as_ref().is_some_and(|wait| wait.is_new())
+                    }
                     Err(error) => {
                         self.metrics.cert_generation_failure(mesh);
-                        tracing::warn!(proxy = %holder.id, mesh, error = error.to_string(), "the egress gets no new certificate in this mesh");
+                        tracing::warn!(
+                            proxy = %holder.id,
+                            mesh,
+                            error = error.to_string(),
+                            "the egress gets no new certificate in this mesh"
+                        );
                     }
                 }
-                of_mesh.bundle = bundle.as_ref().map(|bundle| bundle.pem.clone()).or(of_mesh.bundle);
-                // An egress that has reconnected may still have a certificate, which `Certificates::encode` leaves in place.
+                of_mesh.bundle = bundle
+                    .as_ref()
+                    .map(|bundle| bundle.pem.clone())
+                    .or(of_mesh.bundle);
+                // An egress that has reconnected may still have a certificate, which
+                // `Certificates::encode` leaves in place.
                 let kept = (holder.resumes && of_mesh.wait.is_some()).then(Default::default);
-                if let Some(identity) = of_mesh.certificate.as_ref().map(|c| c.identity.clone()).or(kept) {
-                    let own = ProxySecrets { identity: Some(identity), mesh_ca: of_mesh.bundle.clone(), ..ProxySecrets::default() };
+                if let Some(identity) = of_mesh
+                    .certificate
+                    .as_ref()
+                    .map(|c| c.identity.clone())
+                    .or(kept)
+                {
+                    let own = ProxySecrets {
+                        identity: Some(identity),
+                        mesh_ca: of_mesh.bundle.clone(),
+                        ..ProxySecrets::default()
+                    };
                     secrets.meshes.insert(mesh.to_owned(), own);
                 }
                 state.egress.0.insert(mesh.to_owned(), of_mesh);
             }
             // The insight of an egress reports which steps of CA rotations it has acknowledged.
-            trust.accepts.extend(bundle.iter().flat_map(|bundle| self.receipts(world, bundle, is_current)));
+            trust.accepts.extend(
+                bundle
+                    .iter()
+                    .flat_map(|bundle| self.receipts(world, bundle, is_current)),
+            );
         }
-        state.egress.renew_at().into_iter().for_each(|at| self.renewals.add(at, holder));
+        state
+            .egress
+            .renew_at()
+            .into_iter()
+            .for_each(|at| self.renewals.add(at, holder));
         // A new egress must not report that it is ready just before its certificates arrive.
         if is_early && !holder.resumes && state.insight.is_none() {
             return Err(CertificateError::Awaited(None));
         }
         let has_changed = state.insight.get_or_insert_with(MtlsInsight::default).trust != trust;
-        state.pending_trust = has_changed.then_some(PendingTrust { trust, digest: None });
+        state.pending_trust = has_changed.then_some(PendingTrust {
+            trust,
+            digest: None,
+        });
         Ok(secrets)
     }
 
-    fn egress_certificate(&self, world: &World, holder: &Holder, mesh: &str, backend: &CaBackend, own: &mut OfMesh) -> Result<(), CertificateError> {
+    fn egress_certificate(
+        &self,
+        world: &World,
+        holder: &Holder,
+        mesh: &str,
+        backend: &CaBackend,
+        own: &mut OfMesh,
+    ) -> Result<(), CertificateError> {
         let (ca, lifetime) = (self.cas.of_mesh(world, mesh, backend)?, lifetime(backend));
         let services = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
         let tags = BTreeMap::from([(TAG_SERVICE.to_owned(), services.clone())]);
-        let subject = subject(&format!("{} {lifetime:?}", backend.name), &tags, &services, &ca.cert_pem);
-        if own.certificate.as_ref().is_some_and(|c| c.subject == subject && c.renew_at > SystemTime::now()) {
+        let subject = subject(
+            &format!("{} {lifetime:?}", backend.name),
+            &tags,
+            &services,
+            &ca.cert_pem,
+        );
+        if own
+            .certificate
+            .as_ref()
+            .is_some_and(|c| c.subject == subject && c.renew_at > SystemTime::now())
+        {
             own.wait = None;
             return Ok(());
         }
-        let request = LeafRequest { uris: ikada_pki::workload_uris(mesh, &services, &tags), tags, lifetime };
+        let request = LeafRequest {
+            uris: ikada_pki::workload_uris(mesh, &services, &tags),
+            tags,
+            lifetime,
+        };
         let expires = own.certificate.as_ref().map(|c| c.not_after);
-        let issued = self.obtain(&ca, Need { proxy: &holder.id, mesh, subject, request, is_chained: false, expires }, &mut own.wait)?;
+        let issued = self.obtain(
+            &ca,
+            Need {
+                proxy: &holder.id,
+                mesh,
+                subject,
+                request,
+                is_chained: false,
+                expires,
+            },
+            &mut own.wait,
+        )?;
         let (renew_at, not_after) = (renew_at(issued.at, issued.not_after), issued.not_after);
-        own.certificate =
-            Some(Certificate { identity: (issued.chain_pem, issued.key_pem), backend: backend.name.clone(), subject, renew_at, not_after });
+        own.certificate = Some(Certificate {
+            identity: (issued.chain_pem, issued.key_pem),
+            backend: backend.name.clone(),
+            subject,
+            renew_at,
+            not_after,
+        });
         Ok(())
     }
 }

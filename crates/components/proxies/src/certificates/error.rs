@@ -1,4 +1,5 @@
-//! Why a proxy cannot get its certificates. Users see these texts as `lastError` in the proxy's insight.
+//! Why a proxy cannot get its certificates. Users see these texts as `lastError` in the proxy's
+//! insight.
 
 use ikada_model::Key;
 
@@ -23,7 +24,9 @@ pub(crate) enum CaError {
 /// Why a MeshIdentity issues nothing to a proxy.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
-    #[error("it is made of the label kuma.io/workload, which the token of the proxy does not confirm")]
+    #[error(
+        "it is made of the label kuma.io/workload, which the token of the proxy does not confirm"
+    )]
     UnconfirmedWorkload,
     /// Its template gives no valid SPIFFE ID for this proxy.
     #[error("{0}")]
@@ -50,7 +53,8 @@ pub(crate) enum CertificateError {
     UnreadableDataplane,
     #[error("cannot issue a certificate: {0}")]
     Issue(ikada_pki::Error),
-    /// An external CA has not issued it yet. There is a reason if that is more than a matter of time.
+    /// An external CA has not issued it yet. There is a reason if that is more than a matter of
+    /// time.
     #[error("the external CA has not issued its certificate{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
     Awaited(Option<String>),
     #[error("cannot issue the admin listener's certificate: {0}")]

@@ -16,8 +16,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// How long a reconnected proxy may take to report its certificate's version before it gets a new one. Proxies ask for their secrets right
-/// after the first request of a stream.
+/// How long a reconnected proxy may take to report its certificate's version before it gets a new
+/// one. Proxies ask for their secrets right after the first request of a stream.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What `mTLS` of an insight reports.
@@ -42,25 +42,39 @@ pub(crate) struct Trust {
     pub accepts: Vec<String>,
     /// The SPIFFE ID from the proxy's MeshIdentity.
     pub spiffe_id: Option<String>,
-    /// The states of MeshIdentities that its configuration follows (`ikada_policy::identity::notices`).
+    /// The states of MeshIdentities that its configuration follows
+    /// (`ikada_policy::identity::notices`).
     pub notices: Vec<String>,
 }
 
 impl MtlsInsight {
     /// Continues the stored insight, which another stream or node wrote.
     pub(super) fn stored(world: &World, id: &ProxyId) -> MtlsInsight {
-        let stored = world.get(&id.insight()).and_then(|insight| insight.view::<DataplaneInsight>()?.mtls.clone()).unwrap_or_default();
+        let stored = world
+            .get(&id.insight())
+            .and_then(|insight| insight.view::<DataplaneInsight>()?.mtls.clone())
+            .unwrap_or_default();
         let trust = Trust {
             issuer: stored.issued_backend.into(),
-            accepts: stored.supported_backends.into_iter().map(Into::into).collect(),
+            accepts: stored
+                .supported_backends
+                .into_iter()
+                .map(Into::into)
+                .collect(),
             spiffe_id: stored.spiffe_id.map(Into::into),
             notices: stored.notices.into_iter().map(Into::into).collect(),
         };
-        MtlsInsight { expiration: None, last_regeneration: None, regenerations: stored.certificate_regenerations, trust }
+        MtlsInsight {
+            expiration: None,
+            last_regeneration: None,
+            regenerations: stored.certificate_regenerations,
+            trust,
+        }
     }
 }
 
-/// A trust that the insight reports only after the proxy's ACK, because a new CA is used as soon as all insights report it.
+/// A trust that the insight reports only after the proxy's ACK, because a new CA is used as soon as
+/// all insights report it.
 pub(super) struct PendingTrust {
     pub trust: Trust,
     /// The digest of the snapshot that has it, once that is published.
@@ -89,7 +103,8 @@ pub(super) struct State {
     pub egress: EgressCertificates,
     /// The version of the identity secret that the proxy claims to have.
     pub claim: Option<Box<str>>,
-    /// The proxy has reported some certificate of a control plane, which it keeps until it gets another.
+    /// The proxy has reported some certificate of a control plane, which it keeps until it gets
+    /// another.
     pub has_claimed: bool,
     /// No certificate is issued before this time, unless the claim arrives.
     pub claim_until: Option<SystemTime>,
@@ -113,20 +128,39 @@ impl State {
         if self.wait.is_some() {
             return self.retry_at;
         }
-        let Some(identity) = &self.identity else { return self.claim_until.or(self.egress.renew_at()) };
-        let renewal = self.retry_at.map_or(identity.renew_at(), |retry_at| retry_at.max(identity.renew_at()));
-        Some(identity.rename_at().map_or(renewal, |rename_at| rename_at.min(renewal)))
+        let Some(identity) = &self.identity else {
+            return self.claim_until.or(self.egress.renew_at());
+        };
+        let renewal = self.retry_at.map_or(identity.renew_at(), |retry_at| {
+            retry_at.max(identity.renew_at())
+        });
+        Some(
+            identity
+                .rename_at()
+                .map_or(renewal, |rename_at| rename_at.min(renewal)),
+        )
     }
 }
 
 impl Holder {
     /// `resumes` says that the proxy still has the resources of an earlier stream.
     pub fn new(id: ProxyId, stream_id: u64, is_bound: bool, resumes: bool) -> Arc<Holder> {
-        let state = State { claim_until: resumes.then(|| SystemTime::now() + CLAIM_TIMEOUT), keeps_admin_listener: resumes, ..State::default() };
-        Arc::new(Holder { id, stream_id, is_bound, resumes, state: Mutex::new(state) })
+        let state = State {
+            claim_until: resumes.then(|| SystemTime::now() + CLAIM_TIMEOUT),
+            keeps_admin_listener: resumes,
+            ..State::default()
+        };
+        Arc::new(Holder {
+            id,
+            stream_id,
+            is_bound,
+            resumes,
+            state: Mutex::new(state),
+        })
     }
 
-    /// Records the versions of the secrets that the proxy has from an earlier stream. Returns whether it has to be regenerated.
+    /// Records the versions of the secrets that the proxy has from an earlier stream. Returns
+    /// whether it has to be regenerated.
     #[must_use]
     pub fn claim(&self, versions: &HashMap<String, String>) -> bool {
         let mut state = self.state.lock();
@@ -138,7 +172,8 @@ impl Holder {
         std::mem::take(&mut state.waits_for_claim)
     }
 
-    /// Forgets the certificate of this type that the proxy was assumed to have. The next generation issues a new one.
+    /// Forgets the certificate of this type that the proxy was assumed to have. The next generation
+    /// issues a new one.
     pub fn forget_missing(&self, type_url: &str) {
         let mut state = self.state.lock();
         if type_url == type_url::SECRET {
@@ -156,12 +191,20 @@ impl Holder {
         }
     }
 
-    /// Records that the proxy has acknowledged a whole snapshot. Returns whether [`Holder::insight`] has changed.
+    /// Records that the proxy has acknowledged a whole snapshot. Returns whether
+    /// [`Holder::insight`] has changed.
     #[must_use]
     pub fn acknowledged(&self, digest: u64) -> bool {
         let mut state = self.state.lock();
-        let Some(pending) = state.pending_trust.take_if(|pending| pending.digest == Some(digest)) else { return false };
-        let Some(insight) = &mut state.insight else { return false };
+        let Some(pending) = state
+            .pending_trust
+            .take_if(|pending| pending.digest == Some(digest))
+        else {
+            return false;
+        };
+        let Some(insight) = &mut state.insight else {
+            return false;
+        };
         insight.trust = pending.trust;
         true
     }
@@ -179,8 +222,12 @@ impl Holder {
     /// When its certificate in a mesh expires, if that is from this backend or MeshIdentity.
     pub(super) fn expiration_from(&self, mesh: &str, issuer: &str) -> Option<Timestamp> {
         let state = self.state.lock();
-        let own = state.insight.as_ref().filter(|insight| *self.id.mesh == *mesh && insight.trust.issuer == issuer);
-        own.and_then(|insight| insight.expiration).or_else(|| state.egress.expiration(mesh, issuer).map(Into::into))
+        let own = state
+            .insight
+            .as_ref()
+            .filter(|insight| *self.id.mesh == *mesh && insight.trust.issuer == issuer);
+        own.and_then(|insight| insight.expiration)
+            .or_else(|| state.egress.expiration(mesh, issuer).map(Into::into))
     }
 
     /// Whether it waits for a certificate from an external CA.
@@ -193,7 +240,10 @@ impl Holder {
     pub fn validity(&self) -> Option<(i64, i64)> {
         let state = self.state.lock();
         let insight = state.insight.as_ref()?;
-        Some((insight.last_regeneration?.seconds(), insight.expiration?.seconds()))
+        Some((
+            insight.last_regeneration?.seconds(),
+            insight.expiration?.seconds(),
+        ))
     }
 }
 
@@ -211,6 +261,9 @@ impl Holder {
     pub fn issued_for(&self) -> Option<(String, Vec<u8>)> {
         let state = self.state.lock();
         let identity = state.identity.as_ref()?;
-        Some((identity.name.as_ref()?.spiffe_id.clone(), identity.subject.to_vec()))
+        Some((
+            identity.name.as_ref()?.spiffe_id.clone(),
+            identity.subject.to_vec(),
+        ))
     }
 }

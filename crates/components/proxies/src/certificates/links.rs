@@ -1,4 +1,5 @@
-//! Keeps a link to each external CA that the world names, and regenerates the proxies that have waited for one.
+//! Keeps a link to each external CA that the world names, and regenerates the proxies that have
+//! waited for one.
 
 use super::Certificates;
 use crate::Proxies;
@@ -47,19 +48,26 @@ pub struct ExternalCaState {
     pub name: String,
     /// Why it fails.
     pub failure: Option<String>,
-    /// When the first certificate that it has to renew expires: the zone's intermediate, or that of a proxy of this node.
+    /// When the first certificate that it has to renew expires: the zone's intermediate, or that of
+    /// a proxy of this node.
     pub deadline: Option<Timestamp>,
 }
 
-/// The task of a link, and what the proxies were last generated with: the root of the intermediate, and whether the CA was proven.
+/// The task of a link, and what the proxies were last generated with: the root of the intermediate,
+/// and whether the CA was proven.
 struct Running(AbortHandle, (Option<String>, bool));
 
 impl Certificates {
     /// Whether this node could issue from the CA now.
     pub(super) fn can_issue(&self, world: &World, external: &External) -> bool {
         match external.backend.intermediate() {
-            Some(_) => external.intermediate(world).is_some_and(|intermediate| intermediate.expires > ikada_model::now()),
-            None => self.links.get(&external.id()).is_some_and(|link| link.is_proven()),
+            Some(_) => external
+                .intermediate(world)
+                .is_some_and(|intermediate| intermediate.expires > ikada_model::now()),
+            None => self
+                .links
+                .get(&external.id())
+                .is_some_and(|link| link.is_proven()),
         }
     }
 }
@@ -71,8 +79,17 @@ impl Proxies {
     }
 
     pub(crate) async fn run_links(&self, connect: impl Fn(&World, External) -> Link) {
-        let node = Arc::new(Node { store: self.store.clone(), mode: self.options.mode, zone: self.options.zone.clone(), changed: Notify::new() });
-        let (mut changes, mut leadership, answered) = (self.store.subscribe(), self.store.leadership(), &self.certificates.links.answered);
+        let node = Arc::new(Node {
+            store: self.store.clone(),
+            mode: self.options.mode,
+            zone: self.options.zone.clone(),
+            changed: Notify::new(),
+        });
+        let (mut changes, mut leadership, answered) = (
+            self.store.subscribe(),
+            self.store.leadership(),
+            &self.certificates.links.answered,
+        );
         let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
         let mut is_stale = true;
         loop {
@@ -81,7 +98,16 @@ impl Proxies {
                 if !leftovers.is_empty() && *leadership.borrow() {
                     let store = self.store.clone();
                     // What is left now is deleted after the next change.
-                    tasks.spawn(async move { drop(store.propose(Command { id: store.new_id(), ops: leftovers }).await) });
+                    tasks.spawn(async move {
+                        drop(
+                            store
+                                .propose(Command {
+                                    id: store.new_id(),
+                                    ops: leftovers,
+                                })
+                                .await,
+                        )
+                    });
                 }
             }
             is_stale = tokio::select! {
@@ -117,8 +143,11 @@ impl Proxies {
         let mut before = std::mem::take(running);
         for external in all {
             let id = external.id();
-            let kept = links.get(&id).filter(|link| link.fingerprint == external.fingerprint(&world));
-            let (link, task, known) = match kept.and_then(|link| Some((link, before.remove(&id)?))) {
+            let kept = links
+                .get(&id)
+                .filter(|link| link.fingerprint == external.fingerprint(&world));
+            let (link, task, known) = match kept.and_then(|link| Some((link, before.remove(&id)?)))
+            {
                 Some((link, Running(task, known))) => (link, task, Some(known)),
                 None => {
                     let link = Arc::new(connect(&world, external));
@@ -129,11 +158,19 @@ impl Proxies {
             };
             link.poke();
             let intermediate = link.external.intermediate(&world);
-            let state = (intermediate.as_ref().map(|i| i.root.clone()), link.is_proven());
+            let state = (
+                intermediate.as_ref().map(|i| i.root.clone()),
+                link.is_proven(),
+            );
             let concerns_all = known.as_ref().is_some_and(|known| *known != state);
             if concerns_all || known.is_none() || intermediate.is_some() {
-                let of_mesh = self.all().into_iter().filter(|p| p.id.kind == ProxyKind::Egress || *p.id.mesh == *link.external.mesh());
-                let ids: Vec<ProxyId> = of_mesh.filter(|p| concerns_all || p.certificates.is_awaiting()).map(|p| p.id.clone()).collect();
+                let of_mesh = self.all().into_iter().filter(|p| {
+                    p.id.kind == ProxyKind::Egress || *p.id.mesh == *link.external.mesh()
+                });
+                let ids: Vec<ProxyId> = of_mesh
+                    .filter(|p| concerns_all || p.certificates.is_awaiting())
+                    .map(|p| p.id.clone())
+                    .collect();
                 self.mark(ids);
             }
             running.insert(id, Running(task, state));
@@ -145,19 +182,44 @@ impl Proxies {
 
     /// The external CAs that this node uses.
     pub fn external_cas(&self) -> Vec<ExternalCaState> {
-        let links: Vec<Arc<Link>> = self.certificates.links.all.lock().values().cloned().collect();
-        let (world, proxies) = (self.store.world(), if links.is_empty() { Vec::new() } else { self.all() });
+        let links: Vec<Arc<Link>> = self
+            .certificates
+            .links
+            .all
+            .lock()
+            .values()
+            .cloned()
+            .collect();
+        let (world, proxies) = (
+            self.store.world(),
+            if links.is_empty() {
+                Vec::new()
+            } else {
+                self.all()
+            },
+        );
         let state = |link: &Arc<Link>| {
             let external = &link.external;
-            let of_identity = world.get(&external.owner).filter(|r| r.kind() == Kind::MeshIdentity).map(|r| ikada_model::Kri::of(r).to_string());
+            let of_identity = world
+                .get(&external.owner)
+                .filter(|r| r.kind() == Kind::MeshIdentity)
+                .map(|r| ikada_model::Kri::of(r).to_string());
             let issuer = of_identity.as_deref().unwrap_or(external.name());
-            let of_proxies = || proxies.iter().filter_map(|p| p.certificates.expiration_from(external.mesh(), issuer)).min();
+            let of_proxies = || {
+                proxies
+                    .iter()
+                    .filter_map(|p| p.certificates.expiration_from(external.mesh(), issuer))
+                    .min()
+            };
             ExternalCaState {
                 owner: external.owner.clone(),
                 mesh: external.mesh().to_owned(),
                 name: external.name().to_owned(),
                 failure: link.failure(),
-                deadline: external.intermediate(&world).map(|intermediate| intermediate.expires).or_else(of_proxies),
+                deadline: external
+                    .intermediate(&world)
+                    .map(|intermediate| intermediate.expires)
+                    .or_else(of_proxies),
             }
         };
         links.iter().map(state).collect()

@@ -1,7 +1,8 @@
 //! Issues, keeps and renews the certificates of the connected proxies.
 //!
-//! [`Certificates`] has what all proxies share, and a [`Holder`] has the certificates of one stream. Neither knows streams, generation or the
-//! insight writer: they tell the caller when a proxy has to be regenerated or its insight has changed. A holder's lock is therefore taken last.
+//! [`Certificates`] has what all proxies share, and a [`Holder`] has the certificates of one
+//! stream. Neither knows streams, generation or the insight writer: they tell the caller when a
+//! proxy has to be regenerated or its insight has changed. A holder's lock is therefore taken last.
 
 mod admin;
 mod authorities;
@@ -30,14 +31,21 @@ use std::{
 
 /// The shortest time between two certificates of a proxy, however short their life.
 const SHORTEST_ROTATION: Duration = Duration::from_secs(1);
-/// The pause after a failed renewal. It is the default of Kuma's `general.certGenerationBaseBackoff`.
+/// The pause after a failed renewal. It is the default of Kuma's
+/// `general.certGenerationBaseBackoff`.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
-/// A proxy that has a certificate and waits for the next one is regenerated when that arrives, and else after this long.
+/// A proxy that has a certificate and waits for the next one is regenerated when that arrives, and
+/// else after this long.
 const AWAITED_RETRY: Duration = Duration::from_secs(300);
 
 /// A certificate is replaced after four fifths of its life.
 fn renew_at(issued_at: SystemTime, not_after: SystemTime) -> SystemTime {
-    issued_at + not_after.duration_since(issued_at).unwrap_or_default().mul_f64(0.8).max(SHORTEST_ROTATION)
+    issued_at
+        + not_after
+            .duration_since(issued_at)
+            .unwrap_or_default()
+            .mul_f64(0.8)
+            .max(SHORTEST_ROTATION)
 }
 
 /// The CAs and the renewal schedule of one node.
@@ -51,17 +59,34 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     pub fn new(zone: String, metrics: Arc<Metrics>) -> Certificates {
-        Certificates { zone, metrics, cas: authorities::CaCache::default(), renewals: renewals::Renewals::default(), links: links::Links::default() }
+        Certificates {
+            zone,
+            metrics,
+            cas: authorities::CaCache::default(),
+            renewals: renewals::Renewals::default(),
+            links: links::Links::default(),
+        }
     }
 
-    /// Starts to track a stream. It takes over the certificates of `previous`, the proxy's older stream on this node.
+    /// Starts to track a stream. It takes over the certificates of `previous`, the proxy's older
+    /// stream on this node.
     pub fn attach(&self, holder: &Arc<Holder>, previous: Option<&Holder>) {
         let inherited = previous.map(|previous| {
             let mut from = previous.state.lock();
-            (from.identity.take(), from.admin_listener.take(), from.insight.take(), std::mem::take(&mut from.egress))
+            (
+                from.identity.take(),
+                from.admin_listener.take(),
+                from.insight.take(),
+                std::mem::take(&mut from.egress),
+            )
         });
         let state = &mut *holder.state.lock();
-        (state.identity, state.admin_listener, state.insight, state.egress) = inherited.unwrap_or_default();
+        (
+            state.identity,
+            state.admin_listener,
+            state.insight,
+            state.egress,
+        ) = inherited.unwrap_or_default();
         if state.identity.is_some() {
             state.claim_until = None;
         }
@@ -76,15 +101,25 @@ impl Certificates {
         holder.state.lock().wait = None;
     }
 
-    /// Returns the secrets that a proxy is generated with, and issues the certificates that are missing or due. `resource` is the proxy's
-    /// Dataplane, ZoneIngress or ZoneEgress in `world`. The generated resources then go through [`Certificates::encode`].
-    pub fn secrets(&self, world: &World, holder: &Arc<Holder>, resource: &Resource, has_admin: bool) -> Result<ProxySecrets, CertificateError> {
+    /// Returns the secrets that a proxy is generated with, and issues the certificates that are
+    /// missing or due. `resource` is the proxy's Dataplane, ZoneIngress or ZoneEgress in `world`.
+    /// The generated resources then go through [`Certificates::encode`].
+    pub fn secrets(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        resource: &Resource,
+        has_admin: bool,
+    ) -> Result<ProxySecrets, CertificateError> {
         let mut secrets = match holder.id.kind {
-            ProxyKind::Dataplane => self.workload_secrets(world, holder, resource).inspect_err(|error| {
-                if error.is_of_the_ca() {
-                    self.metrics.cert_generation_failure(&holder.id.mesh);
-                }
-            })?,
+            ProxyKind::Dataplane => {
+                self.workload_secrets(world, holder, resource)
+                    .inspect_err(|error| {
+                        if error.is_of_the_ca() {
+                            self.metrics.cert_generation_failure(&holder.id.mesh);
+                        }
+                    })?
+            }
             ProxyKind::Egress => self.egress_secrets(world, holder)?,
             ProxyKind::Ingress => ProxySecrets::default(),
         };
@@ -96,7 +131,8 @@ impl Certificates {
         Ok(secrets)
     }
 
-    /// Returns the proxy's own form of a generated resource that holds its private key, and `None` for every other resource.
+    /// Returns the proxy's own form of a generated resource that holds its private key, and `None`
+    /// for every other resource.
     pub fn encode(
         &self,
         world: &World,
@@ -107,19 +143,30 @@ impl Certificates {
         if holder.id.kind == ProxyKind::Dataplane && workload::is_identity_secret(generated) {
             return Ok(Some(workload::identity_secret(holder, generated)));
         }
-        if holder.id.kind == ProxyKind::Egress && workload::is_identity_secret(generated) && holder.state.lock().egress.lacks(&generated.name) {
-            return Ok(Some(Encoded::undecided(&generated.name, generated.type_url)));
+        if holder.id.kind == ProxyKind::Egress
+            && workload::is_identity_secret(generated)
+            && holder.state.lock().egress.lacks(&generated.name)
+        {
+            return Ok(Some(Encoded::undecided(
+                &generated.name,
+                generated.type_url,
+            )));
         }
-        admin::is_admin_listener(generated).then(|| self.admin_listener(world, holder, resource, generated)).transpose()
+        admin::is_admin_listener(generated)
+            .then(|| self.admin_listener(world, holder, resource, generated))
+            .transpose()
     }
 
-    /// Ends a generation, whether it succeeded or not. If it left a due certificate in place, the renewal is retried after a pause.
-    /// Returns whether [`Holder::insight`] has changed.
+    /// Ends a generation, whether it succeeded or not. If it left a due certificate in place, the
+    /// renewal is retried after a pause. Returns whether [`Holder::insight`] has changed.
     #[must_use]
     pub fn end_generation(&self, holder: &Arc<Holder>) -> bool {
         let now = SystemTime::now();
         let mut state = holder.state.lock();
-        let is_due = state.identity.as_ref().is_some_and(|identity| identity.renew_at() <= now);
+        let is_due = state
+            .identity
+            .as_ref()
+            .is_some_and(|identity| identity.renew_at() <= now);
         state.retry_at = match &state.wait {
             Some(wait) if state.identity.is_some() && !wait.is_new() => Some(now + AWAITED_RETRY),
             Some(_) => Some(now + obtain::MAX_WAIT),
@@ -131,7 +178,8 @@ impl Certificates {
         std::mem::take(&mut state.insight_changed)
     }
 
-    /// Returns the proxies that have to be regenerated for their certificates now, and the time at which to ask again.
+    /// Returns the proxies that have to be regenerated for their certificates now, and the time at
+    /// which to ask again.
     pub fn take_due(&self) -> (Vec<ProxyId>, Option<SystemTime>) {
         let (now, mut due) = (SystemTime::now(), Vec::new());
         while let Some(holder) = self.renewals.pop_due(now) {
@@ -146,9 +194,21 @@ impl Certificates {
         (due, self.renewals.next())
     }
 
-    /// The entries of `supportedBackends` for a trust bundle. `is_current` says that the proxy's certificate is from the CA that issues.
-    fn receipts(&self, world: &World, bundle: &authorities::TrustBundle, is_current: bool) -> Vec<String> {
-        let receipt = bundle.receipt.as_ref().filter(|_| is_current && bundle.awaited.as_ref().is_none_or(|next| self.can_issue(world, next)));
+    /// The entries of `supportedBackends` for a trust bundle. `is_current` says that the proxy's
+    /// certificate is from the CA that issues.
+    fn receipts(
+        &self,
+        world: &World,
+        bundle: &authorities::TrustBundle,
+        is_current: bool,
+    ) -> Vec<String> {
+        let receipt = bundle.receipt.as_ref().filter(|_| {
+            is_current
+                && bundle
+                    .awaited
+                    .as_ref()
+                    .is_none_or(|next| self.can_issue(world, next))
+        });
         bundle.entries.iter().chain(receipt).cloned().collect()
     }
 

@@ -1,4 +1,5 @@
-//! Gets a certificate without waiting: a CA whose key is here signs it, and an external CA gets an order that a later generation picks up.
+//! Gets a certificate without waiting: a CA whose key is here signs it, and an external CA gets an
+//! order that a later generation picks up.
 
 use super::{
     CertificateError, Certificates,
@@ -46,19 +47,44 @@ pub(super) struct Issued {
 }
 
 impl Certificates {
-    /// Returns a new certificate, or [`CertificateError::Awaited`]. Then `wait` has to be kept for the next call.
-    pub(super) fn obtain(&self, ca: &MeshCa, need: Need<'_>, wait: &mut Option<Box<Wait>>) -> Result<Issued, CertificateError> {
-        let (now, mesh, LeafRequest { uris, lifetime, .. }) = (SystemTime::now(), need.mesh, &need.request);
+    /// Returns a new certificate, or [`CertificateError::Awaited`]. Then `wait` has to be kept for
+    /// the next call.
+    pub(super) fn obtain(
+        &self,
+        ca: &MeshCa,
+        need: Need<'_>,
+        wait: &mut Option<Box<Wait>>,
+    ) -> Result<Issued, CertificateError> {
+        let (now, mesh, LeafRequest { uris, lifetime, .. }) =
+            (SystemTime::now(), need.mesh, &need.request);
         let signed = |signed: ikada_pki::Result<WorkloadCertificate>| {
-            signed.map(|c| Issued { chain_pem: c.chain_pem, key_pem: c.key_pem, at: now, not_after: c.not_after }).map_err(CertificateError::Issue)
+            signed
+                .map(|c| Issued {
+                    chain_pem: c.chain_pem,
+                    key_pem: c.key_pem,
+                    at: now,
+                    not_after: c.not_after,
+                })
+                .map_err(CertificateError::Issue)
         };
         let issued = match &ca.signer {
-            Signer::Own(own) if need.is_chained => signed(own.chained_certificate(uris, *lifetime, now)),
-            Signer::Own(own) => signed(own.certificate_of(uris, *lifetime, now)),
-            Signer::Intermediate { ca: Some((own, end)), .. } if *end > now => {
-                signed(own.chained_certificate(uris, end.duration_since(now).unwrap_or_default().min(*lifetime), now))
+            Signer::Own(own) if need.is_chained => {
+                signed(own.chained_certificate(uris, *lifetime, now))
             }
-            Signer::Intermediate { link, .. } => Err(self.unprepared(link, waiting(wait, need.subject), "the zone has no valid intermediate")),
+            Signer::Own(own) => signed(own.certificate_of(uris, *lifetime, now)),
+            Signer::Intermediate {
+                ca: Some((own, end)),
+                ..
+            } if *end > now => signed(own.chained_certificate(
+                uris,
+                end.duration_since(now).unwrap_or_default().min(*lifetime),
+                now,
+            )),
+            Signer::Intermediate { link, .. } => Err(self.unprepared(
+                link,
+                waiting(wait, need.subject),
+                "the zone has no valid intermediate",
+            )),
             Signer::Direct { link, fingerprint } => {
                 let wait = waiting(wait, need.subject);
                 self.order(link, fingerprint, &ca.cert_pem, need, wait)
@@ -71,26 +97,57 @@ impl Certificates {
 
     fn unprepared(&self, link: &str, wait: &Wait, what: &str) -> CertificateError {
         let failure = self.links.get(link).and_then(|link| link.poll_failure());
-        CertificateError::Awaited(failure.or_else(|| (!wait.is_new()).then(|| format!("{what}, see `ikadactl check`"))))
+        CertificateError::Awaited(
+            failure.or_else(|| (!wait.is_new()).then(|| format!("{what}, see `ikadactl check`"))),
+        )
     }
 
-    fn order(&self, id: &str, fingerprint: &[u8; 32], root: &str, need: Need<'_>, wait: &mut Wait) -> Result<Issued, CertificateError> {
-        let Some(link) = self.links.get(id).filter(|link| link.fingerprint == *fingerprint) else {
+    fn order(
+        &self,
+        id: &str,
+        fingerprint: &[u8; 32],
+        root: &str,
+        need: Need<'_>,
+        wait: &mut Wait,
+    ) -> Result<Issued, CertificateError> {
+        let Some(link) = self
+            .links
+            .get(id)
+            .filter(|link| link.fingerprint == *fingerprint)
+        else {
             return Err(self.unprepared(id, wait, "this node has no client of the CA"));
         };
         wait.ticket.take_if(|ticket| !ticket.is_of(&link.queue));
         let ticket = wait.ticket.get_or_insert_with(|| {
             let (answered, proxy) = (self.links.answered.clone(), need.proxy.clone());
             let notify = Box::new(move || answered.add(proxy.clone()));
-            link.queue.order(Order { request: need.request, root: root.to_owned(), needed_by: need.expires.unwrap_or(wait.since), notify })
+            link.queue.order(Order {
+                request: need.request,
+                root: root.to_owned(),
+                needed_by: need.expires.unwrap_or(wait.since),
+                notify,
+            })
         });
-        let (leaf, at) = ticket.take().ok_or_else(|| CertificateError::Awaited(ticket.failure().or_else(|| link.poll_failure())))?;
-        Ok(Issued { chain_pem: leaf.pair.cert_pem, key_pem: leaf.pair.key_pem, at, not_after: leaf.not_after })
+        let (leaf, at) = ticket.take().ok_or_else(|| {
+            CertificateError::Awaited(ticket.failure().or_else(|| link.poll_failure()))
+        })?;
+        Ok(Issued {
+            chain_pem: leaf.pair.cert_pem,
+            key_pem: leaf.pair.key_pem,
+            at,
+            not_after: leaf.not_after,
+        })
     }
 }
 
 /// Continues the wait for this subject, or begins it.
 fn waiting(wait: &mut Option<Box<Wait>>, subject: Subject) -> &mut Wait {
     wait.take_if(|wait| wait.subject != subject);
-    wait.get_or_insert_with(|| Box::new(Wait { subject, since: SystemTime::now(), ticket: None }))
+    wait.get_or_insert_with(|| {
+        Box::new(Wait {
+            subject,
+            since: SystemTime::now(),
+            ticket: None,
+        })
+    })
 }

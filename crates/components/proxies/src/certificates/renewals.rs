@@ -27,7 +27,9 @@ impl Renewals {
             None => {}
         }
         schedule.by_stream.insert(holder.stream_id, at);
-        schedule.by_time.insert((at, holder.stream_id), Arc::downgrade(holder));
+        schedule
+            .by_time
+            .insert((at, holder.stream_id), Arc::downgrade(holder));
     }
 
     pub fn remove(&self, holder: &Holder) {
@@ -39,7 +41,11 @@ impl Renewals {
 
     pub fn pop_due(&self, now: SystemTime) -> Option<Arc<Holder>> {
         let mut schedule = self.0.lock();
-        while let Some(first) = schedule.by_time.first_entry().filter(|entry| entry.key().0 <= now) {
+        while let Some(first) = schedule
+            .by_time
+            .first_entry()
+            .filter(|entry| entry.key().0 <= now)
+        {
             let ((_, stream), holder) = first.remove_entry();
             schedule.by_stream.remove(&stream);
             if let Some(holder) = holder.upgrade() {
@@ -50,6 +56,10 @@ impl Renewals {
     }
 
     pub fn next(&self) -> Option<SystemTime> {
-        self.0.lock().by_time.first_key_value().map(|((at, _), _)| *at)
+        self.0
+            .lock()
+            .by_time
+            .first_key_value()
+            .map(|((at, _), _)| *at)
     }
 }

@@ -26,7 +26,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// A new SPIFFE ID is first used this long after the MeshServices list it, so that clients accept it by then.
+/// A new SPIFFE ID is first used this long after the MeshServices list it, so that clients accept
+/// it by then.
 const RENAME_DELAY: Duration = Duration::from_secs(1);
 /// A new SPIFFE ID is used after this long, even if a MeshService does not list it.
 const RENAME_TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,22 +90,33 @@ impl Identity {
         self.rename.as_ref().map(PendingRename::due_at)
     }
 
-    /// Whether snapshots have only the version of the certificate, because the proxy got it on an earlier stream.
+    /// Whether snapshots have only the version of the certificate, because the proxy got it on an
+    /// earlier stream.
     pub fn is_held(&self) -> bool {
         matches!(&self.secret, Secret::Encoded(encoded) if encoded.is_held())
     }
 
     /// Whether it can stay in the place of the requested certificate while that is awaited.
     fn stands_in(&self, request: &CertificateRequest, issuer: &str) -> bool {
-        self.subject == request.subject || self.name.as_ref().map_or(matches!(request.names, Names::Services), |name| name.issuer == issuer)
+        self.subject == request.subject
+            || self
+                .name
+                .as_ref()
+                .map_or(matches!(request.names, Names::Services), |name| {
+                    name.issuer == issuer
+                })
     }
 
     fn spiffe_id_from(&self, issuer: &str) -> Option<&String> {
-        self.name.as_ref().filter(|name| name.issuer == issuer).map(|name| &name.spiffe_id)
+        self.name
+            .as_ref()
+            .filter(|name| name.issuer == issuer)
+            .map(|name| &name.spiffe_id)
     }
 }
 
-/// The subject that a version of a Dataplane has with a CA. The CA is loaded again whenever its Mesh changes, so it stands for the Mesh too.
+/// The subject that a version of a Dataplane has with a CA. The CA is loaded again whenever its
+/// Mesh changes, so it stands for the Mesh too.
 pub(super) struct KnownSubject {
     ca: Weak<MeshCa>,
     dataplane_version: u64,
@@ -116,7 +128,8 @@ enum Action {
     Issue(CertificateRequest),
     /// An agent beside the proxy provides the certificate.
     LeaveToAgent,
-    /// The MeshIdentity cannot issue now. A proxy keeps a certificate from it, and any other proxy gets this error.
+    /// The MeshIdentity cannot issue now. A proxy keeps a certificate from it, and any other proxy
+    /// gets this error.
     Keep(CertificateError),
 }
 
@@ -141,26 +154,42 @@ impl CertificateRequest {
         let spec = spec_of(dataplane)?;
         let tags = spec.tag_set();
         let uris = match &self.names {
-            Names::Services => ikada_pki::workload_uris(dataplane.mesh(), &spec.identities(&dataplane.labels), &tags),
+            Names::Services => ikada_pki::workload_uris(
+                dataplane.mesh(),
+                &spec.identities(&dataplane.labels),
+                &tags,
+            ),
             Names::SpiffeId(id) => vec![id.clone()],
         };
-        Ok(LeafRequest { uris, tags, lifetime: self.lifetime })
+        Ok(LeafRequest {
+            uris,
+            tags,
+            lifetime: self.lifetime,
+        })
     }
 }
 
 fn spec_of(dataplane: &Resource) -> Result<&Dataplane, CertificateError> {
-    dataplane.view::<Dataplane>().ok_or(CertificateError::UnreadableDataplane)
+    dataplane
+        .view::<Dataplane>()
+        .ok_or(CertificateError::UnreadableDataplane)
 }
 
 /// Whether a MeshService lists the old SPIFFE ID and not the new one.
 fn is_unlisted(world: &World, mesh: &str, old: &str, new: &str) -> bool {
-    let mut services = world.list_in(Kind::MeshService, mesh).filter_map(|r| r.view::<MeshService>());
-    services.any(|s| s.identities.iter().any(|i| i.value == old) && s.identities.iter().all(|i| i.value != new))
+    let mut services = world
+        .list_in(Kind::MeshService, mesh)
+        .filter_map(|r| r.view::<MeshService>());
+    services.any(|s| {
+        s.identities.iter().any(|i| i.value == old) && s.identities.iter().all(|i| i.value != new)
+    })
 }
 
 /// The KRIs of the MeshTrusts of a mesh.
 fn trusted(world: &World, mesh: &str) -> Vec<String> {
-    let mut all: Vec<String> = trusts(world, mesh).map(|(r, _)| Kri::of(r).to_string()).collect();
+    let mut all: Vec<String> = trusts(world, mesh)
+        .map(|(r, _)| Kri::of(r).to_string())
+        .collect();
     all.sort_unstable();
     all
 }
@@ -168,13 +197,17 @@ fn trusted(world: &World, mesh: &str) -> Vec<String> {
 /// Whether a generated resource is the secret with the proxy's own certificate.
 pub(super) fn is_identity_secret(generated: &ikada_xds::Resource) -> bool {
     generated.type_url == type_url::SECRET
-        && ["identity_cert:secret:", "system_mtls_identity_", "kri_mid_"].iter().any(|prefix| generated.name.starts_with(prefix))
+        && ["identity_cert:secret:", "system_mtls_identity_", "kri_mid_"]
+            .iter()
+            .any(|prefix| generated.name.starts_with(prefix))
 }
 
 /// Returns the identity secret that replaces the generated one in a snapshot.
 pub(super) fn identity_secret(holder: &Holder, generated: &ikada_xds::Resource) -> Arc<Encoded> {
     let mut state = holder.state.lock();
-    let Some(identity) = state.identity.as_mut() else { return Encoded::undecided(&generated.name, generated.type_url) };
+    let Some(identity) = state.identity.as_mut() else {
+        return Encoded::undecided(&generated.name, generated.type_url);
+    };
     let encoded = match &identity.secret {
         Secret::Issued(issued) => Encoded::marked(generated, &issued.version),
         Secret::Claimed(version) => Encoded::held(&generated.name, generated.type_url, version),
@@ -185,22 +218,54 @@ pub(super) fn identity_secret(holder: &Holder, generated: &ikada_xds::Resource) 
 }
 
 impl Certificates {
-    pub(super) fn workload_secrets(&self, world: &World, holder: &Arc<Holder>, dataplane: &Resource) -> Result<ProxySecrets, CertificateError> {
-        let no_mesh = || CertificateError::NoMesh(GenerateError::NoMesh(holder.id.mesh.to_string()));
-        let mesh = world.mesh(&holder.id.mesh).and_then(|mesh| mesh.view::<Mesh>()).ok_or_else(no_mesh)?;
-        // A proxy with a MeshIdentity trusts the mesh's CAs too, because other proxies may have certificates from them.
-        let bundle = mesh.enabled_backend().map(|backend| self.cas.trust_bundle(world, &holder.id.mesh, backend)).transpose()?;
-        let mut secrets = ProxySecrets { unbound: !holder.is_bound, mesh_ca: bundle.as_ref().map(|b| b.pem.clone()), ..ProxySecrets::default() };
+    pub(super) fn workload_secrets(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        dataplane: &Resource,
+    ) -> Result<ProxySecrets, CertificateError> {
+        let no_mesh =
+            || CertificateError::NoMesh(GenerateError::NoMesh(holder.id.mesh.to_string()));
+        let mesh = world
+            .mesh(&holder.id.mesh)
+            .and_then(|mesh| mesh.view::<Mesh>())
+            .ok_or_else(no_mesh)?;
+        // A proxy with a MeshIdentity trusts the mesh's CAs too, because other proxies may have
+        // certificates from them.
+        let bundle = mesh
+            .enabled_backend()
+            .map(|backend| self.cas.trust_bundle(world, &holder.id.mesh, backend))
+            .transpose()?;
+        let mut secrets = ProxySecrets {
+            unbound: !holder.is_bound,
+            mesh_ca: bundle.as_ref().map(|b| b.pem.clone()),
+            ..ProxySecrets::default()
+        };
         // A broken CA of another mesh must not hold up this proxy.
         for name in ikada_policy::gateway::cross_mesh::trusted_meshes(world, dataplane) {
-            let backend = world.mesh(name).and_then(|other| other.view::<Mesh>()?.enabled_backend());
-            let mesh_ca = backend.and_then(|backend| self.cas.trust_bundle(world, name, backend).ok()).map(|other| other.pem.clone());
-            secrets.meshes.insert(name.to_owned(), ProxySecrets { mesh_ca, ..ProxySecrets::default() });
+            let backend = world
+                .mesh(name)
+                .and_then(|other| other.view::<Mesh>()?.enabled_backend());
+            let mesh_ca = backend
+                .and_then(|backend| self.cas.trust_bundle(world, name, backend).ok())
+                .map(|other| other.pem.clone());
+            secrets.meshes.insert(
+                name.to_owned(),
+                ProxySecrets {
+                    mesh_ca,
+                    ..ProxySecrets::default()
+                },
+            );
         }
         let Some((mut trust, action)) = self.decide(world, holder, mesh, dataplane)? else {
             let state = &mut *holder.state.lock();
             state.insight_changed |= state.identity.is_some() || state.insight.is_some();
-            (state.identity, state.insight, state.pending_trust, state.wait) = (None, None, None, None);
+            (
+                state.identity,
+                state.insight,
+                state.pending_trust,
+                state.wait,
+            ) = (None, None, None, None);
             state.has_claimed = false;
             return Ok(secrets);
         };
@@ -212,44 +277,84 @@ impl Certificates {
         }
         match action {
             Action::Issue(request) => {
-                let had_same_secret = || match (&request.names, MtlsInsight::stored(world, &holder.id).trust) {
-                    (Names::Services, stored) => stored.spiffe_id.is_none(),
-                    (Names::SpiffeId(_), stored) => stored.issuer == trust.issuer,
-                };
+                let had_same_secret =
+                    || match (&request.names, MtlsInsight::stored(world, &holder.id).trust) {
+                        (Names::Services, stored) => stored.spiffe_id.is_none(),
+                        (Names::SpiffeId(_), stored) => stored.issuer == trust.issuer,
+                    };
                 match self.ensure_certificate(world, holder, state, dataplane, &request) {
-                    // Other changes go on with the certificate that the proxy has, unless the new configuration names another secret.
-                    Err(CertificateError::Awaited(_)) if state.identity.as_ref().is_some_and(|own| own.stands_in(&request, &trust.issuer)) => {}
-                    Err(CertificateError::Awaited(_)) if state.identity.is_none() && state.has_claimed && had_same_secret() => {}
+                    // Other changes go on with the certificate that the proxy has, unless the new
+                    // configuration names another secret.
+                    Err(CertificateError::Awaited(_))
+                        if state
+                            .identity
+                            .as_ref()
+                            .is_some_and(|own| own.stands_in(&request, &trust.issuer)) => {}
+                    Err(CertificateError::Awaited(_))
+                        if state.identity.is_none() && state.has_claimed && had_same_secret() => {}
                     result => result?,
                 }
-                is_current = state.identity.as_ref().is_none_or(|identity| identity.subject == request.subject);
+                is_current = state
+                    .identity
+                    .as_ref()
+                    .is_none_or(|identity| identity.subject == request.subject);
                 if let Some(known) = state.insight.as_ref().filter(|_| !is_current) {
-                    (trust.issuer, trust.spiffe_id) = (known.trust.issuer.clone(), known.trust.spiffe_id.clone());
-                } else if let (Some(identity), Names::SpiffeId(spiffe_id)) = (&mut state.identity, request.names) {
-                    identity.name = Some(SpiffeName { issuer: trust.issuer.clone(), spiffe_id });
+                    (trust.issuer, trust.spiffe_id) =
+                        (known.trust.issuer.clone(), known.trust.spiffe_id.clone());
+                } else if let (Some(identity), Names::SpiffeId(spiffe_id)) =
+                    (&mut state.identity, request.names)
+                {
+                    identity.name = Some(SpiffeName {
+                        issuer: trust.issuer.clone(),
+                        spiffe_id,
+                    });
                 }
             }
             Action::Keep(error) => {
-                let kept = state.identity.as_ref().and_then(|identity| identity.spiffe_id_from(&trust.issuer)).ok_or(error)?;
+                let kept = state
+                    .identity
+                    .as_ref()
+                    .and_then(|identity| identity.spiffe_id_from(&trust.issuer))
+                    .ok_or(error)?;
                 trust.spiffe_id = Some(kept.clone());
             }
             Action::LeaveToAgent => {
                 state.identity = None;
-                let insight = state.insight.get_or_insert_with(|| MtlsInsight::stored(world, &holder.id));
+                let insight = state
+                    .insight
+                    .get_or_insert_with(|| MtlsInsight::stored(world, &holder.id));
                 (insight.expiration, insight.last_regeneration) = (None, None);
             }
         }
-        trust.accepts.extend(bundle.iter().flat_map(|bundle| self.receipts(world, bundle, is_current)));
+        trust.accepts.extend(
+            bundle
+                .iter()
+                .flat_map(|bundle| self.receipts(world, bundle, is_current)),
+        );
         // A new proxy has no earlier trust, so its insight need not wait for an ACK.
-        if let Some(insight) = state.insight.as_mut().filter(|insight| insight.trust.issuer.is_empty()) {
+        if let Some(insight) = state
+            .insight
+            .as_mut()
+            .filter(|insight| insight.trust.issuer.is_empty())
+        {
             insight.trust = trust.clone();
             state.insight_changed = true;
         }
         // The trust is unknown while the proxy has yet to report which certificate it has.
-        let has_changed = (has_agent || state.identity.is_some()) && state.insight.as_ref().is_some_and(|insight| insight.trust != trust);
-        state.pending_trust = has_changed.then_some(PendingTrust { trust, digest: None });
+        let has_changed = (has_agent || state.identity.is_some())
+            && state
+                .insight
+                .as_ref()
+                .is_some_and(|insight| insight.trust != trust);
+        state.pending_trust = has_changed.then_some(PendingTrust {
+            trust,
+            digest: None,
+        });
         secrets.identity = Some(match &state.identity {
-            Some(Identity { secret: Secret::Issued(issued), .. }) => (issued.chain_pem.clone(), issued.key_pem.clone()),
+            Some(Identity {
+                secret: Secret::Issued(issued),
+                ..
+            }) => (issued.chain_pem.clone(), issued.key_pem.clone()),
             // `identity_secret` replaces what is generated from this.
             _ => Default::default(),
         });
@@ -257,22 +362,49 @@ impl Certificates {
     }
 
     /// Finds the issuer of a proxy. It returns `None` if the proxy has no mTLS.
-    fn decide(&self, world: &World, holder: &Arc<Holder>, mesh: &Mesh, dataplane: &Resource) -> Result<Option<(Trust, Action)>, CertificateError> {
-        let (resource, terms) = match selected_identity(world, mesh, dataplane, &self.zone, holder.is_bound) {
-            Selected::Identity(resource, terms) => (resource, terms),
-            Selected::Awaited(resource) => return Err(CertificateError::IdentityNotReady(resource.key.clone())),
-            Selected::None => {
-                return mesh.enabled_backend().map(|backend| self.decide_for_backend(world, holder, mesh, backend, dataplane)).transpose();
-            }
-        };
+    fn decide(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        mesh: &Mesh,
+        dataplane: &Resource,
+    ) -> Result<Option<(Trust, Action)>, CertificateError> {
+        let (resource, terms) =
+            match selected_identity(world, mesh, dataplane, &self.zone, holder.is_bound) {
+                Selected::Identity(resource, terms) => (resource, terms),
+                Selected::Awaited(resource) => {
+                    return Err(CertificateError::IdentityNotReady(resource.key.clone()));
+                }
+                Selected::None => {
+                    return mesh
+                        .enabled_backend()
+                        .map(|backend| {
+                            self.decide_for_backend(world, holder, mesh, backend, dataplane)
+                        })
+                        .transpose();
+                }
+            };
         let of_identity = |error| CertificateError::Identity(resource.key.clone(), error);
         if terms.spec.names_workload() && !holder.is_bound {
             return Err(of_identity(IdentityError::UnconfirmedWorkload));
         }
-        let id = terms.spec.spiffe_id(resource, dataplane, &self.zone).map_err(|error| of_identity(IdentityError::Template(error)))?;
+        let id = terms
+            .spec
+            .spiffe_id(resource, dataplane, &self.zone)
+            .map_err(|error| of_identity(IdentityError::Template(error)))?;
         let (issuer, mesh) = (Kri::of(resource).to_string(), &holder.id.mesh);
-        let mut trust = Trust { issuer, accepts: trusted(world, mesh), spiffe_id: Some(id.clone()), notices: notices(world, mesh) };
-        if terms.spec.provider.as_ref().is_some_and(|provider| provider.kind == ProviderType::Spire) {
+        let mut trust = Trust {
+            issuer,
+            accepts: trusted(world, mesh),
+            spiffe_id: Some(id.clone()),
+            notices: notices(world, mesh),
+        };
+        if terms
+            .spec
+            .provider
+            .as_ref()
+            .is_some_and(|provider| provider.kind == ProviderType::Spire)
+        {
             return Ok(Some((trust, Action::LeaveToAgent)));
         }
         let (ca, lifetime) = match self.trusted_ca(world, resource, &terms) {
@@ -281,8 +413,21 @@ impl Certificates {
         };
         let id = self.usable_spiffe_id(world, holder, &trust.issuer, id);
         trust.spiffe_id = Some(id.clone());
-        let subject = subject(&format!("{} {id} {}", trust.issuer, lifetime.as_nanos()), &BTreeMap::new(), &BTreeSet::new(), &ca.cert_pem);
-        Ok(Some((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::SpiffeId(id), lifetime }))))
+        let subject = subject(
+            &format!("{} {id} {}", trust.issuer, lifetime.as_nanos()),
+            &BTreeMap::new(),
+            &BTreeSet::new(),
+            &ca.cert_pem,
+        );
+        Ok(Some((
+            trust,
+            Action::Issue(CertificateRequest {
+                ca,
+                subject,
+                names: Names::SpiffeId(id),
+                lifetime,
+            }),
+        )))
     }
 
     fn decide_for_backend(
@@ -296,49 +441,125 @@ impl Certificates {
         let (name, spec) = (&holder.id.mesh, spec_of(dataplane)?);
         let ca = self.cas.of_mesh(world, name, backend)?;
         let mut state = holder.state.lock();
-        state.known_subject.take_if(|known| known.dataplane_version != dataplane.version || known.ca.as_ptr() != Arc::as_ptr(&ca));
+        state.known_subject.take_if(|known| {
+            known.dataplane_version != dataplane.version || known.ca.as_ptr() != Arc::as_ptr(&ca)
+        });
         let known = state.known_subject.get_or_insert_with(|| {
-            let mtls = world.mesh(name).and_then(|m| m.spec.value().get("mtls")).map(ToString::to_string).unwrap_or_default();
-            let subject = subject(&mtls, &spec.tag_set(), &spec.identities(&dataplane.labels), &ca.cert_pem);
-            KnownSubject { ca: Arc::downgrade(&ca), dataplane_version: dataplane.version, subject }
+            let mtls = world
+                .mesh(name)
+                .and_then(|m| m.spec.value().get("mtls"))
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let subject = subject(
+                &mtls,
+                &spec.tag_set(),
+                &spec.identities(&dataplane.labels),
+                &ca.cert_pem,
+            );
+            KnownSubject {
+                ca: Arc::downgrade(&ca),
+                dataplane_version: dataplane.version,
+                subject,
+            }
         });
         let subject = known.subject;
         drop(state);
-        let accepts = mesh.mtls.iter().flat_map(|m| &m.backends).map(|b| b.name.clone()).collect();
-        let mut trust = Trust { issuer: backend.name.clone(), accepts, ..Trust::default() };
+        let accepts = mesh
+            .mtls
+            .iter()
+            .flat_map(|m| &m.backends)
+            .map(|b| b.name.clone())
+            .collect();
+        let mut trust = Trust {
+            issuer: backend.name.clone(),
+            accepts,
+            ..Trust::default()
+        };
         if has_identities(mesh) {
             trust.accepts.extend(trusted(world, name));
             trust.notices = notices(world, name);
         }
-        Ok((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::Services, lifetime: lifetime(backend) })))
+        Ok((
+            trust,
+            Action::Issue(CertificateRequest {
+                ca,
+                subject,
+                names: Names::Services,
+                lifetime: lifetime(backend),
+            }),
+        ))
     }
 
-    /// Returns the CA that a MeshIdentity's spec names and the lifetime of its certificates, if it is that of `in_use`, which all proxies trust.
-    fn trusted_ca(&self, world: &World, resource: &Resource, in_use: &Terms) -> Result<(Arc<MeshCa>, Duration), IdentityError> {
-        let is_extension = in_use.spec.provider.as_ref().is_some_and(|provider| provider.kind == ProviderType::Extension);
-        if let Some(external) = External::of_identity(resource, &self.zone).filter(|_| is_extension) {
-            return Ok((self.cas.of_extension(world, &external)?, lifetime(&external.backend)));
+    /// Returns the CA that a MeshIdentity's spec names and the lifetime of its certificates, if it
+    /// is that of `in_use`, which all proxies trust.
+    fn trusted_ca(
+        &self,
+        world: &World,
+        resource: &Resource,
+        in_use: &Terms,
+    ) -> Result<(Arc<MeshCa>, Duration), IdentityError> {
+        let is_extension = in_use
+            .spec
+            .provider
+            .as_ref()
+            .is_some_and(|provider| provider.kind == ProviderType::Extension);
+        if let Some(external) = External::of_identity(resource, &self.zone).filter(|_| is_extension)
+        {
+            return Ok((
+                self.cas.of_extension(world, &external)?,
+                lifetime(&external.backend),
+            ));
         }
-        let bundled = resource.view::<MeshIdentity>().and_then(|spec| Some((spec, spec.bundled()?)));
-        let (spec, bundled) = bundled.filter(|_| !is_extension).ok_or(IdentityError::ProviderChanging)?;
+        let bundled = resource
+            .view::<MeshIdentity>()
+            .and_then(|spec| Some((spec, spec.bundled()?)));
+        let (spec, bundled) = bundled
+            .filter(|_| !is_extension)
+            .ok_or(IdentityError::ProviderChanging)?;
         let ca = self.cas.of_identity(world, resource, spec, bundled)?;
-        let given = bundled.certificate_parameters.as_ref().and_then(|p| p.expiry?.to_std());
-        let lifetime = given.filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY);
-        if in_use.ca.is_empty() || in_use.ca == ca.cert_pem { Ok((ca, lifetime)) } else { Err(IdentityError::CaNotTrusted) }
+        let given = bundled
+            .certificate_parameters
+            .as_ref()
+            .and_then(|p| p.expiry?.to_std());
+        let lifetime = given
+            .filter(|d| !d.is_zero())
+            .unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY);
+        if in_use.ca.is_empty() || in_use.ca == ca.cert_pem {
+            Ok((ca, lifetime))
+        } else {
+            Err(IdentityError::CaNotTrusted)
+        }
     }
 
-    /// Returns the SPIFFE ID for the proxy's next certificate. That is its current one for as long as clients would reject `new`.
-    fn usable_spiffe_id(&self, world: &World, holder: &Arc<Holder>, issuer: &str, new: String) -> String {
+    /// Returns the SPIFFE ID for the proxy's next certificate. That is its current one for as long
+    /// as clients would reject `new`.
+    fn usable_spiffe_id(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        issuer: &str,
+        new: String,
+    ) -> String {
         let mut state = holder.state.lock();
-        let Some(identity) = &mut state.identity else { return new };
+        let Some(identity) = &mut state.identity else {
+            return new;
+        };
         let domain = |id: &str| id.split('/').nth(2).map(str::to_owned);
-        let Some(old) = identity.spiffe_id_from(issuer).filter(|old| **old != new && domain(old) == domain(&new)).cloned() else {
+        let Some(old) = identity
+            .spiffe_id_from(issuer)
+            .filter(|old| **old != new && domain(old) == domain(&new))
+            .cloned()
+        else {
             identity.rename = None;
             return new;
         };
         let now = SystemTime::now();
         identity.rename.take_if(|rename| rename.spiffe_id != new);
-        let rename = identity.rename.get_or_insert_with(|| PendingRename { spiffe_id: new.clone(), wanted_since: now, unlisted_at: now });
+        let rename = identity.rename.get_or_insert_with(|| PendingRename {
+            spiffe_id: new.clone(),
+            wanted_since: now,
+            unlisted_at: now,
+        });
         if is_unlisted(world, &holder.id.mesh, &old, &new) {
             rename.unlisted_at = now;
         }
@@ -349,7 +570,8 @@ impl Certificates {
         old
     }
 
-    /// Makes sure that the proxy has the requested certificate: the current one, the one that it claims to have, or a new one.
+    /// Makes sure that the proxy has the requested certificate: the current one, the one that it
+    /// claims to have, or a new one.
     fn ensure_certificate(
         &self,
         world: &World,
@@ -359,44 +581,101 @@ impl Certificates {
         request: &CertificateRequest,
     ) -> Result<(), CertificateError> {
         let (now, id, subject) = (SystemTime::now(), &holder.id, request.subject);
-        if state.identity.as_ref().is_some_and(|identity| identity.subject == subject && identity.renew_at() > now) {
+        if state
+            .identity
+            .as_ref()
+            .is_some_and(|identity| identity.subject == subject && identity.renew_at() > now)
+        {
             state.wait = None;
             return Ok(());
         }
         let own_key = self.cas.version_key(world);
-        let mut keys = own_key.as_deref().into_iter().chain(&request.ca.former_version_key);
-        let claimed = state.claim.take().and_then(|claim| Some((keys.clone().find_map(|key| version::verify(key, id, &subject, &claim))?, claim)));
-        let ((issued_at, not_after), secret) = match claimed.filter(|((at, end), _)| *at <= now && *end > now) {
-            Some((times, version)) if renew_at(times.0, times.1) > now => (times, Secret::Claimed(version)),
-            None if state.claim_until.is_some_and(|until| until > now) => {
-                // The proxy keeps its certificate until its claim arrives.
-                (state.identity, state.waits_for_claim) = (None, true);
-                return Ok(());
-            }
-            due => {
-                let expires = due.as_ref().map(|((_, end), _)| *end).or(state.identity.as_ref().map(|identity| identity.not_after));
-                let is_chained = matches!(request.names, Names::SpiffeId(_));
-                let need = Need { proxy: id, mesh: &id.mesh, subject, request: request.leaf(dataplane)?, is_chained, expires };
-                match (self.obtain(&request.ca, need, &mut state.wait), due) {
-                    (Ok(Issued { chain_pem, key_pem, at, not_after }), _) => {
-                        // Without a key, no node recognizes the version.
-                        let unsigned = || uuid::Uuid::new_v4().to_string();
-                        let version = keys.next().map_or_else(unsigned, |key| version::sign(key, id, &subject, at, not_after));
-                        ((at, not_after), Secret::Issued(Box::new(IssuedCertificate { chain_pem, key_pem, version })))
-                    }
-                    (Err(CertificateError::Awaited(_)), Some((times, version))) => (times, Secret::Claimed(version)),
-                    (Err(error), _) => return Err(error),
+        let mut keys = own_key
+            .as_deref()
+            .into_iter()
+            .chain(&request.ca.former_version_key);
+        let claimed = state.claim.take().and_then(|claim| {
+            Some((
+                keys.clone()
+                    .find_map(|key| version::verify(key, id, &subject, &claim))?,
+                claim,
+            ))
+        });
+        let ((issued_at, not_after), secret) =
+            match claimed.filter(|((at, end), _)| *at <= now && *end > now) {
+                Some((times, version)) if renew_at(times.0, times.1) > now => {
+                    (times, Secret::Claimed(version))
                 }
-            }
-        };
+                None if state.claim_until.is_some_and(|until| until > now) => {
+                    // The proxy keeps its certificate until its claim arrives.
+                    (state.identity, state.waits_for_claim) = (None, true);
+                    return Ok(());
+                }
+                due => {
+                    let expires = due
+                        .as_ref()
+                        .map(|((_, end), _)| *end)
+                        .or(state.identity.as_ref().map(|identity| identity.not_after));
+                    let is_chained = matches!(request.names, Names::SpiffeId(_));
+                    let need = Need {
+                        proxy: id,
+                        mesh: &id.mesh,
+                        subject,
+                        request: request.leaf(dataplane)?,
+                        is_chained,
+                        expires,
+                    };
+                    match (self.obtain(&request.ca, need, &mut state.wait), due) {
+                        (
+                            Ok(Issued {
+                                chain_pem,
+                                key_pem,
+                                at,
+                                not_after,
+                            }),
+                            _,
+                        ) => {
+                            // Without a key, no node recognizes the version.
+                            let unsigned = || uuid::Uuid::new_v4().to_string();
+                            let version = keys.next().map_or_else(unsigned, |key| {
+                                version::sign(key, id, &subject, at, not_after)
+                            });
+                            (
+                                (at, not_after),
+                                Secret::Issued(Box::new(IssuedCertificate {
+                                    chain_pem,
+                                    key_pem,
+                                    version,
+                                })),
+                            )
+                        }
+                        (Err(CertificateError::Awaited(_)), Some((times, version))) => {
+                            (times, Secret::Claimed(version))
+                        }
+                        (Err(error), _) => return Err(error),
+                    }
+                }
+            };
         if matches!(secret, Secret::Claimed(_)) {
             self.metrics.cert_kept(&id.mesh);
         }
-        let insight = state.insight.get_or_insert_with(|| MtlsInsight::stored(world, id));
-        (insight.expiration, insight.last_regeneration) = (Some(not_after.into()), Some(issued_at.into()));
-        insight.regenerations = insight.regenerations.saturating_add(u32::from(matches!(secret, Secret::Issued(_))));
+        let insight = state
+            .insight
+            .get_or_insert_with(|| MtlsInsight::stored(world, id));
+        (insight.expiration, insight.last_regeneration) =
+            (Some(not_after.into()), Some(issued_at.into()));
+        insight.regenerations = insight
+            .regenerations
+            .saturating_add(u32::from(matches!(secret, Secret::Issued(_))));
         state.insight_changed = true;
-        let identity = state.identity.insert(Identity { subject, issued_at, not_after, secret, name: None, rename: None });
+        let identity = state.identity.insert(Identity {
+            subject,
+            issued_at,
+            not_after,
+            secret,
+            name: None,
+            rename: None,
+        });
         self.renewals.add(identity.renew_at(), holder);
         Ok(())
     }

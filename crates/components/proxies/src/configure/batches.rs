@@ -1,8 +1,9 @@
 //! Sends the endpoints that a proxy does not use in batches.
 //!
-//! A proxy that loads services at their first use reports those that it has loaded. A change of their instances regenerates it at once. Any other
-//! instance costs nothing for that proxy until the next batch of its mesh, which covers all changes since the last one. A report makes its proxy
-//! current at once, and whoever waits for a revision starts the batch with that revision.
+//! A proxy that loads services at their first use reports those that it has loaded. A change of
+//! their instances regenerates it at once. Any other instance costs nothing for that proxy until
+//! the next batch of its mesh, which covers all changes since the last one. A report makes its
+//! proxy current at once, and whoever waits for a revision starts the batch with that revision.
 
 use crate::{
     Proxies, Proxy, ProxyId,
@@ -25,7 +26,8 @@ use tokio::sync::oneshot;
 /// The pause after a batch is this many times as long as the batch took, up to [`LONGEST_PAUSE`].
 const PAUSE_FACTOR: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// A batch adds this many proxies to each round, so that it never queues up in front of another change.
+/// A batch adds this many proxies to each round, so that it never queues up in front of another
+/// change.
 const PER_ROUND: usize = 16;
 /// A proxy that uses more assignments than this, or whose names have more bytes, gets no batches.
 const MAX_IN_USE: usize = 1000;
@@ -68,11 +70,18 @@ impl Deferred {
     }
 
     fn last(&self, mesh: &str) -> u64 {
-        self.0.lock().get(mesh).and_then(|revisions| revisions.kept.back().copied()).unwrap_or_default()
+        self.0
+            .lock()
+            .get(mesh)
+            .and_then(|revisions| revisions.kept.back().copied())
+            .unwrap_or_default()
     }
 
     fn awaited(&self, mesh: &str) -> u64 {
-        self.0.lock().get(mesh).map_or(0, |revisions| revisions.awaited)
+        self.0
+            .lock()
+            .get(mesh)
+            .map_or(0, |revisions| revisions.awaited)
     }
 }
 
@@ -91,7 +100,13 @@ pub(crate) struct Batches {
 impl Batches {
     /// When the next batch begins, or `None` while none is needed.
     fn due(&self, awaited: u64) -> Option<Instant> {
-        self.gathered_at.map(|at| if awaited > self.covered { self.began } else { at.max(self.paused_until) })
+        self.gathered_at.map(|at| {
+            if awaited > self.covered {
+                self.began
+            } else {
+                at.max(self.paused_until)
+            }
+        })
     }
 }
 
@@ -109,15 +124,21 @@ impl Proxy {
 }
 
 impl Proxies {
-    /// Takes a proxy's report. If a batch would change its endpoints, the result closes when they have been regenerated.
+    /// Takes a proxy's report. If a batch would change its endpoints, the result closes when they
+    /// have been regenerated.
     pub(crate) fn reported(&self, proxy: &Proxy, report: Report) -> Option<oneshot::Receiver<()>> {
         if !proxy.metadata().has_feature(FEATURE) {
             return None;
         }
-        let is_small = |names: &Vec<String>| names.len() <= MAX_IN_USE && names.iter().map(String::len).sum::<usize>() <= MAX_NAME_BYTES;
+        let is_small = |names: &Vec<String>| {
+            names.len() <= MAX_IN_USE
+                && names.iter().map(String::len).sum::<usize>() <= MAX_NAME_BYTES
+        };
         let last = self.configure.deferred.last(&proxy.id.mesh);
         let is_batched = proxy.sync.lock().is_batched;
-        let (sender, receiver) = (is_batched && proxy.is_older_than(last)).then(oneshot::channel).unzip();
+        let (sender, receiver) = (is_batched && proxy.is_older_than(last))
+            .then(oneshot::channel)
+            .unzip();
         let mut assignments = Some(report.endpoints).filter(is_small);
         if let Some(names) = &mut assignments {
             names.sort_unstable();
@@ -125,24 +146,42 @@ impl Proxies {
         }
         let waiter = sender.map(|sender| (last, sender));
         let mut state = proxy.state.lock();
-        let has_changed = state.loaded.as_ref().is_none_or(|before| before.assignments != assignments);
-        state.loaded = Some(Box::new(Loaded { listeners: report.listeners.len(), assignments, waiter }));
+        let has_changed = state
+            .loaded
+            .as_ref()
+            .is_none_or(|before| before.assignments != assignments);
+        state.loaded = Some(Box::new(Loaded {
+            listeners: report.listeners.len(),
+            assignments,
+            waiter,
+        }));
         drop(state);
         self.count_changed(proxy);
         if has_changed || receiver.is_some() {
-            self.configure.inbox.lock().reported.insert(proxy.id.clone());
+            self.configure
+                .inbox
+                .lock()
+                .reported
+                .insert(proxy.id.clone());
             self.configure.wake.notify_one();
         }
         receiver
     }
 
-    /// Starts the batches with this revision, and with `or_earlier` those with any before it. Returns the revision that the batched proxies of
-    /// each such mesh need.
+    /// Starts the batches with this revision, and with `or_earlier` those with any before it.
+    /// Returns the revision that the batched proxies of each such mesh need.
     pub(crate) fn await_batches(&self, revision: u64, or_earlier: bool) -> HashMap<Arc<str>, u64> {
         let mut needed = HashMap::new();
         for (mesh, revisions) in self.configure.deferred.0.lock().iter_mut() {
-            let kept = revisions.kept.iter().rev().copied().find(|kept| *kept <= revision);
-            let found = kept.or_else(|| Some(revision.min(revisions.forgotten))).filter(|found| or_earlier || *found == revision);
+            let kept = revisions
+                .kept
+                .iter()
+                .rev()
+                .copied()
+                .find(|kept| *kept <= revision);
+            let found = kept
+                .or_else(|| Some(revision.min(revisions.forgotten)))
+                .filter(|found| or_earlier || *found == revision);
             let Some(found) = found else { continue };
             needed.insert(mesh.clone(), found);
             if found > revisions.awaited {
@@ -155,30 +194,61 @@ impl Proxies {
 }
 
 impl Plan {
-    /// Records what the planner has left for batches. It must be recorded before the changes count as planned.
+    /// Records what the planner has left for batches. It must be recorded before the changes count
+    /// as planned.
     pub(super) fn defer(&mut self, sets: &[Arc<ChangeSet>], last: u64) {
         let now = Instant::now();
         for mesh in self.planner.take_deferred() {
-            let has_dataplane =
-                |set: &&Arc<ChangeSet>| set.policy.iter().filter_map(Change::key).any(|k| k.kind == Kind::Dataplane && k.mesh == mesh);
-            let mut revisions: Vec<u64> = sets.iter().filter(has_dataplane).map(|set| set.index).collect();
+            let has_dataplane = |set: &&Arc<ChangeSet>| {
+                set.policy
+                    .iter()
+                    .filter_map(Change::key)
+                    .any(|k| k.kind == Kind::Dataplane && k.mesh == mesh)
+            };
+            let mut revisions: Vec<u64> = sets
+                .iter()
+                .filter(has_dataplane)
+                .map(|set| set.index)
+                .collect();
             if revisions.is_empty() {
                 // The bus has lost the change set.
                 revisions.push(last);
             }
-            revisions.into_iter().for_each(|revision| self.proxies.configure.deferred.add(&mesh, revision));
-            let none = Batches { gathered_at: None, covered: 0, rest: Vec::new(), began: now, paused_until: now };
-            self.batches.entry(mesh).or_insert(none).gathered_at.get_or_insert(now + self.proxies.options.batch_interval);
+            revisions
+                .into_iter()
+                .for_each(|revision| self.proxies.configure.deferred.add(&mesh, revision));
+            let none = Batches {
+                gathered_at: None,
+                covered: 0,
+                rest: Vec::new(),
+                began: now,
+                paused_until: now,
+            };
+            self.batches
+                .entry(mesh)
+                .or_insert(none)
+                .gathered_at
+                .get_or_insert(now + self.proxies.options.batch_interval);
         }
     }
 
-    /// Tells the planner what a proxy uses, after a generation or a report. The proxy is queued if it may lack a change of that.
+    /// Tells the planner what a proxy uses, after a generation or a report. The proxy is queued if
+    /// it may lack a change of that.
     pub(super) fn follow_use(&mut self, id: &ProxyId, has_reported: bool) {
-        let Some(proxy) = self.proxies.connected(id) else { return };
+        let Some(proxy) = self.proxies.connected(id) else {
+            return;
+        };
         let in_use = {
             let state = proxy.state.lock();
-            let names = state.loaded.as_ref().and_then(|loaded| loaded.assignments.as_ref());
-            names.zip(state.assignments.as_ref()).and_then(|(names, all)| all.instances(names.iter().map(String::as_str), MAX_IN_USE))
+            let names = state
+                .loaded
+                .as_ref()
+                .and_then(|loaded| loaded.assignments.as_ref());
+            names
+                .zip(state.assignments.as_ref())
+                .and_then(|(names, all)| {
+                    all.instances(names.iter().map(String::as_str), MAX_IN_USE)
+                })
         };
         let was_batched = self.planner.is_batched(id);
         if in_use.is_none() && !was_batched {
@@ -198,8 +268,13 @@ impl Plan {
     pub(super) fn continue_batches(&mut self) {
         let (now, deferred) = (Instant::now(), &self.proxies.configure.deferred);
         self.batches.retain(|mesh, batches| {
-            if batches.rest.is_empty() && batches.due(deferred.awaited(mesh)).is_some_and(|due| due <= now) {
-                (batches.gathered_at, batches.covered, batches.began) = (None, deferred.last(mesh), now);
+            if batches.rest.is_empty()
+                && batches
+                    .due(deferred.awaited(mesh))
+                    .is_some_and(|due| due <= now)
+            {
+                (batches.gathered_at, batches.covered, batches.began) =
+                    (None, deferred.last(mesh), now);
                 batches.rest = self.planner.batched(mesh);
                 if batches.rest.is_empty() {
                     deferred.0.lock().remove(mesh);
@@ -207,19 +282,31 @@ impl Plan {
                 }
             }
             if !batches.rest.is_empty() && !self.queue.is_busy(mesh) {
-                let lacks_it = |id: &ProxyId| self.proxies.connected(id).is_some_and(|proxy| proxy.is_older_than(batches.covered));
-                for id in std::iter::from_fn(|| batches.rest.pop()).filter(lacks_it).take(PER_ROUND) {
+                let lacks_it = |id: &ProxyId| {
+                    self.proxies
+                        .connected(id)
+                        .is_some_and(|proxy| proxy.is_older_than(batches.covered))
+                };
+                for id in std::iter::from_fn(|| batches.rest.pop())
+                    .filter(lacks_it)
+                    .take(PER_ROUND)
+                {
                     self.queue.add(id, Priority::Few, Changed::Others);
                 }
-                batches.paused_until = now + (now.duration_since(batches.began) * PAUSE_FACTOR).min(LONGEST_PAUSE);
+                batches.paused_until =
+                    now + (now.duration_since(batches.began) * PAUSE_FACTOR).min(LONGEST_PAUSE);
             }
             true
         });
     }
 
-    /// When [`Plan::continue_batches`] has work next. A mesh that is busy wakes the planner when its round ends.
+    /// When [`Plan::continue_batches`] has work next. A mesh that is busy wakes the planner when
+    /// its round ends.
     pub(super) fn batch_due(&self) -> Option<Instant> {
-        let idle = self.batches.iter().filter(|(mesh, _)| !self.queue.is_busy(mesh));
+        let idle = self
+            .batches
+            .iter()
+            .filter(|(mesh, _)| !self.queue.is_busy(mesh));
         let due = |(mesh, batches): (&Arc<str>, &Batches)| match batches.rest.is_empty() {
             true => batches.due(self.proxies.configure.deferred.awaited(mesh)),
             false => Some(batches.began),

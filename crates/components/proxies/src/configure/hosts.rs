@@ -1,7 +1,8 @@
 //! DNS names in addresses of dataplanes, resolved by the control plane.
 //!
-//! Nothing runs while no dataplane has a name for an address. Otherwise names are resolved when a dataplane changes, and again after
-//! `general.dnsCacheTTL`; only a changed answer regenerates proxies.
+//! Nothing runs while no dataplane has a name for an address. Otherwise names are resolved when a
+//! dataplane changes, and again after `general.dnsCacheTTL`; only a changed answer regenerates
+//! proxies.
 
 use crate::Proxies;
 use ikada_envoy::{Settings, zone_proxy_addresses};
@@ -20,25 +21,38 @@ use tokio_util::sync::CancellationToken;
 const LOOKUP: Duration = Duration::from_secs(5);
 /// The most lookups at a time.
 const PARALLEL: usize = 32;
-const WITH_ADDRESSES: [Kind; 4] = [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress, Kind::MeshZoneAddress];
+const WITH_ADDRESSES: [Kind; 4] = [
+    Kind::Dataplane,
+    Kind::ZoneIngress,
+    Kind::ZoneEgress,
+    Kind::MeshZoneAddress,
+];
 
 /// The names in a proxy's addresses.
 fn names(r: &Resource) -> impl Iterator<Item = &String> {
-    let addresses = r.view::<Dataplane>().into_iter().flat_map(|dp| [&dp.networking.address, &dp.networking.advertised_address]);
+    let addresses = r
+        .view::<Dataplane>()
+        .into_iter()
+        .flat_map(|dp| [&dp.networking.address, &dp.networking.advertised_address]);
     addresses
         .chain(zone_proxy_addresses(r))
         .chain(r.view::<MeshZoneAddress>().map(|a| &a.address))
         .filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err())
 }
 
-/// Counts the addresses that use each name. It follows the changes, so that one change does not cost a scan of all Dataplanes.
+/// Counts the addresses that use each name. It follows the changes, so that one change does not
+/// cost a scan of all Dataplanes.
 #[derive(Default)]
 struct Names(BTreeMap<String, usize>);
 
 impl Names {
     fn of(world: &World) -> Names {
         let mut all = Names::default();
-        WITH_ADDRESSES.into_iter().flat_map(|kind| world.list(kind)).flat_map(|r| names(r)).for_each(|n| all.add(n));
+        WITH_ADDRESSES
+            .into_iter()
+            .flat_map(|kind| world.list(kind))
+            .flat_map(|r| names(r))
+            .for_each(|n| all.add(n));
         all
     }
     fn add(&mut self, name: &str) {
@@ -55,8 +69,15 @@ impl Names {
     /// Returns whether a resource has other names now.
     fn follow(&mut self, changes: &ChangeSet) -> bool {
         let mut other = false;
-        for change in changes.policy.iter().filter(|c| c.key().is_some_and(|key| WITH_ADDRESSES.contains(&key.kind))) {
-            let of = |r: &Option<Arc<Resource>>| r.as_ref().map(|r| names(r).cloned().collect::<Vec<_>>()).unwrap_or_default();
+        for change in changes.policy.iter().filter(|c| {
+            c.key()
+                .is_some_and(|key| WITH_ADDRESSES.contains(&key.kind))
+        }) {
+            let of = |r: &Option<Arc<Resource>>| {
+                r.as_ref()
+                    .map(|r| names(r).cloned().collect::<Vec<_>>())
+                    .unwrap_or_default()
+            };
             let (before, after) = (of(&change.before), of(&change.after));
             if before != after {
                 after.iter().for_each(|n| self.add(n));
@@ -71,7 +92,9 @@ impl Names {
 /// Of several addresses the smallest text is used, IPv4 first, so that all nodes choose the same.
 async fn lookup(name: String) -> (String, Option<String>) {
     let found = match timeout(LOOKUP, tokio::net::lookup_host((name.as_str(), 0))).await {
-        Ok(Ok(addresses)) => addresses.map(|a| a.ip().to_canonical().to_string()).min_by_key(|ip| (ip.contains(':'), ip.clone())),
+        Ok(Ok(addresses)) => addresses
+            .map(|a| a.ip().to_canonical().to_string())
+            .min_by_key(|ip| (ip.contains(':'), ip.clone())),
         _ => None,
     };
     (name, found)
@@ -95,9 +118,15 @@ async fn resolve(names: BTreeSet<String>) -> BTreeMap<String, Option<String>> {
 }
 
 impl Proxies {
-    /// Waits, with a timeout, until the names that were stored at the start are resolved. Reconnecting proxies would otherwise lose endpoints.
+    /// Waits, with a timeout, until the names that were stored at the start are resolved.
+    /// Reconnecting proxies would otherwise lose endpoints.
     pub async fn first_lookups(&self) {
-        timeout(LOOKUP + Duration::from_secs(1), self.configure.looked_up.notified()).await.ok();
+        timeout(
+            LOOKUP + Duration::from_secs(1),
+            self.configure.looked_up.notified(),
+        )
+        .await
+        .ok();
     }
 
     /// Keeps the names of dataplanes resolved until `stop`.
@@ -114,15 +143,24 @@ impl Proxies {
             let known = self.configure.settings.load_full();
             let idle = wanted.is_empty() && known.hosts.is_empty();
             if !idle {
-                // After a change only new names are looked up, so that a storm of registrations asks for each name once.
-                let ask = wanted.iter().filter(|n| due || !known.hosts.contains_key(*n)).cloned().collect();
+                // After a change only new names are looked up, so that a storm of registrations
+                // asks for each name once.
+                let ask = wanted
+                    .iter()
+                    .filter(|n| due || !known.hosts.contains_key(*n))
+                    .cloned()
+                    .collect();
                 let found = tokio::select! {
                     () = stop.cancelled() => return,
                     found = resolve(ask) => found,
                 };
                 let unresolved = self.take_hosts(wanted, &found);
                 for name in unresolved.difference(&reported) {
-                    tracing::warn!(name, "the name in a dataplane's address does not resolve: the instance is left out of endpoints");
+                    tracing::warn!(
+                        name,
+                        "the name in a dataplane's address does not resolve: the instance is left \
+                         out of endpoints"
+                    );
                 }
                 reported = unresolved;
             }
@@ -160,22 +198,37 @@ impl Proxies {
         }
     }
 
-    /// Applies the results of lookups, and returns the names without an address. A name that did not resolve keeps its last address, because a
-    /// failing resolver must not remove endpoints.
-    fn take_hosts(&self, wanted: BTreeSet<String>, found: &BTreeMap<String, Option<String>>) -> BTreeSet<String> {
+    /// Applies the results of lookups, and returns the names without an address. A name that did
+    /// not resolve keeps its last address, because a failing resolver must not remove endpoints.
+    fn take_hosts(
+        &self,
+        wanted: BTreeSet<String>,
+        found: &BTreeMap<String, Option<String>>,
+    ) -> BTreeSet<String> {
         let before = self.configure.settings.load_full();
         let (mut hosts, mut unresolved) = (BTreeMap::new(), BTreeSet::new());
         for name in wanted {
-            match found.get(&name).cloned().flatten().or_else(|| before.hosts.get(&name).cloned()) {
+            match found
+                .get(&name)
+                .cloned()
+                .flatten()
+                .or_else(|| before.hosts.get(&name).cloned())
+            {
                 Some(ip) => drop(hosts.insert(name, ip)),
                 None => drop(unresolved.insert(name)),
             }
         }
         if hosts != *before.hosts {
             let names = hosts.keys().chain(before.hosts.keys());
-            let changed: BTreeSet<String> = names.filter(|n| hosts.get(*n) != before.hosts.get(*n)).cloned().collect();
+            let changed: BTreeSet<String> = names
+                .filter(|n| hosts.get(*n) != before.hosts.get(*n))
+                .cloned()
+                .collect();
             let hosts = Arc::new(hosts);
-            self.configure.settings.rcu(|now| Settings { hosts: hosts.clone(), ..Settings::clone(now) });
+            self.configure.settings.rcu(|now| Settings {
+                hosts: hosts.clone(),
+                ..Settings::clone(now)
+            });
             self.resolved(changed);
             self.health.wake_all();
         }

@@ -2,45 +2,95 @@
 
 use crate::{Proxies, ProxyId};
 use ikada_api_types::inspection::InspectError;
-use ikada_envoy::{Generated, ProxyContext, ProxyMetadata, ProxySecrets, config_view, generate, json_patch_diff};
+use ikada_envoy::{
+    Generated, ProxyContext, ProxyMetadata, ProxySecrets, config_view, generate, json_patch_diff,
+};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// JSON takes many times the memory of an encoded configuration, so only one within this fraction of the generation budget is shown.
+/// JSON takes many times the memory of an encoded configuration, so only one within this fraction
+/// of the generation budget is shown.
 const SHOWN_SHARE: usize = 16;
 
 impl Proxies {
-    fn dry_run(&self, world: &World, dataplane: &Resource, metadata: &ProxyMetadata, shadow: bool) -> Result<Vec<Generated>, InspectError> {
+    fn dry_run(
+        &self,
+        world: &World,
+        dataplane: &Resource,
+        metadata: &ProxyMetadata,
+        shadow: bool,
+    ) -> Result<Vec<Generated>, InspectError> {
         let proxy = self.connected(&ProxyId::dataplane(dataplane.mesh(), dataplane.name()));
-        let secrets = ProxySecrets { unbound: proxy.is_some_and(|p| !p.grant.is_bound), redacted: true, ..ProxySecrets::dummy() };
+        let secrets = ProxySecrets {
+            unbound: proxy.is_some_and(|p| !p.grant.is_bound),
+            redacted: true,
+            ..ProxySecrets::dummy()
+        };
         let settings = self.configure.settings.load();
-        let context = ProxyContext { world, dataplane, metadata, settings: &settings, secrets: &secrets, include_shadow: shadow };
+        let context = ProxyContext {
+            world,
+            dataplane,
+            metadata,
+            settings: &settings,
+            secrets: &secrets,
+            include_shadow: shadow,
+        };
         let resources = generate(&context).map_err(|e| InspectError::Failed(e.to_string()))?;
-        match (resources.iter().map(|resource| resource.bytes.len()).sum::<usize>(), settings.budget.bytes / SHOWN_SHARE) {
-            (bytes, most) if bytes > most => Err(InspectError::Failed(format!("the configuration has {bytes} bytes; at most {most} are shown"))),
+        match (
+            resources
+                .iter()
+                .map(|resource| resource.bytes.len())
+                .sum::<usize>(),
+            settings.budget.bytes / SHOWN_SHARE,
+        ) {
+            (bytes, most) if bytes > most => Err(InspectError::Failed(format!(
+                "the configuration has {bytes} bytes; at most {most} are shown"
+            ))),
             _ => Ok(resources),
         }
     }
-    /// The metadata that a proxy has sent to this node, or else the one in its insight. It is `None` if the proxy never connected.
+    /// The metadata that a proxy has sent to this node, or else the one in its insight. It is
+    /// `None` if the proxy never connected.
     fn metadata(&self, world: &World, mesh: &str, name: &str) -> Option<ProxyMetadata> {
         if let Some(proxy) = self.connected(&ProxyId::dataplane(mesh, name)) {
             return Some(proxy.metadata().clone());
         }
         let insight = world.find(Kind::DataplaneInsight, mesh, name)?;
-        Some(ProxyMetadata::from_json(insight.spec.parsed().get("metadata").unwrap_or(&Value::Null)))
+        Some(ProxyMetadata::from_json(
+            insight
+                .spec
+                .parsed()
+                .get("metadata")
+                .unwrap_or(&Value::Null),
+        ))
     }
-    fn view(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError> {
+    fn view(
+        &self,
+        mesh: &str,
+        name: &str,
+        shadow: bool,
+        include_diff: bool,
+    ) -> Result<Value, InspectError> {
         let world = self.store.world();
-        let dataplane = world.find(Kind::Dataplane, mesh, name).ok_or(InspectError::NotFound)?;
-        let metadata = self.metadata(&world, mesh, name).ok_or(InspectError::NotFound)?;
+        let dataplane = world
+            .find(Kind::Dataplane, mesh, name)
+            .ok_or(InspectError::NotFound)?;
+        let metadata = self
+            .metadata(&world, mesh, name)
+            .ok_or(InspectError::NotFound)?;
         let failed = |e: &dyn std::fmt::Display| InspectError::Failed(e.to_string());
-        let mut view = config_view(&self.dry_run(&world, dataplane, &metadata, shadow)?).map_err(|e| failed(&e))?;
+        let mut view = config_view(&self.dry_run(&world, dataplane, &metadata, shadow)?)
+            .map_err(|e| failed(&e))?;
         if include_diff {
-            let current = config_view(&self.dry_run(&world, dataplane, &metadata, false)?).map_err(|e| failed(&e))?;
+            let current = config_view(&self.dry_run(&world, dataplane, &metadata, false)?)
+                .map_err(|e| failed(&e))?;
             let none = Value::Null;
-            let diff = json_patch_diff(current.get("xds").unwrap_or(&none), view.get("xds").unwrap_or(&none));
+            let diff = json_patch_diff(
+                current.get("xds").unwrap_or(&none),
+                view.get("xds").unwrap_or(&none),
+            );
             if let Some(m) = view.as_object_mut() {
                 m.insert("diff".into(), diff.into());
             }
@@ -51,14 +101,29 @@ impl Proxies {
     pub fn generation_settings(&self) -> Arc<ikada_envoy::Settings> {
         self.configure.settings.load_full()
     }
-    /// The configuration of a Dataplane as JSON, with dummies for its secrets. `include_diff` adds the patch from the running configuration.
-    pub async fn inspect(self: &Arc<Self>, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError> {
-        let permit = self.configure.inspections.clone().acquire_owned().await.map_err(|e| InspectError::Failed(e.to_string()))?;
+    /// The configuration of a Dataplane as JSON, with dummies for its secrets. `include_diff` adds
+    /// the patch from the running configuration.
+    pub async fn inspect(
+        self: &Arc<Self>,
+        mesh: &str,
+        name: &str,
+        shadow: bool,
+        include_diff: bool,
+    ) -> Result<Value, InspectError> {
+        let permit = self
+            .configure
+            .inspections
+            .clone()
+            .acquire_owned()
+            .await
+            .map_err(|e| InspectError::Failed(e.to_string()))?;
         let (proxies, mesh, name) = (self.clone(), mesh.to_owned(), name.to_owned());
         let view = move || {
             let _permit = permit;
             proxies.view(&mesh, &name, shadow, include_diff)
         };
-        tokio::task::spawn_blocking(view).await.unwrap_or_else(|e| Err(InspectError::Failed(format!("generation failed: {e}"))))
+        tokio::task::spawn_blocking(view)
+            .await
+            .unwrap_or_else(|e| Err(InspectError::Failed(format!("generation failed: {e}"))))
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct Configure {
     pub(super) looked_up: Notify,
     /// Stores equal resources of all proxies once.
     pub(super) interner: Interner,
-    /// Limits the generations for `_config`, because anybody may ask for one and they share the threads with proxies and the store.
+    /// Limits the generations for `_config`, because anybody may ask for one and they share the
+    /// threads with proxies and the store.
     pub(super) inspections: Arc<Semaphore>,
 }
 

@@ -24,7 +24,8 @@ use tokio::{
 
 /// A change that affects more proxies than this is large, and smaller ones go first.
 const LARGE: usize = 256;
-/// The bus delivers a change set right after its world is published. It is awaited for at most this long.
+/// The bus delivers a change set right after its world is published. It is awaited for at most this
+/// long.
 const CHANGE_SET_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The messages from other tasks to the planner.
@@ -46,11 +47,15 @@ impl Proxies {
         self.configure.inbox.lock().marked.extend(ids);
         self.configure.wake.notify_one();
     }
-    /// Applies the cluster's value of `experimental.autoReachableServices`, and regenerates all proxies if it has changed.
+    /// Applies the cluster's value of `experimental.autoReachableServices`, and regenerates all
+    /// proxies if it has changed.
     pub fn derive_reachable_services(&self, enabled: bool) {
         let settings = &self.configure.settings;
         if settings.load().auto_reachable_services != enabled {
-            settings.rcu(|now| Settings { auto_reachable_services: enabled, ..Settings::clone(now) });
+            settings.rcu(|now| Settings {
+                auto_reachable_services: enabled,
+                ..Settings::clone(now)
+            });
             self.mark(self.all().iter().map(|proxy| proxy.id.clone()));
         }
     }
@@ -98,7 +103,15 @@ impl Plan {
         let world = proxies.store.world();
         let taken = changed(&world);
         proxies.progress.commits.begin(world.index());
-        Plan { proxies, planner: Planner::new(world), queue: Queues::default(), batches: HashMap::new(), bus, first: None, taken }
+        Plan {
+            proxies,
+            planner: Planner::new(world),
+            queue: Queues::default(),
+            batches: HashMap::new(),
+            bus,
+            first: None,
+            taken,
+        }
     }
 
     /// Waits for the next change.
@@ -113,15 +126,26 @@ impl Plan {
     /// Processes all changes and messages. Afterwards the planner has the newest world.
     pub(crate) async fn catch_up(&mut self) {
         let inbox = std::mem::take(&mut *self.proxies.configure.inbox.lock());
-        // A resolved name or a mark can depend on a world that is newer than the planner's, so the world is read after them.
+        // A resolved name or a mark can depend on a world that is newer than the planner's, so the
+        // world is read after them.
         let world = self.proxies.store.world();
         let last = changed(&world);
-        let affected = if world.index() == self.planner.world().index() { Vec::new() } else { self.planner.advance(world) };
+        let affected = if world.index() == self.planner.world().index() {
+            Vec::new()
+        } else {
+            self.planner.advance(world)
+        };
         let sets = self.take_changes(last).await;
         self.defer(&sets, last);
         self.record_changes(&affected, &sets, last);
         for (key, ids) in affected {
-            self.wake(ids, |id| if ikada_xds_planner::has_only_endpoints(&key, id) { Changed::Others } else { Changed::Anything });
+            self.wake(ids, |id| {
+                if ikada_xds_planner::has_only_endpoints(&key, id) {
+                    Changed::Others
+                } else {
+                    Changed::Anything
+                }
+            });
         }
         if !inbox.resolved.is_empty() {
             let affected = self.planner.resolved(&inbox.resolved);
@@ -133,16 +157,31 @@ impl Plan {
             }
         }
         for id in inbox.marked {
-            let new = self.proxies.connected(&id).is_some_and(|p| p.snapshot.borrow().is_none());
-            self.queue.add(id, if new { Priority::New } else { Priority::Few }, Changed::Anything);
+            let new = self
+                .proxies
+                .connected(&id)
+                .is_some_and(|p| p.snapshot.borrow().is_none());
+            self.queue.add(
+                id,
+                if new { Priority::New } else { Priority::Few },
+                Changed::Anything,
+            );
         }
-        inbox.reported.iter().for_each(|id| self.follow_use(id, true));
+        inbox
+            .reported
+            .iter()
+            .for_each(|id| self.follow_use(id, true));
         self.continue_batches();
     }
 
     fn wake(&mut self, mut ids: Vec<ProxyId>, what: impl Fn(&ProxyId) -> Changed) {
-        let priority = if ids.len() > LARGE { Priority::Many } else { Priority::Few };
-        // The instances of a workload have similar names and share most resources. One after the other, they find those in the CPU's cache.
+        let priority = if ids.len() > LARGE {
+            Priority::Many
+        } else {
+            Priority::Few
+        };
+        // The instances of a workload have similar names and share most resources. One after the
+        // other, they find those in the CPU's cache.
         ids.sort_unstable();
         for id in ids {
             let what = what(&id);
@@ -152,11 +191,20 @@ impl Plan {
 
     /// Records which proxies each change affects.
     fn record_changes(&self, affected: &[(Key, Vec<ProxyId>)], sets: &[Arc<ChangeSet>], last: u64) {
-        let by_key: HashMap<&Key, &Vec<ProxyId>> = affected.iter().map(|(key, ids)| (key, ids)).collect();
-        let connected = |ids: BTreeSet<&ProxyId>| ids.into_iter().filter_map(|id| self.proxies.connected(id)).collect::<Vec<_>>();
+        let by_key: HashMap<&Key, &Vec<ProxyId>> =
+            affected.iter().map(|(key, ids)| (key, ids)).collect();
+        let connected = |ids: BTreeSet<&ProxyId>| {
+            ids.into_iter()
+                .filter_map(|id| self.proxies.connected(id))
+                .collect::<Vec<_>>()
+        };
         for set in sets {
             let keys = set.policy.iter().chain(&set.status).filter_map(Change::key);
-            let affected = connected(keys.filter_map(|k| by_key.get(k)).flat_map(|ids| ids.iter()).collect());
+            let affected = connected(
+                keys.filter_map(|k| by_key.get(k))
+                    .flat_map(|ids| ids.iter())
+                    .collect(),
+            );
             let span = tracing::debug_span!(target: TRACE, "plan", revision = set.index);
             span.in_scope(|| self.proxies.planned(set, &affected));
             set.policy.iter().for_each(|c| {
@@ -169,12 +217,15 @@ impl Plan {
             });
         }
         if sets.is_empty() {
-            self.proxies.record_affected(last, &connected(affected.iter().flat_map(|(_, ids)| ids).collect()));
+            self.proxies.record_affected(
+                last,
+                &connected(affected.iter().flat_map(|(_, ids)| ids).collect()),
+            );
         }
     }
 
-    /// Takes the change sets up to the one at `last` from the bus. The planner does not need them, as it compares worlds; insights and the
-    /// times of changes do.
+    /// Takes the change sets up to the one at `last` from the bus. The planner does not need them,
+    /// as it compares worlds; insights and the times of changes do.
     async fn take_changes(&mut self, last: u64) -> Vec<Arc<ChangeSet>> {
         let mut all = Vec::new();
         loop {
@@ -189,13 +240,19 @@ impl Plan {
                     all.push(changes);
                 }
                 Ok(Err(RecvError::Lagged(missed))) => {
-                    // The planner has missed nothing, but the progress of those changes would be unknown.
-                    tracing::warn!(missed, "the planner fell behind the store; regenerating all proxies and rewriting all insights");
+                    // The planner has missed nothing, but the progress of those changes would be
+                    // unknown.
+                    tracing::warn!(
+                        missed,
+                        "the planner fell behind the store; regenerating all proxies and \
+                         rewriting all insights"
+                    );
                     self.proxies.metrics.components.missed(missed);
                     self.proxies.overrun(self.taken, last);
                     for proxy in self.proxies.all() {
                         proxy.state.lock().insight_dirty = true;
-                        self.queue.add(proxy.id.clone(), Priority::Many, Changed::Anything);
+                        self.queue
+                            .add(proxy.id.clone(), Priority::Many, Changed::Anything);
                     }
                 }
                 Ok(Err(RecvError::Closed)) | Err(_) => {
@@ -206,7 +263,8 @@ impl Plan {
         }
     }
 
-    /// Records what the generations from the world at `index` have read. There is no outcome if only endpoints were regenerated.
+    /// Records what the generations from the world at `index` have read. There is no outcome if
+    /// only endpoints were regenerated.
     pub(crate) fn generated(&mut self, outcomes: Vec<(ProxyId, Option<Outcome>)>, index: u64) {
         let late = self.planner.world().index() != index;
         for (id, outcome) in outcomes {
@@ -215,16 +273,22 @@ impl Plan {
                 && self.planner.generated(&id, &outcome)
                 && late
             {
-                // A resource that it has read for the first time may have changed before the planner knew of that dependency.
+                // A resource that it has read for the first time may have changed before the
+                // planner knew of that dependency.
                 self.queue.add(id.clone(), Priority::Few, Changed::Anything);
             }
             self.follow_use(&id, false);
         }
     }
-    /// Ends the round of a mesh. It is `None` if the round has panicked, so that its mesh is unknown.
+    /// Ends the round of a mesh. It is `None` if the round has panicked, so that its mesh is
+    /// unknown.
     pub(crate) fn end(&mut self, round: Option<Round>) {
         match round {
-            Some(Round { mesh, index, outcomes }) => {
+            Some(Round {
+                mesh,
+                index,
+                outcomes,
+            }) => {
                 self.queue.set_busy(&mesh, false);
                 self.generated(outcomes, index);
             }

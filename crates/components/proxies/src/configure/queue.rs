@@ -18,9 +18,11 @@ pub(crate) enum Priority {
     Many,
 }
 
-/// The share of a round that new proxies can take while a large change waits, so that a storm of connections does not stall that change.
+/// The share of a round that new proxies can take while a large change waits, so that a storm of
+/// connections does not stall that change.
 const NEW: (usize, usize) = (3, 4);
-/// One in this many proxies of a round is not from a small change. Otherwise many small changes would starve new proxies.
+/// One in this many proxies of a round is not from a small change. Otherwise many small changes
+/// would starve new proxies.
 const OTHERS: usize = 4;
 
 /// What may have changed for a proxy since its last generation.
@@ -32,7 +34,8 @@ pub(crate) enum Changed {
     Anything,
 }
 
-/// The waiting proxies, by mesh. Meshes take turns, and a mesh waits while its proxies are being generated, so an expensive mesh delays no other.
+/// The waiting proxies, by mesh. Meshes take turns, and a mesh waits while its proxies are being
+/// generated, so an expensive mesh delays no other.
 #[derive(Default)]
 pub(crate) struct Queues {
     meshes: BTreeMap<Arc<str>, Queue>,
@@ -44,12 +47,18 @@ pub(crate) struct Queues {
 impl Queues {
     /// Queues a proxy with the highest priority of all its reasons.
     pub(crate) fn add(&mut self, id: ProxyId, priority: Priority, what: Changed) {
-        self.meshes.entry(id.mesh.clone()).or_default().add(id, priority, what);
+        self.meshes
+            .entry(id.mesh.clone())
+            .or_default()
+            .add(id, priority, what);
     }
 
     /// Holds a proxy back until then, whatever its priority.
     pub(crate) fn postpone(&mut self, id: ProxyId, what: Changed, until: Instant) {
-        self.meshes.entry(id.mesh.clone()).or_default().postpone(id, what, until);
+        self.meshes
+            .entry(id.mesh.clone())
+            .or_default()
+            .postpone(id, what, until);
     }
 
     /// Sets whether proxies of a mesh are being generated.
@@ -72,7 +81,10 @@ impl Queues {
     }
 
     fn idle(&self) -> impl Iterator<Item = &Queue> {
-        self.meshes.iter().filter(|(mesh, _)| !self.busy.contains(*mesh)).map(|(_, queue)| queue)
+        self.meshes
+            .iter()
+            .filter(|(mesh, _)| !self.busy.contains(*mesh))
+            .map(|(_, queue)| queue)
     }
 
     /// When the next postponed proxy of a mesh that is not busy is due.
@@ -85,10 +97,21 @@ impl Queues {
         self.idle().any(Queue::has_many)
     }
 
-    /// Takes up to `most` proxies, in equal shares from the meshes that are not busy. With `many`, those of large changes are included.
-    pub(crate) fn next(&mut self, now: Instant, most: usize, many: bool) -> Vec<(ProxyId, Changed)> {
+    /// Takes up to `most` proxies, in equal shares from the meshes that are not busy. With `many`,
+    /// those of large changes are included.
+    pub(crate) fn next(
+        &mut self,
+        now: Instant,
+        most: usize,
+        many: bool,
+    ) -> Vec<(ProxyId, Changed)> {
         self.meshes.retain(|_, queue| !queue.is_empty());
-        let mut turns: Vec<Arc<str>> = self.meshes.keys().filter(|m| !self.busy.contains(*m)).cloned().collect();
+        let mut turns: Vec<Arc<str>> = self
+            .meshes
+            .keys()
+            .filter(|m| !self.busy.contains(*m))
+            .cloned()
+            .collect();
         let first = turns.partition_point(|m| self.last.as_ref().is_some_and(|last| m <= last));
         turns.rotate_left(first);
         let mut out = Vec::new();
@@ -96,7 +119,11 @@ impl Queues {
             let share = (most - out.len()).div_ceil(turns.len());
             turns.retain(|mesh| {
                 let room = share.min(most - out.len());
-                let next = self.meshes.get_mut(mesh).map(|queue| queue.next(now, room, many)).unwrap_or_default();
+                let next = self
+                    .meshes
+                    .get_mut(mesh)
+                    .map(|queue| queue.next(now, room, many))
+                    .unwrap_or_default();
                 if !next.is_empty() {
                     self.last = Some(mesh.clone());
                 }
@@ -113,7 +140,8 @@ impl Queues {
 #[derive(Default)]
 struct Queue {
     waiting: HashMap<ProxyId, (Priority, Changed)>,
-    /// One line for each priority, in the order of arrival. An entry is skipped if its proxy was promoted or taken.
+    /// One line for each priority, in the order of arrival. An entry is skipped if its proxy was
+    /// promoted or taken.
     lines: [VecDeque<ProxyId>; 3],
     /// The proxies that are postponed because they got a snapshot just now.
     later: BTreeSet<(Instant, ProxyId, Changed)>,
@@ -136,7 +164,10 @@ impl Queue {
 
     /// Holds a proxy back until then, whatever its priority.
     fn postpone(&mut self, id: ProxyId, what: Changed, until: Instant) {
-        let what = self.waiting.remove(&id).map_or(what, |(_, known)| known.max(what));
+        let what = self
+            .waiting
+            .remove(&id)
+            .map_or(what, |(_, known)| known.max(what));
         self.later.insert((until, id, what));
     }
 
@@ -160,9 +191,16 @@ impl Queue {
     fn take(&mut self, priority: Priority, most: usize, out: &mut Vec<(ProxyId, Changed)>) {
         let end = out.len() + most;
         while out.len() < end {
-            let Some(id) = self.line(priority).pop_front() else { return };
+            let Some(id) = self.line(priority).pop_front() else {
+                return;
+            };
             // It has been taken from another line already.
-            if let Some((_, what)) = self.waiting.get(&id).copied().filter(|(of, _)| *of == priority) {
+            if let Some((_, what)) = self
+                .waiting
+                .get(&id)
+                .copied()
+                .filter(|(of, _)| *of == priority)
+            {
                 self.waiting.remove(&id);
                 out.push((id, what));
             }
@@ -178,10 +216,19 @@ impl Queue {
             self.add(id, Priority::Few, what);
         }
         let mut out = Vec::new();
-        let others = !self.line(Priority::New).is_empty() || many && !self.line(Priority::Many).is_empty();
-        self.take(Priority::Few, if others { most - most / OTHERS } else { most }, &mut out);
+        let others =
+            !self.line(Priority::New).is_empty() || many && !self.line(Priority::Many).is_empty();
+        self.take(
+            Priority::Few,
+            if others { most - most / OTHERS } else { most },
+            &mut out,
+        );
         let room = most - out.len();
-        let new = if many && !self.line(Priority::Many).is_empty() { (room * NEW.0).div_ceil(NEW.1) } else { room };
+        let new = if many && !self.line(Priority::Many).is_empty() {
+            (room * NEW.0).div_ceil(NEW.1)
+        } else {
+            room
+        };
         self.take(Priority::New, new, &mut out);
         if many {
             self.take(Priority::Many, most - out.len(), &mut out);
@@ -192,7 +239,11 @@ impl Queue {
 
     /// Whether a large change waits.
     fn has_many(&self) -> bool {
-        self.lines[2].iter().any(|id| self.waiting.get(id).is_some_and(|(priority, _)| *priority == Priority::Many))
+        self.lines[2].iter().any(|id| {
+            self.waiting
+                .get(id)
+                .is_some_and(|(priority, _)| *priority == Priority::Many)
+        })
     }
 }
 
@@ -214,13 +265,18 @@ mod tests {
         let id = |mesh: &str, n: usize| ProxyId::dataplane(mesh, n.to_string());
         (0..100).for_each(|n| queues.add(id("a", n), Priority::Many, Changed::Anything));
         (0..3).for_each(|n| queues.add(id("b", n), Priority::Few, Changed::Anything));
-        let meshes = |round: Vec<(ProxyId, Changed)>| ["a", "b"].map(|mesh| round.iter().filter(|(id, _)| &*id.mesh == mesh).count());
+        let meshes = |round: Vec<(ProxyId, Changed)>| {
+            ["a", "b"].map(|mesh| round.iter().filter(|(id, _)| &*id.mesh == mesh).count())
+        };
         assert_eq!(meshes(queues.next(now, 4, true)), [2, 2]);
         queues.set_busy(&"a".into(), true);
         assert!(!queues.has_many());
         assert_eq!(meshes(queues.next(now, 4, true)), [0, 1]);
         queues.postpone(id("a", 0), Changed::Anything, now);
-        assert_eq!((meshes(queues.next(now, 4, true)), queues.due()), ([0, 0], None));
+        assert_eq!(
+            (meshes(queues.next(now, 4, true)), queues.due()),
+            ([0, 0], None)
+        );
         queues.set_busy(&"a".into(), false);
         assert!(queues.has_many() && queues.due() == Some(now));
         assert_eq!(meshes(queues.next(now, 200, true)), [99, 0]);
@@ -252,8 +308,15 @@ mod tests {
         queue.add(id("b"), Priority::Many, Changed::Anything);
         queue.add(id("c"), Priority::Many, Changed::Anything);
         queue.add(id("c"), Priority::Few, Changed::Others);
-        let expected = [("a", Changed::Others), ("b", Changed::Anything), ("c", Changed::Anything)];
-        assert_eq!(queue.next(now, 9, true), expected.map(|(name, what)| (id(name), what)));
+        let expected = [
+            ("a", Changed::Others),
+            ("b", Changed::Anything),
+            ("c", Changed::Anything),
+        ];
+        assert_eq!(
+            queue.next(now, 9, true),
+            expected.map(|(name, what)| (id(name), what))
+        );
         queue.add(id("a"), Priority::Few, Changed::Others);
         queue.next(now, 9, true);
         queue.postpone(id("a"), Changed::Others, now);
@@ -271,7 +334,13 @@ mod tests {
             queue.add(id(&format!("old{n}")), Priority::Many, Changed::Others);
         }
         let first = queue.next(now, 8, true);
-        assert_eq!(first.iter().filter(|(i, _)| i.name.starts_with("new")).count(), 6);
+        assert_eq!(
+            first
+                .iter()
+                .filter(|(i, _)| i.name.starts_with("new"))
+                .count(),
+            6
+        );
         assert_eq!(first.len(), 8);
     }
 
@@ -284,7 +353,13 @@ mod tests {
         assert_eq!(queue.next(now, 8, true).len(), 8);
         queue.add(id("new"), Priority::New, Changed::Others);
         let next = queue.next(now, 8, true);
-        assert_eq!((next.len(), next.iter().filter(|(i, _)| &*i.name == "new").count()), (8, 1));
+        assert_eq!(
+            (
+                next.len(),
+                next.iter().filter(|(i, _)| &*i.name == "new").count()
+            ),
+            (8, 1)
+        );
     }
 
     #[test]

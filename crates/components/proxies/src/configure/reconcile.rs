@@ -1,7 +1,7 @@
 //! Generates the queued proxies and publishes their snapshots.
 //!
-//! A proxy is regenerated when one of its inputs changes or its certificate is due, never periodically. Only the difference is sent, because equal
-//! resources have equal versions.
+//! A proxy is regenerated when one of its inputs changes or its certificate is due, never
+//! periodically. Only the difference is sent, because equal resources have equal versions.
 
 use crate::{
     Proxies, Proxy,
@@ -34,9 +34,11 @@ use tokio_util::sync::CancellationToken;
 const MERGE: Duration = Duration::from_millis(100);
 /// The most proxies that are generated before the planner looks at changes again.
 const ROUND: usize = 64;
-/// Up to this many proxies are generated on the planner's task, if each took at most [`INLINE_TIME`] before.
+/// Up to this many proxies are generated on the planner's task, if each took at most
+/// [`INLINE_TIME`] before.
 const INLINE: usize = 2;
-/// The longest generation on the planner's task, whose thread also serves streams. It also limits the updates of endpoints there.
+/// The longest generation on the planner's task, whose thread also serves streams. It also limits
+/// the updates of endpoints there.
 const INLINE_TIME: Duration = Duration::from_micros(500);
 /// After this long the other meshes continue without one whose round is still running.
 const SLOW_ROUND: Duration = Duration::from_millis(50);
@@ -68,9 +70,16 @@ impl Proxies {
             let large = now >= merging && plan.queue.has_many();
             let round = self.next_round(&mut plan, now, now >= merging);
             if round.is_empty() {
-                let certificate = due.and_then(|at| at.duration_since(SystemTime::now()).ok()).unwrap_or(LONGEST_SLEEP);
+                let certificate = due
+                    .and_then(|at| at.duration_since(SystemTime::now()).ok())
+                    .unwrap_or(LONGEST_SLEEP);
                 let mut sleep = certificate.clamp(Duration::from_millis(10), LONGEST_SLEEP);
-                let postponed = plan.queue.due().into_iter().chain(plan.queue.has_many().then_some(merging)).chain(plan.batch_due());
+                let postponed = plan
+                    .queue
+                    .due()
+                    .into_iter()
+                    .chain(plan.queue.has_many().then_some(merging))
+                    .chain(plan.batch_due());
                 for at in postponed {
                     sleep = sleep.min(at.saturating_duration_since(Instant::now()));
                 }
@@ -85,8 +94,13 @@ impl Proxies {
             }
             let settings = self.configure.settings.load_full();
             let world = plan.planner.world();
-            let inputs = Arc::new(Inputs { world: world.clone(), settings, shared: self.configure.memo.clone() });
-            self.generate_all(&inputs, round, &mut plan, &mut running).await;
+            let inputs = Arc::new(Inputs {
+                world: world.clone(),
+                settings,
+                shared: self.configure.memo.clone(),
+            });
+            self.generate_all(&inputs, round, &mut plan, &mut running)
+                .await;
             if large && !plan.queue.has_many() {
                 merging = Instant::now() + MERGE;
             }
@@ -103,8 +117,14 @@ impl Proxies {
                 break;
             }
             for (id, what) in ids {
-                let Some(proxy) = self.connected(&id) else { continue };
-                let pushed = if interval.is_zero() { None } else { proxy.state.lock().pushed };
+                let Some(proxy) = self.connected(&id) else {
+                    continue;
+                };
+                let pushed = if interval.is_zero() {
+                    None
+                } else {
+                    proxy.state.lock().pushed
+                };
                 match pushed.map(|at| at + interval).filter(|at| *at > now) {
                     Some(at) => plan.queue.postpone(id, what, at),
                     None => round.push((proxy, what)),
@@ -114,7 +134,8 @@ impl Proxies {
         round
     }
 
-    /// Generates these proxies, and publishes each snapshot at once. Each mesh is a round of its own, and a slow round continues in the background.
+    /// Generates these proxies, and publishes each snapshot at once. Each mesh is a round of its
+    /// own, and a slow round continues in the background.
     async fn generate_all(
         self: &Arc<Self>,
         inputs: &Arc<Inputs>,
@@ -124,13 +145,29 @@ impl Proxies {
     ) {
         // Updating endpoints here is faster than waking another thread.
         let start = Instant::now();
-        round.retain(|(proxy, what)| *what == Changed::Anything || start.elapsed() > INLINE_TIME || !self.regenerate_endpoints(inputs, proxy));
-        if round.len() <= INLINE && round.iter().all(|(p, _)| p.state.lock().took.is_some_and(|took| took <= INLINE_TIME)) {
-            let outcomes = round.iter().map(|(p, what)| (p.id.clone(), self.regenerate(inputs, p, *what))).collect();
+        round.retain(|(proxy, what)| {
+            *what == Changed::Anything
+                || start.elapsed() > INLINE_TIME
+                || !self.regenerate_endpoints(inputs, proxy)
+        });
+        if round.len() <= INLINE
+            && round
+                .iter()
+                .all(|(p, _)| p.state.lock().took.is_some_and(|took| took <= INLINE_TIME))
+        {
+            let outcomes = round
+                .iter()
+                .map(|(p, what)| (p.id.clone(), self.regenerate(inputs, p, *what)))
+                .collect();
             return plan.generated(outcomes, inputs.world.index());
         }
         let mut meshes: BTreeMap<Arc<str>, Vec<(Arc<Proxy>, Changed)>> = BTreeMap::new();
-        round.into_iter().for_each(|(proxy, what)| meshes.entry(proxy.id.mesh.clone()).or_default().push((proxy, what)));
+        round.into_iter().for_each(|(proxy, what)| {
+            meshes
+                .entry(proxy.id.mesh.clone())
+                .or_default()
+                .push((proxy, what))
+        });
         let mut begun = meshes.len();
         for (mesh, proxies) in meshes {
             plan.queue.set_busy(&mesh, true);
@@ -150,9 +187,16 @@ impl Proxies {
     }
 
     /// Generates proxies of one mesh, on as many threads as there are cores.
-    async fn generate_mesh(self: Arc<Self>, inputs: Arc<Inputs>, mesh: Arc<str>, proxies: Vec<(Arc<Proxy>, Changed)>) -> Round {
+    async fn generate_mesh(
+        self: Arc<Self>,
+        inputs: Arc<Inputs>,
+        mesh: Arc<str>,
+        proxies: Vec<(Arc<Proxy>, Changed)>,
+    ) -> Round {
         // The call reads files of the cgroup.
-        static CORES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::thread::available_parallelism().map_or(2, |n| n.get()));
+        static CORES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+            std::thread::available_parallelism().map_or(2, |n| n.get())
+        });
         let workers = proxies.len().min(*CORES);
         let work = Arc::new((proxies, AtomicUsize::new(0)));
         let tasks: Vec<_> = (0..workers)
@@ -160,7 +204,9 @@ impl Proxies {
                 let (me, inputs, work) = (self.clone(), inputs.clone(), work.clone());
                 tokio::task::spawn_blocking(move || {
                     let mut outcomes = Vec::new();
-                    while let Some((proxy, what)) = work.0.get(work.1.fetch_add(1, Ordering::Relaxed)) {
+                    while let Some((proxy, what)) =
+                        work.0.get(work.1.fetch_add(1, Ordering::Relaxed))
+                    {
                         outcomes.push((proxy.id.clone(), me.regenerate(&inputs, proxy, *what)));
                     }
                     outcomes
@@ -171,16 +217,35 @@ impl Proxies {
         for task in tasks {
             outcomes.extend(task.await.unwrap_or_default());
         }
-        Round { mesh, index: inputs.world.index(), outcomes }
+        Round {
+            mesh,
+            index: inputs.world.index(),
+            outcomes,
+        }
     }
 
-    /// Regenerates only the changed endpoints of a proxy. Returns false if it needs a whole generation.
+    /// Regenerates only the changed endpoints of a proxy. Returns false if it needs a whole
+    /// generation.
     fn regenerate_endpoints(&self, inputs: &Inputs, proxy: &Proxy) -> bool {
         let start = Instant::now();
-        let Some(mut assignments) = proxy.state.lock().assignments.take() else { return false };
-        let _span = tracing::debug_span!(target: TRACE, "generate", revision = inputs.world.index(), proxy = %proxy.id, endpoints = true).entered();
+        let Some(mut assignments) = proxy.state.lock().assignments.take() else {
+            return false;
+        };
+        let _span = tracing::debug_span!(
+            target: TRACE,
+            "generate",
+            revision = inputs.world.index(),
+            proxy = %proxy.id,
+            endpoints = true
+        )
+        .entered();
         let renewed = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            let changed = assignments.renew(&inputs.world, &inputs.settings, &proxy.id.mesh, &inputs.shared)?;
+            let changed = assignments.renew(
+                &inputs.world,
+                &inputs.settings,
+                &proxy.id.mesh,
+                &inputs.shared,
+            )?;
             let before = proxy.snapshot.borrow().clone()?;
             before.with_endpoints(&self.configure.interner, changed.into_iter().map(wire))
         }));
@@ -188,7 +253,11 @@ impl Proxies {
             Ok(Some(snapshot)) => snapshot,
             Ok(None) => return false,
             Err(_) => {
-                tracing::error!(proxy = %proxy.id, "endpoint generation panicked; this is a defect, please report it with the log. Regenerating the whole configuration");
+                tracing::error!(
+                    proxy = %proxy.id,
+                    "endpoint generation panicked; this is a defect, please report it with the \
+                     log. Regenerating the whole configuration"
+                );
                 return false;
             }
         };
@@ -198,8 +267,8 @@ impl Proxies {
         true
     }
 
-    /// Regenerates one proxy. After an error or a panic it keeps its configuration, and no other proxy is affected. Returns `None` if its
-    /// dependencies have not changed.
+    /// Regenerates one proxy. After an error or a panic it keeps its configuration, and no other
+    /// proxy is affected. Returns `None` if its dependencies have not changed.
     fn regenerate(&self, inputs: &Inputs, proxy: &Proxy, what: Changed) -> Option<Outcome> {
         if what == Changed::Others && self.regenerate_endpoints(inputs, proxy) {
             return None;
@@ -208,11 +277,19 @@ impl Proxies {
         if self.end_if_replaced(&inputs.world, proxy) {
             return None;
         }
-        let _span = tracing::debug_span!(target: TRACE, "generate", revision = inputs.world.index(), proxy = %proxy.id).entered();
+        let _span = tracing::debug_span!(
+            target: TRACE,
+            "generate",
+            revision = inputs.world.index(),
+            proxy = %proxy.id
+        )
+        .entered();
         let start = Instant::now();
         let mut outcome = Outcome::failed(proxy.metadata().admin_port != 0);
-        let result =
-            std::panic::catch_unwind(AssertUnwindSafe(|| self.snapshot_of(inputs, proxy, &mut outcome))).unwrap_or(Err(GenerationError::Panicked));
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            self.snapshot_of(inputs, proxy, &mut outcome)
+        }))
+        .unwrap_or(Err(GenerationError::Panicked));
         let took = start.elapsed();
         self.end_first_generation(proxy);
         if self.certificates.end_generation(&proxy.certificates) {
@@ -226,7 +303,9 @@ impl Proxies {
                 Ok(self.publish(inputs, proxy, snapshot))
             }
             // The proxy is generated again when its certificate has arrived.
-            Err(GenerationError::Certificate(CertificateError::Awaited(None))) => return Some(outcome),
+            Err(GenerationError::Certificate(CertificateError::Awaited(None))) => {
+                return Some(outcome);
+            }
             Err(error) => {
                 self.set_error(proxy, Some(error.to_string()));
                 self.not_generated(proxy);
@@ -261,7 +340,13 @@ impl Proxies {
     }
 
     fn report(&self, proxy: &Proxy, took: Duration, changed: Result<bool, ()>) {
-        tracing::debug!(target: TRACE, changed = changed.unwrap_or(false), failed = changed.is_err(), ms = took.as_secs_f64() * 1e3, "generated");
+        tracing::debug!(
+            target: TRACE,
+            changed = changed.unwrap_or(false),
+            failed = changed.is_err(),
+            ms = took.as_secs_f64() * 1e3,
+            "generated"
+        );
         self.metrics.generated(&proxy.id, took, changed);
     }
 
@@ -271,7 +356,11 @@ impl Proxies {
             return;
         }
         if let Some(text) = &error {
-            tracing::warn!(proxy = %proxy.id, error = text, "no configuration can be generated; the proxy keeps what it has");
+            tracing::warn!(
+                proxy = %proxy.id,
+                error = text,
+                "no configuration can be generated; the proxy keeps what it has"
+            );
         }
         state.error = error;
         state.insight_dirty = true;
@@ -283,7 +372,10 @@ impl Proxies {
         if state.warnings == warnings {
             return;
         }
-        for warning in warnings.iter().filter(|warning| !state.warnings.contains(warning)) {
+        for warning in warnings
+            .iter()
+            .filter(|warning| !state.warnings.contains(warning))
+        {
             tracing::warn!(proxy = %proxy.id, warning, "the proxy's Envoy is too old for a policy");
         }
         state.warnings = warnings;
@@ -291,8 +383,14 @@ impl Proxies {
         self.progress.insight_wake.notify_one();
     }
 
-    /// Generates the snapshot of a proxy, and records its dependencies in `outcome` if they become known.
-    fn snapshot_of(&self, inputs: &Inputs, proxy: &Proxy, outcome: &mut Outcome) -> Result<Option<Snapshot>, GenerationError> {
+    /// Generates the snapshot of a proxy, and records its dependencies in `outcome` if they become
+    /// known.
+    fn snapshot_of(
+        &self,
+        inputs: &Inputs,
+        proxy: &Proxy,
+        outcome: &mut Outcome,
+    ) -> Result<Option<Snapshot>, GenerationError> {
         proxy.state.lock().assignments = None;
         let world = &*inputs.world;
         // A proxy whose Dataplane is deleted keeps its configuration.
@@ -300,16 +398,34 @@ impl Proxies {
             outcome.reach = Default::default();
             return Ok(None);
         };
-        let secrets = self.certificates.secrets(world, &proxy.certificates, dataplane, proxy.metadata().admin_port != 0)?;
-        let context =
-            ProxyContext { world, dataplane, metadata: proxy.metadata(), settings: &inputs.settings, secrets: &secrets, include_shadow: false };
-        let Generation { resources, reach, assignments, first_use } = generate_traced(&context, &inputs.shared);
+        let secrets = self.certificates.secrets(
+            world,
+            &proxy.certificates,
+            dataplane,
+            proxy.metadata().admin_port != 0,
+        )?;
+        let context = ProxyContext {
+            world,
+            dataplane,
+            metadata: proxy.metadata(),
+            settings: &inputs.settings,
+            secrets: &secrets,
+            include_shadow: false,
+        };
+        let Generation {
+            resources,
+            reach,
+            assignments,
+            first_use,
+        } = generate_traced(&context, &inputs.shared);
         outcome.reach = reach;
         self.set_warnings(proxy, version_warnings(&context, &inputs.shared));
         let snapshot = self.assemble(world, proxy, dataplane, resources?)?;
         let mut state = proxy.state.lock();
         // Its numbers are written with the response counters.
-        if state.first_use.as_ref().map(|known| &known.obstacle) != first_use.as_ref().map(|new| &new.obstacle) {
+        if state.first_use.as_ref().map(|known| &known.obstacle)
+            != first_use.as_ref().map(|new| &new.obstacle)
+        {
             state.insight_dirty = true;
             self.progress.insight_wake.notify_one();
         }

@@ -1,5 +1,6 @@
-//! Limits how many new proxies get their first configuration at a time, in the order of their arrival. When all proxies of a node connect at once, a
-//! change for the configured ones therefore waits for only a few of them.
+//! Limits how many new proxies get their first configuration at a time, in the order of their
+//! arrival. When all proxies of a node connect at once, a change for the configured ones therefore
+//! waits for only a few of them.
 
 use crate::{Proxies, Proxy};
 use std::sync::Arc;
@@ -24,10 +25,17 @@ impl Proxies {
             self.begin(proxy, permit);
             return;
         }
-        // The semaphore is fair. The task has a weak reference, so a stream that closes meanwhile is freed.
-        let (me, waiting, permits) = (self.clone(), Arc::downgrade(proxy), self.connect.first_generations.0.clone());
+        // The semaphore is fair. The task has a weak reference, so a stream that closes meanwhile
+        // is freed.
+        let (me, waiting, permits) = (
+            self.clone(),
+            Arc::downgrade(proxy),
+            self.connect.first_generations.0.clone(),
+        );
         tokio::spawn(async move {
-            let Ok(permit) = permits.acquire_owned().await else { return };
+            let Ok(permit) = permits.acquire_owned().await else {
+                return;
+            };
             if let Some(proxy) = waiting.upgrade() {
                 me.begin(&proxy, permit);
             }
@@ -36,7 +44,10 @@ impl Proxies {
 
     fn begin(&self, proxy: &Proxy, permit: OwnedSemaphorePermit) {
         proxy.state.lock().first_generation = Some(permit);
-        if self.connected(&proxy.id).is_some_and(|p| p.stream_id == proxy.stream_id) {
+        if self
+            .connected(&proxy.id)
+            .is_some_and(|p| p.stream_id == proxy.stream_id)
+        {
             self.mark([proxy.id.clone()]);
         } else {
             // The stream has closed, and may have done so before the permit was stored.
@@ -44,7 +55,8 @@ impl Proxies {
         }
     }
 
-    /// Releases the permit after a generation, whether it succeeded or not, or when the stream closes.
+    /// Releases the permit after a generation, whether it succeeded or not, or when the stream
+    /// closes.
     pub(crate) fn end_first_generation(&self, proxy: &Proxy) {
         proxy.state.lock().first_generation = None;
     }

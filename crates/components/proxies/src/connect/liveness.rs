@@ -1,7 +1,9 @@
-//! Tells a dead machine from a fault of this node, and decides how long the Dataplane of a proxy outlives its stream.
+//! Tells a dead machine from a fault of this node, and decides how long the Dataplane of a proxy
+//! outlives its stream.
 //!
-//! Silence alone proves nothing, because this node may be the one that is cut off. A machine counts as dead only if it stays silent while another
-//! one is heard. In every other case its proxy gets time to come back, or to move to another node.
+//! Silence alone proves nothing, because this node may be the one that is cut off. A machine counts
+//! as dead only if it stays silent while another one is heard. In every other case its proxy gets
+//! time to come back, or to move to another node.
 
 use parking_lot::Mutex;
 use std::{
@@ -12,19 +14,23 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// The time in which a healthy proxy is back once it can reach a node. Envoy's backoff is at most 30 s.
+/// The time in which a healthy proxy is back once it can reach a node. Envoy's backoff is at most
+/// 30 s.
 pub(crate) const GRACE: Duration = Duration::from_secs(45);
 /// How often the node notes that it runs.
 const PULSE: Duration = Duration::from_secs(4);
-/// Envoy closes its connection when a ping has no answer for 10 s. A longer gap than this between two pulses may have caused that.
+/// Envoy closes its connection when a ping has no answer for 10 s. A longer gap than this between
+/// two pulses may have caused that.
 const STALL: Duration = Duration::from_secs(8);
 /// The shortest time between two writes whose acknowledgement is checked, in milliseconds.
 const SAMPLING: u64 = 250;
 /// How long a silence is remembered.
 const MEMORY: Duration = Duration::from_secs(30);
-/// Within this time, all connections notice a fault of the network, and every proxy that works sends something.
+/// Within this time, all connections notice a fault of the network, and every proxy that works
+/// sends something.
 const SETTLING: Duration = Duration::from_secs(12);
-/// When more than one in this many proxies is silent, the network is a likelier cause than the machines.
+/// When more than one in this many proxies is silent, the network is a likelier cause than the
+/// machines.
 const CROWD: usize = 10;
 /// One address with more connections than this stands for several machines.
 const CONNECTIONS_OF_MACHINE: usize = 4;
@@ -96,13 +102,19 @@ impl Liveness {
         };
     }
 
-    /// Whether the listener is to check that the write which it makes now is acknowledged. It is true a few times a second at most.
+    /// Whether the listener is to check that the write which it makes now is acknowledged. It is
+    /// true a few times a second at most.
     pub fn wants_sample(&self, is_local: bool, now: Instant) -> bool {
         let now = self.millis(now);
-        self.sampled[usize::from(is_local)].fetch_update(Relaxed, Relaxed, |next| (now >= next).then_some(now + SAMPLING)).is_ok()
+        self.sampled[usize::from(is_local)]
+            .fetch_update(Relaxed, Relaxed, |next| {
+                (now >= next).then_some(now + SAMPLING)
+            })
+            .is_ok()
     }
 
-    /// Notes that a machine has answered what this node sent at this time. `is_local` means that it is this machine.
+    /// Notes that a machine has answered what this node sent at this time. `is_local` means that it
+    /// is this machine.
     pub fn heard(&self, is_local: bool, at: Instant) {
         self.heard[usize::from(is_local)].fetch_max(self.millis(at), Relaxed);
     }
@@ -111,10 +123,12 @@ impl Liveness {
         u64::try_from(at.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether a packet has shown, since this time, that the node is not cut off. A proxy on this machine shows nothing about the network, so it
-    /// counts only where a single other connection is at stake.
+    /// Whether a packet has shown, since this time, that the node is not cut off. A proxy on this
+    /// machine shows nothing about the network, so it counts only where a single other connection
+    /// is at stake.
     pub fn is_reached_since(&self, since: Instant) -> bool {
-        self.is_heard(false, since) || (self.is_heard(true, since) && self.remote.load(Relaxed) <= 1 && self.is_alone())
+        self.is_heard(false, since)
+            || (self.is_heard(true, since) && self.remote.load(Relaxed) <= 1 && self.is_alone())
     }
 
     fn is_heard(&self, is_local: bool, since: Instant) -> bool {
@@ -125,16 +139,27 @@ impl Liveness {
     pub fn silent(&self, peer: SocketAddr, is_dead: bool) {
         let mut state = self.state.lock();
         state.prune();
-        state.silent.entry(peer.ip()).or_default().insert(peer.port(), Silence { seen: Instant::now(), is_dead });
+        state.silent.entry(peer.ip()).or_default().insert(
+            peer.port(),
+            Silence {
+                seen: Instant::now(),
+                is_dead,
+            },
+        );
     }
 
     /// At most one machine was silent lately.
     fn is_alone(&self) -> bool {
         let state = self.state.lock();
-        state.silent.len() <= 1 && state.silent.values().all(|ports| ports.len() <= CONNECTIONS_OF_MACHINE)
+        state.silent.len() <= 1
+            && state
+                .silent
+                .values()
+                .all(|ports| ports.len() <= CONNECTIONS_OF_MACHINE)
     }
 
-    /// Why the stream from this address has closed. `connected` is the number of proxies that the node still has.
+    /// Why the stream from this address has closed. `connected` is the number of proxies that the
+    /// node still has.
     pub(crate) fn departure(&self, peer: Option<SocketAddr>, connected: usize) -> Departure {
         let mut state = self.state.lock();
         state.prune();
@@ -143,12 +168,19 @@ impl Liveness {
         let is_one_machine = ports.is_some_and(|ports| ports.len() <= CONNECTIONS_OF_MACHINE);
         match peer.and_then(|peer| ports?.get(&peer.port())) {
             None => Departure::Closed,
-            Some(silence) if silence.is_dead && is_one_machine && state.silent.len() <= (connected / CROWD).max(1) => Departure::Dead,
+            Some(silence)
+                if silence.is_dead
+                    && is_one_machine
+                    && state.silent.len() <= (connected / CROWD).max(1) =>
+            {
+                Departure::Dead
+            }
             Some(_) => Departure::Lost,
         }
     }
 
-    /// Waits until a proxy that has left would be back if it were healthy. `delay` is the time for one that has closed its connection.
+    /// Waits until a proxy that has left would be back if it were healthy. `delay` is the time for
+    /// one that has closed its connection.
     pub(crate) async fn outwait(&self, departure: Departure, delay: Duration) {
         match departure {
             Departure::Dead => {}
@@ -160,15 +192,22 @@ impl Liveness {
     async fn outwait_partition(&self, delay: Duration) {
         // By then the other connections that the same fault has hit are known.
         sleep(SETTLING).await;
-        // Nothing may ever vouch for a node that had a single machine, and its proxy has had a minute to move.
+        // Nothing may ever vouch for a node that had a single machine, and its proxy has had a
+        // minute to move.
         if self.is_alone() {
             return sleep(delay.saturating_sub(SETTLING)).await;
         }
-        // The grace begins when another machine reaches the node, and counts only if one still does at its end.
+        // The grace begins when another machine reaches the node, and counts only if one still does
+        // at its end.
         let mut since = Instant::now() - SETTLING;
         loop {
             let was_reached = self.is_heard(false, since);
-            sleep(if was_reached { GRACE.max(delay) - SETTLING } else { SETTLING }).await;
+            sleep(if was_reached {
+                GRACE.max(delay) - SETTLING
+            } else {
+                SETTLING
+            })
+            .await;
             if was_reached && self.is_heard(false, Instant::now() - SETTLING) {
                 return;
             }
@@ -190,22 +229,36 @@ impl Liveness {
         if state.pulse.is_some() {
             state.note_pulse();
         }
-        state.resumed.map_or(Duration::ZERO, |at| GRACE.saturating_sub(at.elapsed()))
+        state
+            .resumed
+            .map_or(Duration::ZERO, |at| GRACE.saturating_sub(at.elapsed()))
     }
 }
 
 impl State {
     fn note_pulse(&mut self) {
         let now = Instant::now();
-        if let Some(gap) = self.pulse.replace(now).map(|last| now - last).filter(|gap| *gap > STALL) {
-            tracing::warn!(seconds = gap.as_secs(), "the node was stalled; it deregisters no proxy for {} s", GRACE.as_secs());
+        if let Some(gap) = self
+            .pulse
+            .replace(now)
+            .map(|last| now - last)
+            .filter(|gap| *gap > STALL)
+        {
+            tracing::warn!(
+                seconds = gap.as_secs(),
+                "the node was stalled; it deregisters no proxy for {} s",
+                GRACE.as_secs()
+            );
             self.resumed = Some(now);
         }
     }
 
     /// Forgets old silences, at most once a second.
     fn prune(&mut self) {
-        if self.pruned.is_none_or(|at| at.elapsed() > Duration::from_secs(1)) {
+        if self
+            .pruned
+            .is_none_or(|at| at.elapsed() > Duration::from_secs(1))
+        {
             self.pruned = Some(Instant::now());
             self.silent.retain(|_, ports| {
                 ports.retain(|_, silence| silence.seen.elapsed() < MEMORY);
@@ -221,8 +274,16 @@ mod tests {
 
     #[test]
     fn the_proxies_behind_a_silent_load_balancer_are_not_dead() {
-        let (liveness, peer) = (Liveness::new(Duration::from_secs(15)), |machine, port| SocketAddr::from(([192, 0, 2, machine], port)));
-        (0..250).map(|port| peer(1, port)).chain([peer(2, 0)]).for_each(|peer| liveness.silent(peer, true));
-        assert_eq!([1, 2].map(|machine| liveness.departure(Some(peer(machine, 0)), 250)), [Departure::Lost, Departure::Dead]);
+        let (liveness, peer) = (Liveness::new(Duration::from_secs(15)), |machine, port| {
+            SocketAddr::from(([192, 0, 2, machine], port))
+        });
+        (0..250)
+            .map(|port| peer(1, port))
+            .chain([peer(2, 0)])
+            .for_each(|peer| liveness.silent(peer, true));
+        assert_eq!(
+            [1, 2].map(|machine| liveness.departure(Some(peer(machine, 0)), 250)),
+            [Departure::Lost, Departure::Dead]
+        );
     }
 }

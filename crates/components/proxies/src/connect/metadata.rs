@@ -1,4 +1,5 @@
-//! The node metadata of proxies. It is the same for most of them, except for their Dataplane, so it is stored once.
+//! The node metadata of proxies. It is the same for most of them, except for their Dataplane, so it
+//! is stored once.
 
 use ikada_envoy::ProxyMetadata;
 use ikada_xds::content_hash;
@@ -84,10 +85,18 @@ impl MetadataTable {
         let text = metadata.to_string();
         let hash = content_hash([text.as_bytes()]);
         let mut all = self.0.lock();
-        if let Some(shared) = all.by_hash.get(&hash).and_then(Weak::upgrade).filter(|s| *s.text == *text) {
+        if let Some(shared) = all
+            .by_hash
+            .get(&hash)
+            .and_then(Weak::upgrade)
+            .filter(|s| *s.text == *text)
+        {
             return NodeMetadata { shared, dataplane };
         }
-        let shared = Arc::new(SharedMetadata { metadata: ProxyMetadata::from_json(&metadata), text: text.into() });
+        let shared = Arc::new(SharedMetadata {
+            metadata: ProxyMetadata::from_json(&metadata),
+            text: text.into(),
+        });
         all.put(hash, &shared);
         NodeMetadata { shared, dataplane }
     }
@@ -101,9 +110,19 @@ mod tests {
     #[test]
     fn the_same_is_kept_once_and_given_back_whole() {
         let all = MetadataTable::default();
-        let sent = |name: &str| json!({"dataplane.admin.port": "9901", "version": {"envoy": {"version": "1.40.0"}}, DATAPLANE: name});
+        let sent = |name: &str| {
+            json!({
+                "dataplane.admin.port": "9901",
+                "version": {"envoy": {"version": "1.40.0"}},
+                DATAPLANE: name,
+            })
+        };
         let (a, b) = (all.keep(sent("a")), all.keep(sent("b")));
-        assert!(Arc::ptr_eq(a.shared(), b.shared()) && a.shared().metadata.admin_port == 9901 && a.shared().metadata.dataplane_resource.is_none());
+        assert!(
+            Arc::ptr_eq(a.shared(), b.shared())
+                && a.shared().metadata.admin_port == 9901
+                && a.shared().metadata.dataplane_resource.is_none()
+        );
         assert_eq!((a.to_json(), b.to_json()), (sent("a"), sent("b")));
         for odd in [Value::Null, json!({}), json!({DATAPLANE: 1}), json!([1])] {
             assert_eq!(all.keep(odd.clone()).to_json(), odd);
@@ -113,6 +132,10 @@ mod tests {
             assert!(all.0.lock().by_hash.len() <= SWEEP_FROM);
         }
         let alive: Vec<_> = (0..1000).map(|i| all.keep(json!({"i": i}))).collect();
-        assert!((0..1000).zip(&alive).all(|(i, one)| Arc::ptr_eq(one.shared(), all.keep(json!({"i": i})).shared())));
+        assert!(
+            (0..1000)
+                .zip(&alive)
+                .all(|(i, one)| Arc::ptr_eq(one.shared(), all.keep(json!({"i": i})).shared()))
+        );
     }
 }

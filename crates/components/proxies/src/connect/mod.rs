@@ -25,7 +25,8 @@ pub(crate) struct Connect {
     pub(super) first_generations: first_generation::FirstGenerations,
     /// The closed streams whose last insight is not written yet.
     pub(super) disconnected: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
-    /// The latest pending deregistration of each proxy. Earlier ones find that they are not here, and do nothing.
+    /// The latest pending deregistration of each proxy. Earlier ones find that they are not here,
+    /// and do nothing.
     pub(super) deregistrations: Mutex<HashMap<ProxyId, Arc<()>>>,
     pub(super) releases: Mutex<rebalance::Releases>,
 }

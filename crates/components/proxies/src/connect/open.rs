@@ -1,4 +1,5 @@
-//! Handles the first request of a stream: it identifies and authenticates the proxy, and registers its Dataplane.
+//! Handles the first request of a stream: it identifies and authenticates the proxy, and registers
+//! its Dataplane.
 
 use crate::structs::struct_to_json;
 use crate::{
@@ -44,7 +45,11 @@ struct Abandoned(Option<(Arc<Proxies>, ProxyId)>);
 impl Drop for Abandoned {
     fn drop(&mut self) {
         if let Some((proxies, id)) = self.0.take() {
-            let delay = proxies.options.insights.deregistration_delay.max(ABANDONED_DELAY);
+            let delay = proxies
+                .options
+                .insights
+                .deregistration_delay
+                .max(ABANDONED_DELAY);
             proxies.deregister(id, super::liveness::Departure::Closed, delay);
         }
     }
@@ -62,7 +67,12 @@ impl Source for ProxySource {
     }
 
     async fn open(&self, open: StreamOpen) -> Result<ProxySession, Status> {
-        let node_metadata = open.node.metadata.as_ref().map(struct_to_json).unwrap_or(Value::Null);
+        let node_metadata = open
+            .node
+            .metadata
+            .as_ref()
+            .map(struct_to_json)
+            .unwrap_or(Value::Null);
         let metadata = ProxyMetadata::from_json(&node_metadata);
         let id = identify(&open.node.id, &node_metadata)?;
         let (mut principal, credential, peer) = (None, open.credential.as_deref(), open.peer);
@@ -74,34 +84,69 @@ impl Source for ProxySource {
             Some(text) => {
                 // A large resource is parsed only after authentication.
                 if text.len() > ikada_request_budget::SMALL {
-                    principal = Some(self.0.authenticate(&id, credential).await.inspect_err(refused)?);
+                    principal = Some(
+                        self.0
+                            .authenticate(&id, credential)
+                            .await
+                            .inspect_err(refused)?,
+                    );
                 }
                 let (of, text) = (id.clone(), Arc::<str>::from(text));
-                let read = self.0.options.load.work(text.clone().as_bytes(), async move { read_resource(&of, &text) }).await;
+                let read = self
+                    .0
+                    .options
+                    .load
+                    .work(
+                        text.clone().as_bytes(),
+                        async move { read_resource(&of, &text) },
+                    )
+                    .await;
                 Some(read.map_err(|e| Status::unavailable(e.to_string()))??)
             }
             None => None,
         };
         if !credential.is_some_and(is_of_service_account) {
-            check_exists(&self.0.store.world(), &id, sent.as_ref()).map_err(Status::from).inspect_err(refused)?;
+            check_exists(&self.0.store.world(), &id, sent.as_ref())
+                .map_err(Status::from)
+                .inspect_err(refused)?;
         }
         let principal = match principal {
             Some(principal) => principal,
-            None => self.0.authenticate(&id, credential).await.inspect_err(refused)?,
+            None => self
+                .0
+                .authenticate(&id, credential)
+                .await
+                .inspect_err(refused)?,
         };
         if let Some(uid) = principal.grant.pod.as_deref().filter(|_| sent.is_none()) {
             self.0.await_pod(&id, Some(uid)).await;
         }
-        self.0.authorize(&id, &principal, sent.as_ref()).inspect_err(refused)?;
-        if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
-            self.0.check_name(&id, text, open.peer).inspect_err(refused)?;
+        self.0
+            .authorize(&id, &principal, sent.as_ref())
+            .inspect_err(refused)?;
+        if let Some(text) = metadata
+            .dataplane_resource
+            .as_deref()
+            .filter(|_| open.returns)
+        {
+            self.0
+                .check_name(&id, text, open.peer)
+                .inspect_err(refused)?;
         }
         let mut subscription = Subscription::new(&self.0.options.instance_id, &node_metadata);
         if let Some((resource, text)) = sent.as_ref().zip(metadata.dataplane_resource.as_deref()) {
-            self.0.register(&id, resource, text, &mut subscription).await.inspect_err(refused)?;
+            self.0
+                .register(&id, resource, text, &mut subscription)
+                .await
+                .inspect_err(refused)?;
             self.0.audit_registration(&id, credential, peer);
         }
-        let session = self.0.admit(id.clone(), open, (node_metadata, subscription), (sent.is_some(), principal.grant));
+        let session = self.0.admit(
+            id.clone(),
+            open,
+            (node_metadata, subscription),
+            (sent.is_some(), principal.grant),
+        );
         if sent.is_some()
             && self.0.store.world().get(&id.key()).is_none()
             && let Some(proxy) = self.0.connected(&id)
@@ -113,37 +158,70 @@ impl Source for ProxySource {
 }
 
 fn unsupported(kind: &str) -> Status {
-    Status::unimplemented(format!("proxies of type {kind:?} are not supported in this version"))
+    Status::unimplemented(format!(
+        "proxies of type {kind:?} are not supported in this version"
+    ))
 }
 
 /// Finds the proxy that an xDS node stands for.
 pub(crate) fn identify(node_id: &str, node_metadata: &Value) -> Result<ProxyId, Status> {
     let kind = ProxyMetadata::proxy_kind(node_metadata).map_err(|e| unsupported(&e.0))?;
 
-    let malformed = || Status::invalid_argument(format!("node id {node_id:?} must have the form <mesh>.<name>"));
+    let malformed = || {
+        Status::invalid_argument(format!(
+            "node id {node_id:?} must have the form <mesh>.<name>"
+        ))
+    };
     let id = ProxyId::from_node_id(kind, node_id).ok_or_else(malformed)?;
     // A zone proxy is in no mesh, whichever its node id names.
-    Ok(if kind == ProxyKind::Dataplane { id } else { ProxyId { mesh: "".into(), ..id } })
+    Ok(if kind == ProxyKind::Dataplane {
+        id
+    } else {
+        ProxyId {
+            mesh: "".into(),
+            ..id
+        }
+    })
 }
 
 /// Decodes and validates the resource that a proxy has sent.
 pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status> {
-    let invalid = |t: String| Status::invalid_argument(format!("could not register proxy passed in kuma-dp run: {t}"));
+    let invalid = |t: String| {
+        Status::invalid_argument(format!(
+            "could not register proxy passed in kuma-dp run: {t}"
+        ))
+    };
     if text.len() > MAX_RESOURCE {
-        return Err(invalid(format!("the dataplane has {} bytes, the limit is {MAX_RESOURCE}", text.len())));
+        return Err(invalid(format!(
+            "the dataplane has {} bytes, the limit is {MAX_RESOURCE}",
+            text.len()
+        )));
     }
-    let body: Value = serde_json::from_str(text).map_err(|e| invalid(format!("the dataplane is not JSON: {e}")))?;
+    let body: Value = serde_json::from_str(text)
+        .map_err(|e| invalid(format!("the dataplane is not JSON: {e}")))?;
     let kind = id.kind.resource();
     if body.get("type").and_then(Value::as_str) != Some(&kind.to_string()) {
         return Err(invalid(format!("the resource must have type \"{kind}\"")));
     }
     let decoded = decode::stored(kind, &body).map_err(|e| match e {
         DecodeError::Malformed(t) => invalid(t),
-        DecodeError::Invalid(v) => invalid(v.iter().map(|v| format!("{}: {}", v.field, v.message)).collect::<Vec<_>>().join("; ")),
+        DecodeError::Invalid(v) => invalid(
+            v.iter()
+                .map(|v| format!("{}: {}", v.field, v.message))
+                .collect::<Vec<_>>()
+                .join("; "),
+        ),
     })?;
-    let mesh = if kind.is_mesh_scoped() { decoded.mesh.as_deref().unwrap_or("default") } else { "" };
+    let mesh = if kind.is_mesh_scoped() {
+        decoded.mesh.as_deref().unwrap_or("default")
+    } else {
+        ""
+    };
     if decoded.name != *id.name || mesh != &*id.mesh {
-        return Err(invalid(format!("proxyId {id} does not match proxy resource {mesh}.{}", decoded.name)));
+        return Err(invalid(format!(
+            "proxyId {id} does not match proxy resource {mesh}.{}",
+            decoded.name
+        )));
     }
     Ok(Resource::new(id.key(), decoded.spec).with_labels(decoded.labels))
 }
@@ -157,35 +235,84 @@ fn keep_services(stored: &Value, sent: &mut Value) {
 
 impl Proxies {
     /// Returns the write for a registration, or `None` if the same resource is stored already.
-    async fn registration(&self, world: &World, id: &ProxyId, sent: &Resource) -> Result<Option<Put>, Status> {
-        let invalid = |t: String| Status::failed_precondition(format!("could not register proxy passed in kuma-dp run: {t}"));
+    async fn registration(
+        &self,
+        world: &World,
+        id: &ProxyId,
+        sent: &Resource,
+    ) -> Result<Option<Put>, Status> {
+        let invalid = |t: String| {
+            Status::failed_precondition(format!(
+                "could not register proxy passed in kuma-dp run: {t}"
+            ))
+        };
         if id.kind == ProxyKind::Dataplane && world.mesh(&id.mesh).is_none() {
             return Err(invalid(format!("mesh {:?} does not exist", id.mesh)));
         }
         let stored = world.get(&id.key());
-        let with_states = stored.filter(|stored| stored.spec != sent.spec).map(|stored| {
-            let mut value = sent.spec.parsed();
-            let keep = if id.kind == ProxyKind::Dataplane { health::keep_states } else { keep_services };
-            keep(&stored.spec.parsed(), &mut value);
-            Json::from(value)
-        });
+        let with_states = stored
+            .filter(|stored| stored.spec != sent.spec)
+            .map(|stored| {
+                let mut value = sent.spec.parsed();
+                let keep = if id.kind == ProxyKind::Dataplane {
+                    health::keep_states
+                } else {
+                    keep_services
+                };
+                keep(&stored.spec.parsed(), &mut value);
+                Json::from(value)
+            });
         let spec = with_states.as_ref().unwrap_or(&sent.spec);
         let key = id.key();
-        let settings = ikada_admission::Settings { mode: self.options.mode, zone: self.options.zone.clone(), ..Default::default() };
-        let cx = Context { settings: &settings, members: &self.store.member_capabilities(), world, now: now() };
-        let put = admit(cx, WriteRequest::new(Origin::Proxy, &key, &sent.labels, spec)).await.map_err(|e| invalid(e.to_string()))?.put;
-        Ok(Some(put).filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
+        let settings = ikada_admission::Settings {
+            mode: self.options.mode,
+            zone: self.options.zone.clone(),
+            ..Default::default()
+        };
+        let cx = Context {
+            settings: &settings,
+            members: &self.store.member_capabilities(),
+            world,
+            now: now(),
+        };
+        let put = admit(
+            cx,
+            WriteRequest::new(Origin::Proxy, &key, &sent.labels, spec),
+        )
+        .await
+        .map_err(|e| invalid(e.to_string()))?
+        .put;
+        Ok(Some(put)
+            .filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
     }
 
     /// Stores the resource that a proxy has sent as `text`.
-    async fn register(self: &Arc<Self>, id: &ProxyId, sent: &Resource, text: &str, subscription: &mut Subscription) -> Result<(), Status> {
+    async fn register(
+        self: &Arc<Self>,
+        id: &ProxyId,
+        sent: &Resource,
+        text: &str,
+        subscription: &mut Subscription,
+    ) -> Result<(), Status> {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
-            let Some(put) = self.registration(&world, id, sent).await? else { return Ok(()) };
+            let Some(put) = self.registration(&world, id, sent).await? else {
+                return Ok(());
+            };
             let mut abandoned = Abandoned(Some((self.clone(), id.clone())));
             let has_insights = self.options.insights.subscription_limit > 0;
-            let done = match has_insights.then(|| name_conflict::claim(&world, id, &put, text, subscription)).flatten() {
-                Some(claim) => self.store.propose(Command { id: self.store.new_id(), ops: vec![Op::Put(put), claim] }).await.map(drop),
+            let done = match has_insights
+                .then(|| name_conflict::claim(&world, id, &put, text, subscription))
+                .flatten()
+            {
+                Some(claim) => self
+                    .store
+                    .propose(Command {
+                        id: self.store.new_id(),
+                        ops: vec![Op::Put(put), claim],
+                    })
+                    .await
+                    .map(drop),
                 None => self.connect.registrations.put(&self.store, put).await,
             };
             if !matches!(done, Err(ProposeError::Unknown)) {
@@ -193,16 +320,28 @@ impl Proxies {
             }
             match done {
                 Ok(_) => {
-                    self.connect.no_effect.check(&self.store.world(), self.options.mode, &sent.key);
+                    self.connect
+                        .no_effect
+                        .check(&self.store.world(), self.options.mode, &sent.key);
                     return Ok(());
                 }
-                Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) && attempt + 1 < CONFLICT_RETRIES => {
+                Err(ProposeError::Rejected(r))
+                    if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists)
+                        && attempt + 1 < CONFLICT_RETRIES =>
+                {
                     tokio::time::sleep(CONFLICT_PAUSE).await;
                 }
-                Err(e) => return Err(Status::unavailable(format!("could not register proxy passed in kuma-dp run: {e}"))),
+                Err(e) => {
+                    return Err(Status::unavailable(format!(
+                        "could not register proxy passed in kuma-dp run: {e}"
+                    )));
+                }
             }
         }
-        Err(Status::unavailable("could not register proxy passed in kuma-dp run: the dataplane is being changed by others, try again"))
+        Err(Status::unavailable(
+            "could not register proxy passed in kuma-dp run: the dataplane is being changed by \
+             others, try again",
+        ))
     }
 
     /// Puts the stream into the table, and closes an older stream of the same proxy.
@@ -242,7 +381,10 @@ impl Proxies {
             registered,
             certificates: Holder::new(id.clone(), open.stream_id, grant.is_bound, open.resumes),
             grant,
-            token_validity: open.credential.as_deref().and_then(crate::authentication::validity),
+            token_validity: open
+                .credential
+                .as_deref()
+                .and_then(crate::authentication::validity),
             state: Mutex::new(state),
             sync: Mutex::new(sync::State::default()),
         });
@@ -251,9 +393,14 @@ impl Proxies {
         let old = {
             let mut table = self.table.lock();
             let old = table.insert(id.clone(), proxy.clone());
-            self.certificates.attach(&proxy.certificates, old.as_ref().map(|old| &*old.certificates));
+            self.certificates.attach(
+                &proxy.certificates,
+                old.as_ref().map(|old| &*old.certificates),
+            );
             self.metrics.streams(table.len());
-            known = old.as_ref().is_some_and(|old| old.snapshot.borrow().is_some());
+            known = old
+                .as_ref()
+                .is_some_and(|old| old.snapshot.borrow().is_some());
             old
         };
         if self.stopping.load(Ordering::Relaxed) {
@@ -262,7 +409,8 @@ impl Proxies {
         // A revocation since the authentication did not find the proxy in the table.
         self.enforce_grant(&proxy);
         if let Some(old) = old {
-            old.handle.end(Status::aborted("another stream of this proxy took over"));
+            old.handle
+                .end(Status::aborted("another stream of this proxy took over"));
         }
         tracing::debug!(proxy = %id, delta = open.delta, "connected");
         if known {

@@ -1,6 +1,7 @@
 //! Chooses the proxies that this node releases so that they connect to another node.
 //!
-//! xDS cannot redirect a client. A released proxy dials again, and one that knows only this node comes back.
+//! xDS cannot redirect a client. A released proxy dials again, and one that knows only this node
+//! comes back.
 
 use crate::{Proxies, Proxy, ProxyId};
 use std::{
@@ -9,9 +10,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// A proxy that came back this often stays. A load balancer in front of three nodes returns one proxy in 27 that often.
+/// A proxy that came back this often stays. A load balancer in front of three nodes returns one
+/// proxy in 27 that often.
 const ATTEMPTS: u8 = 3;
-/// The shortest time for which the Dataplane of a released proxy is kept. Envoy's backoff reaches 30 s when it dials a node that is down.
+/// The shortest time for which the Dataplane of a released proxy is kept. Envoy's backoff reaches
+/// 30 s when it dials a node that is down.
 const RETURN: Duration = Duration::from_secs(120);
 
 /// The proxies that were released.
@@ -23,10 +26,15 @@ pub(crate) struct Releases {
 }
 
 impl Proxy {
-    /// Whether its token is still valid when it has found a node. An open stream outlives its token, but a new one is rejected.
+    /// Whether its token is still valid when it has found a node. An open stream outlives its
+    /// token, but a new one is rejected.
     fn can_return(&self, now: SystemTime) -> bool {
-        let latest = (now + RETURN).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        self.token_validity.is_none_or(|(_, end)| u64::try_from(end).is_ok_and(|end| end > latest))
+        let latest = (now + RETURN)
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
+        self.token_validity
+            .is_none_or(|(_, end)| u64::try_from(end).is_ok_and(|end| end > latest))
     }
 }
 
@@ -36,24 +44,34 @@ impl Proxies {
         self.table.lock().len()
     }
 
-    /// Starts a round, and returns the addresses of up to `wanted` proxies whose connections the caller is to close. Proxies that were never
-    /// released come first. One that waits for its first configuration, or whose token has expired, is left alone.
+    /// Starts a round, and returns the addresses of up to `wanted` proxies whose connections the
+    /// caller is to close. Proxies that were never released come first. One that waits for its
+    /// first configuration, or whose token has expired, is left alone.
     pub fn release(&self, wanted: usize) -> Vec<SocketAddr> {
         let (mut candidates, now) = (self.all(), SystemTime::now());
-        candidates.retain(|proxy| proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended() && proxy.can_return(now));
+        candidates.retain(|proxy| {
+            proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended() && proxy.can_return(now)
+        });
         let mut releases = self.connect.releases.lock();
         let attempts = |proxy: &Proxy| releases.attempts.get(&proxy.id).copied().unwrap_or(0);
         candidates.retain(|proxy| attempts(proxy) < ATTEMPTS);
         candidates.sort_by_cached_key(|proxy| attempts(proxy));
         candidates.truncate(wanted);
-        releases.last_round = candidates.iter().map(|proxy| (proxy.id.clone(), proxy.stream_id)).collect();
+        releases.last_round = candidates
+            .iter()
+            .map(|proxy| (proxy.id.clone(), proxy.stream_id))
+            .collect();
         for proxy in &candidates {
             *releases.attempts.entry(proxy.id.clone()).or_default() += 1;
         }
-        candidates.iter().filter_map(|proxy| Some(SocketAddr::new(proxy.peer?, proxy.peer_port))).collect()
+        candidates
+            .iter()
+            .filter_map(|proxy| Some(SocketAddr::new(proxy.peer?, proxy.peer_port)))
+            .collect()
     }
 
-    /// Ends a round. It forgets the proxies that are elsewhere, so the record is never larger than the table of connected proxies.
+    /// Ends a round. It forgets the proxies that are elsewhere, so the record is never larger than
+    /// the table of connected proxies.
     pub fn end_release(&self) {
         let table = self.table.lock();
         let mut releases = self.connect.releases.lock();
@@ -66,9 +84,14 @@ impl Proxies {
         self.connect.releases.lock().attempts = HashMap::new();
     }
 
-    /// How long the Dataplane of a proxy outlives its stream. A released proxy is known to run, so it gets more time to find a node.
+    /// How long the Dataplane of a proxy outlives its stream. A released proxy is known to run, so
+    /// it gets more time to find a node.
     pub(super) fn deregistration_delay(&self, proxy: &Proxy) -> Duration {
         let delay = self.options.insights.deregistration_delay;
-        if self.connect.releases.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id) { delay.max(RETURN) } else { delay }
+        if self.connect.releases.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id) {
+            delay.max(RETURN)
+        } else {
+            delay
+        }
     }
 }

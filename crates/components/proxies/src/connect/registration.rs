@@ -1,4 +1,5 @@
-//! Writes the Dataplanes that proxies register, in batches. When a node restarts, all its proxies register at once.
+//! Writes the Dataplanes that proxies register, in batches. When a node restarts, all its proxies
+//! register at once.
 
 use crate::authentication::AUTHOR;
 use ikada_model::{Key, Kind, Mode};
@@ -22,7 +23,8 @@ struct Waiting {
     done: oneshot::Sender<Outcome>,
 }
 
-/// While one entry is in flight, further registrations gather for the next one. A single registration is written at once.
+/// While one entry is in flight, further registrations gather for the next one. A single
+/// registration is written at once.
 #[derive(Default)]
 pub struct Registrations(Mutex<Queue>);
 
@@ -33,16 +35,31 @@ struct Queue {
 }
 
 fn command(store: &dyn Replicator, puts: &[Put]) -> Command {
-    let meshes: BTreeSet<&Arc<str>> = puts.iter().filter(|p| p.key.kind.is_mesh_scoped()).map(|p| &p.key.mesh).collect();
-    let exists = |mesh: &&Arc<str>| Op::Require { key: Key::new(Kind::Mesh, "", mesh), expect: Expect::Exists };
-    let ops = meshes.iter().map(exists).chain(puts.iter().cloned().map(Op::Put)).collect();
-    Command { id: store.new_id(), ops }
+    let meshes: BTreeSet<&Arc<str>> = puts
+        .iter()
+        .filter(|p| p.key.kind.is_mesh_scoped())
+        .map(|p| &p.key.mesh)
+        .collect();
+    let exists = |mesh: &&Arc<str>| Op::Require {
+        key: Key::new(Kind::Mesh, "", mesh),
+        expect: Expect::Exists,
+    };
+    let ops = meshes
+        .iter()
+        .map(exists)
+        .chain(puts.iter().cloned().map(Op::Put))
+        .collect();
+    Command {
+        id: store.new_id(),
+        ops,
+    }
 }
 
-/// Logs the warnings about the Dataplanes that proxies register, because those get no answer with warnings.
+/// Logs the warnings about the Dataplanes that proxies register, because those get no answer with
+/// warnings.
 ///
-/// A search for a missing service reads all services, and while a mesh starts most are missing. So the searches have an allowance of time, and
-/// `ikadactl check` finds what they leave out.
+/// A search for a missing service reads all services, and while a mesh starts most are missing. So
+/// the searches have an allowance of time, and `ikadactl check` finds what they leave out.
 #[derive(Default)]
 pub struct NoEffectLog {
     /// When the time that the searches have taken is earned back.
@@ -58,7 +75,9 @@ impl NoEffectLog {
     const SHOWN: usize = 3;
 
     fn has_time(&self, now: Instant) -> bool {
-        self.repaid.lock().is_none_or(|repaid| repaid < now + Self::BURST * Self::SHARE)
+        self.repaid
+            .lock()
+            .is_none_or(|repaid| repaid < now + Self::BURST * Self::SHARE)
     }
 
     fn spend(&self, began: Instant, took: Duration) {
@@ -69,18 +88,32 @@ impl NoEffectLog {
     /// Writes one line if the Dataplane has warnings.
     pub fn check(&self, world: &World, mode: Mode, key: &Key) {
         let began = Instant::now();
-        let Some(dataplane) = world.get(key).filter(|_| self.has_time(began)) else { return };
+        let Some(dataplane) = world.get(key).filter(|_| self.has_time(began)) else {
+            return;
+        };
         let warnings = ikada_admission::stored_warnings(world, mode, dataplane);
         self.spend(began, began.elapsed());
         if !warnings.is_empty() {
-            let first = warnings.iter().take(Self::SHOWN).map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
-            tracing::warn!(mesh = &*key.mesh, name = &*key.name, count = warnings.len(), first, "parts of a registered Dataplane have no effect now");
+            let first = warnings
+                .iter()
+                .take(Self::SHOWN)
+                .map(|warning| warning.message.as_str())
+                .collect::<Vec<_>>()
+                .join("; ");
+            tracing::warn!(
+                mesh = &*key.mesh,
+                name = &*key.name,
+                count = warnings.len(),
+                first,
+                "parts of a registered Dataplane have no effect now"
+            );
         }
     }
 }
 
 impl Registrations {
-    /// Writes a Dataplane if its mesh exists and its precondition holds. Dropping the future does not cancel the write.
+    /// Writes a Dataplane if its mesh exists and its precondition holds. Dropping the future does
+    /// not cancel the write.
     pub async fn put(self: &Arc<Self>, store: &Arc<dyn Replicator>, put: Put) -> Outcome {
         let (done, outcome) = oneshot::channel();
         let starts = {
@@ -122,14 +155,27 @@ impl Registrations {
             let mut todo = vec![batch];
             while let Some(mut batch) = todo.pop() {
                 let puts: Vec<_> = batch.iter().map(|w| w.put.clone()).collect();
-                match store.propose_as(command(&**store, &puts), Author { name: AUTHOR.to_owned(), ..Author::default() }).await {
+                match store
+                    .propose_as(
+                        command(&**store, &puts),
+                        Author {
+                            name: AUTHOR.to_owned(),
+                            ..Author::default()
+                        },
+                    )
+                    .await
+                {
                     Ok(_) => batch.into_iter().for_each(|w| drop(w.done.send(Ok(())))),
                     // One of the writes is at fault, and halving the batch finds it.
-                    Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. }) if batch.len() > 1 => {
+                    Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. })
+                        if batch.len() > 1 =>
+                    {
                         let half = batch.split_off(batch.len() / 2);
                         todo.extend([half, batch]);
                     }
-                    Err(error) => batch.into_iter().for_each(|w| drop(w.done.send(Err(error.clone())))),
+                    Err(error) => batch
+                        .into_iter()
+                        .for_each(|w| drop(w.done.send(Err(error.clone())))),
                 }
             }
         }
@@ -146,6 +192,9 @@ mod tests {
         log.spend(start, Duration::from_millis(900));
         assert!(log.has_time(start));
         log.spend(start, Duration::from_millis(200));
-        assert_eq!([0, 9, 11].map(|seconds| log.has_time(start + Duration::from_secs(seconds))), [false, false, true]);
+        assert_eq!(
+            [0, 9, 11].map(|seconds| log.has_time(start + Duration::from_secs(seconds))),
+            [false, false, true]
+        );
     }
 }

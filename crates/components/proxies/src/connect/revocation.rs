@@ -1,5 +1,6 @@
-//! Ends the open streams of proxies whose token is revoked, whose signing key is gone, or whose Dataplane got a role that the token does not
-//! allow. Such a proxy keeps its configuration, and gets no update and no new certificate.
+//! Ends the open streams of proxies whose token is revoked, whose signing key is gone, or whose
+//! Dataplane got a role that the token does not allow. Such a proxy keeps its configuration, and
+//! gets no update and no new certificate.
 
 use crate::{
     Proxies, Proxy, ProxyId,
@@ -28,39 +29,68 @@ impl Proxies {
 
     fn enforce_after(&self, changes: &ChangeSet) {
         let keys = || changes.policy.iter().filter_map(|change| change.key());
-        if keys().any(|key| matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-") || is_zone_proxy_key(key)) {
+        if keys().any(|key| {
+            matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-")
+                || is_zone_proxy_key(key)
+        }) {
             return self.enforce_all_grants();
         }
-        let changed = keys().filter(|key| matches!(key.kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress)).filter_map(ProxyId::of);
-        changed.filter_map(|id| self.connected(&id)).for_each(|proxy| self.enforce_grant(&proxy));
+        let changed = keys()
+            .filter(|key| {
+                matches!(
+                    key.kind,
+                    Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress
+                )
+            })
+            .filter_map(ProxyId::of);
+        changed
+            .filter_map(|id| self.connected(&id))
+            .for_each(|proxy| self.enforce_grant(&proxy));
     }
 
-    /// The connected proxies whose tokens expire, each with the start and the end of its token's life in seconds since 1970.
+    /// The connected proxies whose tokens expire, each with the start and the end of its token's
+    /// life in seconds since 1970.
     pub fn token_validities(&self) -> Vec<(ikada_model::Key, (i64, i64))> {
-        self.all().iter().filter_map(|proxy| Some((proxy.id.key(), proxy.token_validity?))).collect()
+        self.all()
+            .iter()
+            .filter_map(|proxy| Some((proxy.id.key(), proxy.token_validity?)))
+            .collect()
     }
 
-    /// The connected proxies that have a certificate, each with the start and the end of its life in seconds since 1970.
+    /// The connected proxies that have a certificate, each with the start and the end of its life
+    /// in seconds since 1970.
     pub fn certificate_validities(&self) -> Vec<(ikada_model::Key, (i64, i64))> {
-        self.all().iter().filter_map(|proxy| Some((proxy.id.key(), proxy.certificates.validity()?))).collect()
+        self.all()
+            .iter()
+            .filter_map(|proxy| Some((proxy.id.key(), proxy.certificates.validity()?)))
+            .collect()
     }
 
     pub(crate) fn enforce_all_grants(&self) {
-        self.all().iter().for_each(|proxy| self.enforce_grant(proxy));
-        self.health.end_streams_where(|id, grant| self.check_grant(id, grant).err());
+        self.all()
+            .iter()
+            .for_each(|proxy| self.enforce_grant(proxy));
+        self.health
+            .end_streams_where(|id, grant| self.check_grant(id, grant).err());
     }
 
     pub(crate) fn enforce_grant(&self, proxy: &Proxy) {
         if !proxy.handle.is_ended()
             && let Err(status) = self.check_grant(&proxy.id, &proxy.grant)
         {
-            tracing::warn!(proxy = %proxy.id, reason = status.message(), "xDS stream closed because the proxy's token is no longer accepted");
+            tracing::warn!(
+                proxy = %proxy.id,
+                reason = status.message(),
+                "xDS stream closed because the proxy's token is no longer accepted"
+            );
             proxy.handle.end(status);
         }
     }
 
     /// Whether a grant still holds in the current world.
     pub(crate) fn check_grant(&self, id: &ProxyId, grant: &Grant) -> Result<(), Status> {
-        Ok(self.authentication.check_grant(&self.store.world(), id, grant)?)
+        Ok(self
+            .authentication
+            .check_grant(&self.store.world(), id, grant)?)
     }
 }

@@ -37,7 +37,12 @@ impl Session for ProxySession {
         self.proxies.rejected_before(&self.proxy)
     }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
-        tracing::debug!(proxy = %self.proxy.id, type_url, ?names, "the proxy's resource versions differ from the expected ones");
+        tracing::debug!(
+            proxy = %self.proxy.id,
+            type_url,
+            ?names,
+            "the proxy's resource versions differ from the expected ones"
+        );
         self.proxy.certificates.forget_missing(type_url);
         self.proxies.mark([self.proxy.id.clone()]);
     }
@@ -46,8 +51,23 @@ impl Session for ProxySession {
     }
 
     fn on_sent(&self, sent: &Sent<'_>) {
-        let span = tracing::debug_span!(target: TRACE, "send", proxy = %self.proxy.id, type_url = sent.type_url, nonce = sent.nonce);
-        span.in_scope(|| tracing::debug!(target: TRACE, resources = sent.resources, removed = sent.removed, bytes = sent.bytes, snapshot = sent.snapshot, "sent"));
+        let span = tracing::debug_span!(
+            target: TRACE,
+            "send",
+            proxy = %self.proxy.id,
+            type_url = sent.type_url,
+            nonce = sent.nonce
+        );
+        span.in_scope(|| {
+            tracing::debug!(
+                target: TRACE,
+                resources = sent.resources,
+                removed = sent.removed,
+                bytes = sent.bytes,
+                snapshot = sent.snapshot,
+                "sent"
+            )
+        });
         self.count(sent.type_url, Event::Sent);
         self.proxies.metrics.sent(sent.type_url, sent.bytes);
         self.proxies.sent(&self.proxy, sent.snapshot);
@@ -63,16 +83,35 @@ impl Session for ProxySession {
     fn on_nack(&self, nack: &Nack<'_>) {
         self.count(nack.type_url, Event::Rejected);
         self.proxies.metrics.answered(nack.type_url, false);
-        tracing::debug!(target: TRACE, proxy = %self.proxy.id, type_url = nack.type_url, nonce = nack.nonce, reason = nack.message, "nack");
+        tracing::debug!(
+            target: TRACE,
+            proxy = %self.proxy.id,
+            type_url = nack.type_url,
+            nonce = nack.nonce,
+            reason = nack.message,
+            "nack"
+        );
         let names: Vec<_> = nack.rejected.iter().map(|(n, _)| &**n).collect();
         if nack.is_retry {
             // The log and the insight have this rejection already.
             return;
         }
-        tracing::warn!(proxy = %self.proxy.id, type_url = nack.type_url, resources = ?names, reason = nack.message, "the proxy rejected a configuration; the rejected resources are retried");
-        self.proxies.rejected(&self.proxy, &format!("{} {names:?}: {}", nack.type_url, nack.message));
+        tracing::warn!(
+            proxy = %self.proxy.id,
+            type_url = nack.type_url,
+            resources = ?names,
+            reason = nack.message,
+            "the proxy rejected a configuration; the rejected resources are retried"
+        );
+        self.proxies.rejected(
+            &self.proxy,
+            &format!("{} {names:?}: {}", nack.type_url, nack.message),
+        );
         let mut state = self.proxy.state.lock();
-        state.subscription.rejected(format!("{} {names:?} rejected: {}", nack.type_url, nack.message));
+        state.subscription.rejected(format!(
+            "{} {names:?} rejected: {}",
+            nack.type_url, nack.message
+        ));
         state.insight_dirty = true;
         drop(state);
         self.proxies.progress.insight_wake.notify_one();
@@ -91,7 +130,12 @@ impl Session for ProxySession {
         self.proxies.report_trust(&self.proxy);
     }
     fn on_unacknowledged(&self, late: &Unacknowledged<'_>) {
-        tracing::warn!(proxy = %self.proxy.id, type_url = late.type_url, seconds = late.age.as_secs(), "the proxy has not acknowledged its configuration");
+        tracing::warn!(
+            proxy = %self.proxy.id,
+            type_url = late.type_url,
+            seconds = late.age.as_secs(),
+            "the proxy has not acknowledged its configuration"
+        );
         self.proxies.metrics.unacknowledged(late.type_url);
         let mut state = self.proxy.state.lock();
         state.subscription.unanswered(late.type_url, late.age);
@@ -101,7 +145,11 @@ impl Session for ProxySession {
     fn closed(&self, reason: &CloseReason) {
         match reason {
             CloseReason::SlowReader(_) | CloseReason::Stuck(_) => {
-                let label = if matches!(reason, CloseReason::Stuck(_)) { "stuck" } else { "slow" };
+                let label = if matches!(reason, CloseReason::Stuck(_)) {
+                    "stuck"
+                } else {
+                    "slow"
+                };
                 tracing::warn!(proxy = %self.proxy.id, %reason, "disconnected by us");
                 self.proxies.metrics.dropped(label);
             }

@@ -4,8 +4,9 @@
 //! - [`report`]: what was found, and the states of inbounds that follow.
 //! - [`stream`]: one stream of one proxy.
 //!
-//! Streams look at their Dataplane when it changed, never by a timer. States are written in batches, and a proxy's at most once per
-//! [`PAUSE`]: only the newest report counts, so an application that flaps does not flood the store.
+//! Streams look at their Dataplane when it changed, never by a timer. States are written in
+//! batches, and a proxy's at most once per [`PAUSE`]: only the newest report counts, so an
+//! application that flaps does not flood the store.
 
 mod report;
 mod specifier;
@@ -63,18 +64,31 @@ pub(super) struct State {
 impl State {
     /// Makes every stream rebuild its specifier.
     pub(super) fn wake_all(&self) {
-        self.table.lock().values().for_each(|e| e.changed.notify_one());
+        self.table
+            .lock()
+            .values()
+            .for_each(|e| e.changed.notify_one());
     }
     /// Ends the streams for which `status` returns one.
     pub(super) fn end_streams_where(&self, status: impl Fn(&ProxyId, &Grant) -> Option<Status>) {
-        let all: Vec<_> = self.table.lock().iter().map(|(id, entry)| (id.clone(), entry.clone())).collect();
+        let all: Vec<_> = self
+            .table
+            .lock()
+            .iter()
+            .map(|(id, entry)| (id.clone(), entry.clone()))
+            .collect();
         for (id, entry) in all {
-            status(&id, &entry.grant).into_iter().for_each(|status| entry.end(status));
+            status(&id, &entry.grant)
+                .into_iter()
+                .for_each(|status| entry.end(status));
         }
     }
     /// Ends all streams because the process ends.
     pub(super) fn end_streams(&self) {
-        self.table.lock().values().for_each(|e| e.end(Status::unavailable("the control plane is stopping")));
+        self.table
+            .lock()
+            .values()
+            .for_each(|e| e.end(Status::unavailable("the control plane is stopping")));
     }
 }
 
@@ -102,7 +116,11 @@ pub struct Hds {
 
 /// The service over the proxies of this node. Cheap to clone.
 pub fn service(proxies: Arc<Proxies>) -> HealthDiscoveryServiceServer<Hds> {
-    HealthDiscoveryServiceServer::new(Hds { proxies, streams: AtomicU64::new(0) }).max_decoding_message_size(MAX_REQUEST)
+    HealthDiscoveryServiceServer::new(Hds {
+        proxies,
+        streams: AtomicU64::new(0),
+    })
+    .max_decoding_message_size(MAX_REQUEST)
 }
 
 #[async_trait]
@@ -114,16 +132,26 @@ impl HealthDiscoveryService for Hds {
         request: Request<Streaming<HealthCheckRequestOrEndpointHealthResponse>>,
     ) -> Result<Response<Self::StreamHealthCheckStream>, Status> {
         let id = self.streams.fetch_add(1, Ordering::Relaxed) + 1;
-        Ok(Response::new(stream::start(self.proxies.clone(), id, request)))
+        Ok(Response::new(stream::start(
+            self.proxies.clone(),
+            id,
+            request,
+        )))
     }
 
-    async fn fetch_health_check(&self, _: Request<HealthCheckRequestOrEndpointHealthResponse>) -> Result<Response<HealthCheckSpecifier>, Status> {
-        Err(Status::unimplemented("health checks are only given on a stream"))
+    async fn fetch_health_check(
+        &self,
+        _: Request<HealthCheckRequestOrEndpointHealthResponse>,
+    ) -> Result<Response<HealthCheckSpecifier>, Status> {
+        Err(Status::unimplemented(
+            "health checks are only given on a stream",
+        ))
     }
 }
 
 impl Proxies {
-    /// Serves health discovery until `stop`: wakes streams whose Dataplane changed, writes what they found.
+    /// Serves health discovery until `stop`: wakes streams whose Dataplane changed, writes what
+    /// they found.
     pub async fn run_health(self: Arc<Self>, stop: CancellationToken) {
         tokio::join!(self.follow_dataplanes(&stop), self.write_states(&stop));
     }
@@ -160,7 +188,13 @@ impl Proxies {
                     }
                 }
                 // The mesh's mode decides the names of clusters.
-                Kind::Mesh => self.health.table.lock().iter().filter(|(id, _)| id.mesh == key.name).for_each(|(_, e)| e.changed.notify_one()),
+                Kind::Mesh => self
+                    .health
+                    .table
+                    .lock()
+                    .iter()
+                    .filter(|(id, _)| id.mesh == key.name)
+                    .for_each(|(_, e)| e.changed.notify_one()),
                 _ => {}
             }
         }
@@ -169,9 +203,15 @@ impl Proxies {
         }
     }
 
-    /// Queues a report for writing. A report that matches the stored state cancels an older one that is not written yet.
+    /// Queues a report for writing. A report that matches the stored state cancels an older one
+    /// that is not written yet.
     fn found(&self, id: &ProxyId, report: Report) {
-        let differs = self.store.world().get(&id.key()).and_then(|r| r.view::<Dataplane>()).is_some_and(|d| report.changes(d));
+        let differs = self
+            .store
+            .world()
+            .get(&id.key())
+            .and_then(|r| r.view::<Dataplane>())
+            .is_some_and(|d| report.changes(d));
         let mut found = self.health.found.lock();
         if differs {
             found.insert(id.clone(), report);
@@ -187,7 +227,9 @@ impl Proxies {
                 () = stop.cancelled() => return,
                 () = self.health.found_wake.notified() => {}
             }
-            let found: Vec<_> = std::mem::take(&mut *self.health.found.lock()).into_iter().collect();
+            let found: Vec<_> = std::mem::take(&mut *self.health.found.lock())
+                .into_iter()
+                .collect();
             for batch in found.chunks(BATCH) {
                 if !self.write_batch(batch).await {
                     // One of the Dataplanes keeps changing, which must not hold up the others.
@@ -203,21 +245,35 @@ impl Proxies {
         }
     }
 
-    /// Returns false after too many conflicts. What is not written comes again with the proxy's next report.
+    /// Returns false after too many conflicts. What is not written comes again with the proxy's
+    /// next report.
     async fn write_batch(&self, batch: &[(ProxyId, Report)]) -> bool {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
-            let ops: Vec<_> = batch.iter().filter_map(|(id, report)| state_put(&world, id, report)).map(Op::Put).collect();
+            let ops: Vec<_> = batch
+                .iter()
+                .filter_map(|(id, report)| state_put(&world, id, report))
+                .map(Op::Put)
+                .collect();
             if ops.is_empty() {
                 return true;
             }
             let dataplanes = ops.len();
-            match self.store.propose(Command { id: self.store.new_id(), ops }).await {
+            match self
+                .store
+                .propose(Command {
+                    id: self.store.new_id(),
+                    ops,
+                })
+                .await
+            {
                 Ok(_) => {
                     tracing::debug!(dataplanes, "wrote the health of inbounds");
                     return true;
                 }
-                Err(ProposeError::Rejected(_)) if attempt + 1 < CONFLICT_RETRIES => tokio::time::sleep(CONFLICT_PAUSE).await,
+                Err(ProposeError::Rejected(_)) if attempt + 1 < CONFLICT_RETRIES => {
+                    tokio::time::sleep(CONFLICT_PAUSE).await
+                }
                 Err(ProposeError::Rejected(_)) => return false,
                 Err(error) => {
                     tracing::debug!(%error, dataplanes, "cannot write the health of inbounds");
@@ -231,7 +287,16 @@ impl Proxies {
 
 fn state_put(world: &World, id: &ProxyId, report: &Report) -> Option<Put> {
     // The health of a Pod comes from its status.
-    let stored = world.get(&id.key()).filter(|stored| stored.kubernetes_uid().is_none())?;
+    let stored = world
+        .get(&id.key())
+        .filter(|stored| stored.kubernetes_uid().is_none())?;
     let spec = report.apply(stored.view::<Dataplane>()?, &stored.spec.parsed())?;
-    Some(Put { expect: Expect::Version(stored.version), ..Put::new(stored.key.clone(), stored.labels.clone(), Json::from_value(&spec)) })
+    Some(Put {
+        expect: Expect::Version(stored.version),
+        ..Put::new(
+            stored.key.clone(),
+            stored.labels.clone(),
+            Json::from_value(&spec),
+        )
+    })
 }

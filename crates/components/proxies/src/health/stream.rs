@@ -34,7 +34,8 @@ use tonic::{Request, Status, Streaming};
 
 /// How long the first request may take.
 const FIRST_REQUEST: Duration = Duration::from_secs(30);
-/// How long the stream waits for its Dataplane, because it can open before the xDS stream that registers it.
+/// How long the stream waits for its Dataplane, because it can open before the xDS stream that
+/// registers it.
 const REGISTRATION: Duration = Duration::from_secs(30);
 /// How long a specifier may wait for the transport to take it.
 const WRITE: Duration = Duration::from_secs(30);
@@ -43,7 +44,11 @@ type Requests = Streaming<HealthCheckRequestOrEndpointHealthResponse>;
 type Answers = mpsc::Sender<Result<HealthCheckSpecifier, Status>>;
 
 /// Starts the task of a stream.
-pub(super) fn start(proxies: Arc<Proxies>, id: u64, request: Request<Requests>) -> ReceiverStream<Result<HealthCheckSpecifier, Status>> {
+pub(super) fn start(
+    proxies: Arc<Proxies>,
+    id: u64,
+    request: Request<Requests>,
+) -> ReceiverStream<Result<HealthCheckSpecifier, Status>> {
     proxies.metrics.grpc.health.started();
     let (answers, rx) = mpsc::channel(1);
     let credential = credential(&request);
@@ -54,7 +59,11 @@ pub(super) fn start(proxies: Arc<Proxies>, id: u64, request: Request<Requests>) 
             result = run(proxies, id, credential, requests, &answers) => result,
         };
         if let Err(status) = result {
-            tracing::debug!(code = ?status.code(), message = status.message(), "health discovery stream ended");
+            tracing::debug!(
+                code = ?status.code(),
+                message = status.message(),
+                "health discovery stream ended"
+            );
             timeout(WRITE, answers.send(Err(status))).await.ok();
         }
     });
@@ -65,8 +74,14 @@ fn credential<T>(request: &Request<T>) -> Result<Option<String>, Status> {
     let values: Vec<_> = request.metadata().get_all("authorization").iter().collect();
     match values.as_slice() {
         [] => Ok(None),
-        [one] => one.to_str().map(|t| Some(t.to_owned())).map_err(|_| unauthenticated("the \"authorization\" header is not text")),
-        more => Err(unauthenticated(format!("request must have exactly 1 \"authorization\" header, got {}", more.len()))),
+        [one] => one
+            .to_str()
+            .map(|t| Some(t.to_owned()))
+            .map_err(|_| unauthenticated("the \"authorization\" header is not text")),
+        more => Err(unauthenticated(format!(
+            "request must have exactly 1 \"authorization\" header, got {}",
+            more.len()
+        ))),
     }
 }
 
@@ -79,11 +94,18 @@ async fn run(
     answers: &Answers,
 ) -> Result<(), Status> {
     let credential = credential?;
-    let first = timeout(FIRST_REQUEST, requests.message()).await.map_err(|_| Status::deadline_exceeded("no first request in time"))??;
+    let first = timeout(FIRST_REQUEST, requests.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no first request in time"))??;
     let Some(first) = first else { return Ok(()) };
     proxies.metrics.grpc.health.received();
-    let Some(RequestType::HealthCheckRequest(HealthCheckRequest { node: Some(node), .. })) = first.request_type else {
-        return Err(Status::invalid_argument("the first request must be a health check request with a node"));
+    let Some(RequestType::HealthCheckRequest(HealthCheckRequest {
+        node: Some(node), ..
+    })) = first.request_type
+    else {
+        return Err(Status::invalid_argument(
+            "the first request must be a health check request with a node",
+        ));
     };
     let mut session = Session::open(proxies, id, &node, credential.as_deref()).await?;
     session.serve(&node.id, &mut requests, answers).await
@@ -99,26 +121,53 @@ struct Session {
 }
 
 impl Session {
-    async fn open(proxies: Arc<Proxies>, stream: u64, node: &Node, credential: Option<&str>) -> Result<Session, Status> {
-        let node_metadata = node.metadata.as_ref().map(struct_to_json).unwrap_or(Value::Null);
+    async fn open(
+        proxies: Arc<Proxies>,
+        stream: u64,
+        node: &Node,
+        credential: Option<&str>,
+    ) -> Result<Session, Status> {
+        let node_metadata = node
+            .metadata
+            .as_ref()
+            .map(struct_to_json)
+            .unwrap_or(Value::Null);
         let metadata = ProxyMetadata::from_json(&node_metadata);
         let id = identify(&node.id, &node_metadata)?;
         if id.kind != ikada_model::ProxyKind::Dataplane {
-            return Err(Status::invalid_argument("a zone proxy has no application whose health it could report"));
+            return Err(Status::invalid_argument(
+                "a zone proxy has no application whose health it could report",
+            ));
         }
         let principal = proxies.authenticate(&id, credential).await?;
-        let sent = metadata.dataplane_resource.as_deref().map(|text| read_resource(&id, text)).transpose()?;
+        let sent = metadata
+            .dataplane_resource
+            .as_deref()
+            .map(|text| read_resource(&id, text))
+            .transpose()?;
         if sent.is_some() {
             // A credential that does not fit is rejected without waiting.
             proxies.authorize(&id, &principal, sent.as_ref())?;
         }
         timeout(REGISTRATION, registered(&proxies, &id)).await.ok();
-        // The stream reports on the stored Dataplane from here on, so the credential has to fit that too.
+        // The stream reports on the stored Dataplane from here on, so the credential has to fit
+        // that too.
         proxies.authorize(&id, &principal, sent.as_ref())?;
-        let entry = Arc::new(Entry { id: stream, grant: principal.grant, changed: Notify::new(), end: watch::channel(None).0 });
-        let old = proxies.health.table.lock().insert(id.clone(), entry.clone());
+        let entry = Arc::new(Entry {
+            id: stream,
+            grant: principal.grant,
+            changed: Notify::new(),
+            end: watch::channel(None).0,
+        });
+        let old = proxies
+            .health
+            .table
+            .lock()
+            .insert(id.clone(), entry.clone());
         if let Some(old) = old {
-            old.end(Status::aborted("another health discovery stream of this proxy took over"));
+            old.end(Status::aborted(
+                "another health discovery stream of this proxy took over",
+            ));
         }
         // A revocation since the authentication did not find the stream in the table.
         if let Err(status) = proxies.check_grant(&id, &entry.grant) {
@@ -127,10 +176,21 @@ impl Session {
         if proxies.stopping.load(Ordering::Relaxed) {
             proxies.health.end_streams();
         }
-        Ok(Session { proxies, id, metadata, entry, sent: None })
+        Ok(Session {
+            proxies,
+            id,
+            metadata,
+            entry,
+            sent: None,
+        })
     }
 
-    async fn serve(&mut self, node_id: &str, requests: &mut Requests, answers: &Answers) -> Result<(), Status> {
+    async fn serve(
+        &mut self,
+        node_id: &str,
+        requests: &mut Requests,
+        answers: &Answers,
+    ) -> Result<(), Status> {
         let mut end = self.entry.end.subscribe();
         let mut is_first = true;
         self.send(answers).await?;
@@ -143,7 +203,8 @@ impl Session {
                     None => return Ok(()),
                     Some(Some(RequestType::EndpointHealthResponse(response))) => {
                         let report = Report::read(&response);
-                        // The first report can be from a check while Envoy was starting, so the next one decides.
+                        // The first report can be from a check while Envoy was starting, so the
+                        // next one decides.
                         if !(std::mem::take(&mut is_first) && report.envoy_is_unready()) {
                             self.proxies.found(&self.id, report);
                         }
@@ -160,9 +221,12 @@ impl Session {
         }
     }
 
-    /// Sends the specifier when it is not the one that was sent last. Nothing changes for a proxy whose Dataplane is gone.
+    /// Sends the specifier when it is not the one that was sent last. Nothing changes for a proxy
+    /// whose Dataplane is gone.
     async fn send(&mut self, answers: &Answers) -> Result<(), Status> {
-        let Some(specifier) = self.specifier() else { return Ok(()) };
+        let Some(specifier) = self.specifier() else {
+            return Ok(());
+        };
         if self.sent.as_ref() == Some(&specifier) {
             return Ok(());
         }
@@ -174,7 +238,9 @@ impl Session {
             }
             // The client is gone: its requests end too.
             Ok(Err(_)) => Ok(()),
-            Err(_) => Err(Status::deadline_exceeded("a specifier was not taken in time")),
+            Err(_) => Err(Status::deadline_exceeded(
+                "a specifier was not taken in time",
+            )),
         }
     }
 
@@ -204,7 +270,11 @@ impl Drop for Session {
 
 async fn ended(end: &mut watch::Receiver<Option<Status>>) -> Status {
     // The entry keeps the sender, so this does not fail.
-    let status = end.wait_for(Option::is_some).await.ok().and_then(|s| s.clone());
+    let status = end
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|s| s.clone());
     status.unwrap_or_else(|| Status::aborted("the stream was ended"))
 }
 

@@ -1,7 +1,8 @@
-//! Records which proxies the latest policy changes affected, and how long each stage took: commit, plan, generation, sending and ACK.
+//! Records which proxies the latest policy changes affected, and how long each stage took: commit,
+//! plan, generation, sending and ACK.
 //!
-//! The cost of a change grows only with the proxies that it affects. Each of them has a [`PendingChange`], which updates the [`Record`] when it is
-//! done.
+//! The cost of a change grows only with the proxies that it affects. Each of them has a
+//! [`PendingChange`], which updates the [`Record`] when it is done.
 
 use crate::{Proxies, Proxy, ProxyId};
 use ikada_metrics::{Metrics, Stage};
@@ -14,7 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The target of the spans and events that follow a change from its request to its ACK: `--log-filter ikada_trace=debug`.
+/// The target of the spans and events that follow a change from its request to its ACK:
+/// `--log-filter ikada_trace=debug`.
 pub const TRACE: &str = "ikada_trace";
 
 /// The number of changes that are kept.
@@ -24,7 +26,8 @@ const NAMED: usize = 8;
 /// The number of slowest proxies that a record names.
 const SLOWEST: usize = 5;
 
-/// A histogram of durations in microseconds, with an error of about 3%. It has sixteen buckets for each power of two.
+/// A histogram of durations in microseconds, with an error of about 3%. It has sixteen buckets for
+/// each power of two.
 #[derive(Debug, Default, Clone)]
 pub struct LatencyHistogram {
     counts: BTreeMap<u16, u32>,
@@ -35,17 +38,32 @@ pub struct LatencyHistogram {
 impl LatencyHistogram {
     fn bucket(micros: u64) -> u16 {
         let power = micros.max(16).ilog2() - 4;
-        let bucket = if micros < 16 { micros } else { u64::from(power) * 16 + (micros >> power) };
+        let bucket = if micros < 16 {
+            micros
+        } else {
+            u64::from(power) * 16 + (micros >> power)
+        };
         u16::try_from(bucket).unwrap_or(u16::MAX)
     }
     /// The middle of a bucket.
     fn middle(bucket: u16) -> Duration {
-        let of = |b: u64| if b < 32 { b } else { (16 + b % 16) << (b / 16 - 1) };
+        let of = |b: u64| {
+            if b < 32 {
+                b
+            } else {
+                (16 + b % 16) << (b / 16 - 1)
+            }
+        };
         let (from, to) = (of(u64::from(bucket)), of(u64::from(bucket) + 1));
         Duration::from_nanos(from.saturating_add(to).saturating_mul(500))
     }
     pub fn add(&mut self, d: Duration) {
-        *self.counts.entry(Self::bucket(u64::try_from(d.as_micros()).unwrap_or(u64::MAX))).or_default() += 1;
+        *self
+            .counts
+            .entry(Self::bucket(
+                u64::try_from(d.as_micros()).unwrap_or(u64::MAX),
+            ))
+            .or_default() += 1;
         self.count = self.count.saturating_add(1);
         self.max = self.max.max(d);
     }
@@ -114,7 +132,8 @@ pub struct Outcome {
 impl Outcome {
     /// The number of proxies for which it is still pending.
     pub fn pending(&self) -> usize {
-        self.affected.saturating_sub(self.acknowledged + self.unchanged + self.left)
+        self.affected
+            .saturating_sub(self.acknowledged + self.unchanged + self.left)
     }
     fn histogram(&mut self, stage: Stage) -> Option<&mut LatencyHistogram> {
         self.stages.get_mut((stage as usize).checked_sub(1)?)
@@ -135,7 +154,10 @@ fn touched(change: &Change) -> Option<Touched> {
         (_, Some(_)) => "updated",
         (_, None) => "deleted",
     };
-    Some(Touched { change: what, key: change.key()?.clone() })
+    Some(Touched {
+        change: what,
+        key: change.key()?.clone(),
+    })
 }
 
 impl Record {
@@ -146,11 +168,19 @@ impl Record {
         Record {
             revision: changes.index,
             at: Timestamp(ikada_model::now().0.saturating_sub(ago)),
-            touched: changes.policy.iter().take(NAMED).filter_map(touched).collect(),
+            touched: changes
+                .policy
+                .iter()
+                .take(NAMED)
+                .filter_map(touched)
+                .collect(),
             resources: changes.policy.len(),
             committed,
             planned,
-            outcome: Mutex::new(Outcome { affected, ..Outcome::default() }),
+            outcome: Mutex::new(Outcome {
+                affected,
+                ..Outcome::default()
+            }),
         }
     }
     /// The time from the commit until the affected proxies were known.
@@ -186,7 +216,11 @@ pub struct PendingChange {
 
 impl PendingChange {
     pub(crate) fn new(record: Arc<Record>) -> Self {
-        PendingChange { record, generated: None, sent: None }
+        PendingChange {
+            record,
+            generated: None,
+            sent: None,
+        }
     }
     /// Counts a proxy whose configuration did not change.
     pub(crate) fn unchanged(&self) {
@@ -201,7 +235,13 @@ impl PendingChange {
         let now = Instant::now();
         let record = &self.record;
         let total = now.duration_since(record.committed);
-        tracing::debug!(target: TRACE, revision = record.revision, proxy = %id, ms = total.as_secs_f64() * 1e3, "acknowledged");
+        tracing::debug!(
+            target: TRACE,
+            revision = record.revision,
+            proxy = %id,
+            ms = total.as_secs_f64() * 1e3,
+            "acknowledged"
+        );
         let mut outcome = record.outcome.lock();
         outcome.acknowledged += 1;
         outcome.slow(total, id);
@@ -212,7 +252,10 @@ impl PendingChange {
             metrics.propagated(stage, d);
         };
         if let Some(generated) = self.generated {
-            took(Stage::Generate, generated.saturating_duration_since(record.planned));
+            took(
+                Stage::Generate,
+                generated.saturating_duration_since(record.planned),
+            );
             // Nothing is sent if the proxy has not subscribed to what changed.
             if let Some(sent) = self.sent {
                 took(Stage::Send, sent.saturating_duration_since(generated));
@@ -244,11 +287,21 @@ impl Changes {
 }
 
 impl Proxies {
-    /// Records the proxies that a change set affects, each once. The planner calls this for every change set in order, before it generates from it.
+    /// Records the proxies that a change set affects, each once. The planner calls this for every
+    /// change set in order, before it generates from it.
     pub(crate) fn planned(&self, changes: &ChangeSet, affected: &[Arc<Proxy>]) {
         if !changes.policy.is_empty() {
-            let record = self.progress.changes.push(Record::new(changes, affected.len()));
-            tracing::debug!(target: TRACE, revision = changes.index, proxies = affected.len(), ms = record.plan().as_secs_f64() * 1e3, "planned");
+            let record = self
+                .progress
+                .changes
+                .push(Record::new(changes, affected.len()));
+            tracing::debug!(
+                target: TRACE,
+                revision = changes.index,
+                proxies = affected.len(),
+                ms = record.plan().as_secs_f64() * 1e3,
+                "planned"
+            );
             self.metrics.planned(affected.len(), record.plan());
             for proxy in affected {
                 proxy.sync.lock().add_pending(&record);
@@ -274,13 +327,29 @@ mod tests {
         for micros in 1..=100_000u64 {
             histogram.add(Duration::from_micros(micros));
         }
-        for (q, exact) in [(0.0, 1.0), (0.000_1, 10.0), (0.01, 1000.0), (0.5, 50_000.0), (0.99, 99_000.0), (1.0, 100_000.0)] {
+        for (q, exact) in [
+            (0.0, 1.0),
+            (0.000_1, 10.0),
+            (0.01, 1000.0),
+            (0.5, 50_000.0),
+            (0.99, 99_000.0),
+            (1.0, 100_000.0),
+        ] {
             let got = histogram.quantile(q).unwrap().as_secs_f64() * 1e6;
-            assert!((got - exact).abs() <= (exact * 0.035).max(0.6), "{q}: {got} for {exact}");
+            assert!(
+                (got - exact).abs() <= (exact * 0.035).max(0.6),
+                "{q}: {got} for {exact}"
+            );
         }
-        assert_eq!((histogram.count(), histogram.max()), (100_000, Duration::from_millis(100)));
+        assert_eq!(
+            (histogram.count(), histogram.max()),
+            (100_000, Duration::from_millis(100))
+        );
         let mut last = None;
-        for micros in (0..10_000).chain((14..64).map(|p| (1u64 << p) - 1)).chain([u64::MAX]) {
+        for micros in (0..10_000)
+            .chain((14..64).map(|p| (1u64 << p) - 1))
+            .chain([u64::MAX])
+        {
             let bucket = LatencyHistogram::bucket(micros);
             assert!(last <= Some(bucket), "{micros}");
             last = Some(bucket);
@@ -296,6 +365,9 @@ mod tests {
         for n in [3, 9, 1, 7, 8, 2, 6, 5, 4] {
             outcome.slow(Duration::from_millis(n), &id(n));
         }
-        assert_eq!(outcome.slowest, [9, 8, 7, 6, 5].map(|n| (Duration::from_millis(n), id(n))));
+        assert_eq!(
+            outcome.slowest,
+            [9, 8, 7, 6, 5].map(|n| (Duration::from_millis(n), id(n)))
+        );
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! Each stream keeps its state in memory, and one command writes the insights of many proxies.
 
-use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, connect::name_conflict, subscriptions};
+use crate::{
+    CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, connect::name_conflict,
+    subscriptions,
+};
 use ikada_api_types::loaded::FirstUseInsight;
 use ikada_ca::rotation::EGRESS_RECEIPTS;
 use ikada_envoy::FirstUse;
@@ -19,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The shortest time after which the subscriptions of a stopped control plane are closed.
 const SHORTEST_IDLE: Duration = Duration::from_millis(100);
-/// The most insights in one command, and the most bytes of their specs. An entry may have 2 MiB, including keys and framing.
+/// The most insights in one command, and the most bytes of their specs. An entry may have 2 MiB,
+/// including keys and framing.
 const BATCH: usize = 1000;
 const BATCH_BYTES: usize = 3 << 19;
 /// The number of insights that are built before the task yields.
@@ -29,12 +33,14 @@ const GATHER: Duration = Duration::from_millis(50);
 /// A flush looks at every connected proxy, so the wait is at least this long for each.
 const GATHER_PER_PROXY: Duration = Duration::from_micros(20);
 
-/// The most insights per flush interval in which only response counters have changed. Ten thousand busy proxies would otherwise starve other writes.
+/// The most insights per flush interval in which only response counters have changed. Ten thousand
+/// busy proxies would otherwise starve other writes.
 const COUNTED: usize = 500;
 /// A flush of more insights than this is a burst, and the next one waits for [`BURST_PAUSE`].
 const BURST: usize = 64;
 const BURST_PAUSE: Duration = Duration::from_secs(2);
-/// During a burst, the insight of a new stream is written once the stream has been quiet for this long.
+/// During a burst, the insight of a new stream is written once the stream has been quiet for this
+/// long.
 const QUIET: Duration = Duration::from_secs(1);
 /// During a burst, a stream that is older than this is written even if it is not quiet.
 const MAX_DEFERRAL: Duration = Duration::from_secs(30);
@@ -50,7 +56,11 @@ pub struct Counts {
 impl Counts {
     fn to_json(self) -> Value {
         let mut m = Map::new();
-        for (name, n) in [("responsesSent", self.sent), ("responsesAcknowledged", self.acknowledged), ("responsesRejected", self.rejected)] {
+        for (name, n) in [
+            ("responsesSent", self.sent),
+            ("responsesAcknowledged", self.acknowledged),
+            ("responsesRejected", self.rejected),
+        ] {
             if n > 0 {
                 m.insert(name.into(), n.to_string().into());
             }
@@ -87,10 +97,16 @@ pub enum Event {
 impl Subscription {
     /// Starts the subscription of a new stream with this node metadata.
     pub fn new(instance: &str, metadata: &Value) -> Self {
-        let mut version = metadata.get("version").cloned().unwrap_or_else(|| json!({}));
+        let mut version = metadata
+            .get("version")
+            .cloned()
+            .unwrap_or_else(|| json!({}));
         if let Some(Value::Object(kuma_dp)) = version.get_mut("kumaDp") {
             // Proxies of the same minor version and of the two before work.
-            let compatible = kuma_dp.get("version").and_then(Value::as_str).is_some_and(is_compatible);
+            let compatible = kuma_dp
+                .get("version")
+                .and_then(Value::as_str)
+                .is_some_and(is_compatible);
             kuma_dp.insert("kumaCpCompatible".into(), compatible.into());
         }
         Subscription {
@@ -110,19 +126,32 @@ impl Subscription {
     pub fn connected(&self) -> Timestamp {
         self.connected
     }
-    /// Becomes the newest subscription of an insight, also if the clock that dated the `newest` one so far is ahead, and closes the others.
+    /// Becomes the newest subscription of an insight, also if the clock that dated the `newest` one
+    /// so far is ahead, and closes the others.
     pub fn succeed(&mut self, insight: &mut Value, newest: Option<Timestamp>) {
         /// This much later, the time differs also as text.
         const MILLISECOND: i64 = 1_000_000;
-        self.connected = self.connected.max(newest.map_or(Timestamp::ZERO, |newest| Timestamp(newest.0.saturating_add(MILLISECOND))));
+        self.connected = self.connected.max(newest.map_or(Timestamp::ZERO, |newest| {
+            Timestamp(newest.0.saturating_add(MILLISECOND))
+        }));
         close_subscriptions(insight, now(), |_| true);
-        let mut list = insight["subscriptions"].as_array().cloned().unwrap_or_default();
+        let mut list = insight["subscriptions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         insert_by_time(&mut list, self.to_json(), self.connected);
         insight["subscriptions"] = list.into();
     }
     /// Counts an event.
     pub fn count(&mut self, url: &str, event: Event) {
-        let slot = [type_url::CLUSTER, type_url::ENDPOINTS, type_url::LISTENER, type_url::ROUTE].iter().position(|t| *t == url);
+        let slot = [
+            type_url::CLUSTER,
+            type_url::ENDPOINTS,
+            type_url::LISTENER,
+            type_url::ROUTE,
+        ]
+        .iter()
+        .position(|t| *t == url);
         let typed = slot.and_then(|i| self.by_type.get_mut(i));
         for counts in [Some(&mut self.total), typed].into_iter().flatten() {
             match event {
@@ -139,24 +168,35 @@ impl Subscription {
     }
     /// Records that a response has had no answer for this long.
     pub fn unanswered(&mut self, url: &str, age: Duration) {
-        self.unanswered = Some((url.to_owned(), format!("{url} not answered for {} s", age.as_secs())));
+        self.unanswered = Some((
+            url.to_owned(),
+            format!("{url} not answered for {} s", age.as_secs()),
+        ));
     }
     /// Records an ACK of this type. Returns whether that clears a reported error.
     pub fn answered(&mut self, url: &str) -> bool {
         self.unanswered.take_if(|(late, _)| late == url).is_some()
     }
-    /// Records that the proxy has acknowledged its whole snapshot. Returns whether that clears a reported NACK.
+    /// Records that the proxy has acknowledged its whole snapshot. Returns whether that clears a
+    /// reported NACK.
     pub fn clear_nack(&mut self) -> bool {
         self.last_nack.take().is_some()
     }
-    /// Whether the stream is new and still receives its first configuration. `has_all` says that it has been in sync once.
+    /// Whether the stream is new and still receives its first configuration. `has_all` says that it
+    /// has been in sync once.
     fn is_starting(&self, now: Timestamp, has_all: bool) -> bool {
-        let within = |at: Timestamp, time: Duration| u128::try_from(now.0.saturating_sub(at.0)).is_ok_and(|ago| ago < time.as_nanos());
-        self.disconnected.is_none() && within(self.connected, MAX_DEFERRAL) && self.last_update.map_or(!has_all, |at| within(at, QUIET))
+        let within = |at: Timestamp, time: Duration| {
+            u128::try_from(now.0.saturating_sub(at.0)).is_ok_and(|ago| ago < time.as_nanos())
+        };
+        self.disconnected.is_none()
+            && within(self.connected, MAX_DEFERRAL)
+            && self.last_update.map_or(!has_all, |at| within(at, QUIET))
     }
     /// The stream's last NACK, or else its unanswered response.
     fn last_error(&self) -> Option<&String> {
-        self.last_nack.as_ref().or(self.unanswered.as_ref().map(|(_, text)| text))
+        self.last_nack
+            .as_ref()
+            .or(self.unanswered.as_ref().map(|(_, text)| text))
     }
     /// Records that the stream has closed.
     pub fn disconnect(&mut self) {
@@ -173,13 +213,19 @@ impl Subscription {
         }
         let mut m = Map::new();
         m.insert("id".into(), self.id.clone().into());
-        m.insert("controlPlaneInstanceId".into(), self.instance.clone().into());
+        m.insert(
+            "controlPlaneInstanceId".into(),
+            self.instance.clone().into(),
+        );
         m.insert("connectTime".into(), self.connected.to_string().into());
         if let Some(t) = self.disconnected {
             m.insert("disconnectTime".into(), t.to_string().into());
         }
         m.insert("status".into(), status.into());
-        m.insert("version".into(), serde_json::from_str(&self.version).unwrap_or_default());
+        m.insert(
+            "version".into(),
+            serde_json::from_str(&self.version).unwrap_or_default(),
+        );
         m.into()
     }
 }
@@ -193,7 +239,8 @@ fn is_compatible(version: &str) -> bool {
 }
 
 fn mtls_json(mtls: &MtlsInsight) -> Value {
-    let mut all = json!({"issuedBackend": mtls.trust.issuer, "supportedBackends": mtls.trust.accepts});
+    let mut all =
+        json!({"issuedBackend": mtls.trust.issuer, "supportedBackends": mtls.trust.accepts});
     if let (Some(end), Some(at)) = (mtls.expiration, mtls.last_regeneration) {
         all["certificateExpirationTime"] = end.to_string().into();
         all["lastCertificateRegeneration"] = at.to_string().into();
@@ -204,16 +251,27 @@ fn mtls_json(mtls: &MtlsInsight) -> Value {
         all["spiffeId"] = id.clone().into();
     }
     if !mtls.trust.notices.is_empty() {
-        // Kuma lacks this field. A MeshIdentity changes only after all proxies report the change here.
+        // Kuma lacks this field. A MeshIdentity changes only after all proxies report the change
+        // here.
         all["notices"] = mtls.trust.notices.clone().into();
     }
     all
 }
 
 /// Closes the open subscriptions that `which` selects. Returns whether it has closed any.
-fn close_subscriptions(insight: &mut Value, at: Timestamp, which: impl Fn(&Map<String, Value>) -> bool) -> bool {
+fn close_subscriptions(
+    insight: &mut Value,
+    at: Timestamp,
+    which: impl Fn(&Map<String, Value>) -> bool,
+) -> bool {
     let mut changed = false;
-    for s in insight.get_mut("subscriptions").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
+    for s in insight
+        .get_mut("subscriptions")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
         if !s.contains_key("disconnectTime") && which(s) {
             s.insert("disconnectTime".into(), at.to_string().into());
             changed = true;
@@ -227,14 +285,25 @@ fn connect_time(subscription: &Map<String, Value>) -> Option<Timestamp> {
 }
 
 fn text<'v>(subscription: &'v Map<String, Value>, field: &str) -> &'v str {
-    subscription.get(field).and_then(Value::as_str).unwrap_or("")
+    subscription
+        .get(field)
+        .and_then(Value::as_str)
+        .unwrap_or("")
 }
 
-/// Inserts a subscription by its connect time, so that the last one is the newest, whichever node serves it.
+/// Inserts a subscription by its connect time, so that the last one is the newest, whichever node
+/// serves it.
 fn insert_by_time(list: &mut Vec<Value>, mine: Value, connected: Timestamp) {
     list.retain(|s| s.get("id") != mine.get("id"));
-    let newer = |s: &Value| s.as_object().and_then(connect_time).is_some_and(|t| t > connected);
-    let at = list.iter().rposition(|s| !newer(s)).map_or(0, |last| last + 1);
+    let newer = |s: &Value| {
+        s.as_object()
+            .and_then(connect_time)
+            .is_some_and(|t| t > connected)
+    };
+    let at = list
+        .iter()
+        .rposition(|s| !newer(s))
+        .map_or(0, |last| last + 1);
     list.insert(at, mine);
 }
 
@@ -242,7 +311,11 @@ fn insert_by_time(list: &mut Vec<Value>, mine: Value, connected: Timestamp) {
 fn by_size<T>(puts: Vec<(Op, T)>) -> Vec<Vec<(Op, T)>> {
     let (mut groups, mut bytes) = (vec![Vec::new()], 0);
     for put in puts {
-        let size = if let Op::Put(p) = &put.0 { p.spec.text().len() } else { 0 };
+        let size = if let Op::Put(p) = &put.0 {
+            p.spec.text().len()
+        } else {
+            0
+        };
         bytes += size;
         match groups.last_mut() {
             Some(group) if group.is_empty() || bytes <= BATCH_BYTES => group.push(put),
@@ -256,26 +329,41 @@ fn by_size<T>(puts: Vec<(Op, T)>) -> Vec<Vec<(Op, T)>> {
 }
 
 impl Proxies {
-    /// Builds the insight of a proxy from the stored subscriptions and those of `streams`, oldest first. The newest subscription supplies the other
-    /// fields, and an open one closes the earlier ones. Both rules hold across nodes, so that nodes do not undo each other's writes.
+    /// Builds the insight of a proxy from the stored subscriptions and those of `streams`, oldest
+    /// first. The newest subscription supplies the other fields, and an open one closes the earlier
+    /// ones. Both rules hold across nodes, so that nodes do not undo each other's writes.
     fn insight_spec(&self, world: &World, id: &ProxyId, streams: &[Arc<Proxy>]) -> Value {
-        let stored = world.get(&id.insight()).map(|r| r.spec.parsed()).unwrap_or_else(|| json!({}));
-        let mut spec = json!({"subscriptions": stored.get("subscriptions").cloned().unwrap_or_else(|| json!([]))});
+        let stored = world
+            .get(&id.insight())
+            .map(|r| r.spec.parsed())
+            .unwrap_or_else(|| json!({}));
+        let mut spec = json!({
+            "subscriptions": stored.get("subscriptions").cloned().unwrap_or_else(|| json!([])),
+        });
         let mut newest = Value::Null;
         for proxy in streams {
             let state = proxy.state.lock();
             let (mine, connected) = (&state.subscription, state.subscription.connected);
             if mine.disconnected.is_none() {
-                close_subscriptions(&mut spec, now(), |s| text(s, "id") != mine.id && connect_time(s).is_none_or(|t| t <= connected));
+                close_subscriptions(&mut spec, now(), |s| {
+                    text(s, "id") != mine.id && connect_time(s).is_none_or(|t| t <= connected)
+                });
             }
             if let Some(list) = spec.get_mut("subscriptions").and_then(Value::as_array_mut) {
                 insert_by_time(list, mine.to_json(), connected);
-                let surplus = list.len().saturating_sub(self.options.insights.subscription_limit);
+                let surplus = list
+                    .len()
+                    .saturating_sub(self.options.insights.subscription_limit);
                 list.drain(..surplus);
-                newest = list.last().and_then(|s| s.get("id").cloned()).unwrap_or_default();
+                newest = list
+                    .last()
+                    .and_then(|s| s.get("id").cloned())
+                    .unwrap_or_default();
             }
         }
-        let Some(last) = streams.last() else { return spec };
+        let Some(last) = streams.last() else {
+            return spec;
+        };
         let acked_revision = last.sync.lock().acked_revision();
         let state = last.state.lock();
         if newest != *state.subscription.id {
@@ -286,29 +374,50 @@ impl Proxies {
             }
             return rest;
         }
-        // Kuma keeps the Dataplane of a stock proxy, which during a migration may still be connected to Kuma.
+        // Kuma keeps the Dataplane of a stock proxy, which during a migration may still be
+        // connected to Kuma.
         if last.registered && state.subscription.version.contains("ikada-dp-") {
             spec[crate::connect::abandoned::SELF_REGISTERED] = true.into();
         }
         let mut metadata = state.node_metadata.to_json();
         match &last.certificates.insight() {
             Some(mtls) if id.kind == ProxyKind::Dataplane => spec["mTLS"] = mtls_json(mtls),
-            Some(mtls) if !mtls.trust.accepts.is_empty() => metadata[EGRESS_RECEIPTS] = mtls.trust.accepts.clone().into(),
+            Some(mtls) if !mtls.trust.accepts.is_empty() => {
+                metadata[EGRESS_RECEIPTS] = mtls.trust.accepts.clone().into()
+            }
             _ => {}
         }
         if !metadata.is_null() {
             spec["metadata"] = metadata;
         }
         if let Some(source) = last.peer {
-            let registered = || world.get(&id.key())?.spec.parsed().pointer("/networking/address")?.as_str()?.parse().ok();
-            let earlier = super::source::earlier(&stored).or_else(|| self.progress.departed.address(&id.insight()));
+            let registered = || {
+                world
+                    .get(&id.key())?
+                    .spec
+                    .parsed()
+                    .pointer("/networking/address")?
+                    .as_str()?
+                    .parse()
+                    .ok()
+            };
+            let earlier = super::source::earlier(&stored)
+                .or_else(|| self.progress.departed.address(&id.insight()));
             super::source::record(&mut spec, earlier, source, registered);
         }
         if let Some(conflict) = &state.name_conflict {
             spec[name_conflict::FIELD] = json!(conflict);
         }
-        let conflict = state.name_conflict.as_ref().map(|conflict| conflict.text(id));
-        if let Some(error) = state.error.as_ref().or(state.subscription.last_error()).or(conflict.as_ref()) {
+        let conflict = state
+            .name_conflict
+            .as_ref()
+            .map(|conflict| conflict.text(id));
+        if let Some(error) = state
+            .error
+            .as_ref()
+            .or(state.subscription.last_error())
+            .or(conflict.as_ref())
+        {
             // Kuma lacks this field. Readers of an insight ignore unknown fields.
             spec["lastError"] = error.clone().into();
             if let Some(revision) = acked_revision {
@@ -318,10 +427,21 @@ impl Proxies {
         if !state.warnings.is_empty() {
             spec["warnings"] = state.warnings.clone().into();
         }
-        if let Some(FirstUse { listeners: known, obstacle }) = &state.first_use {
+        if let Some(FirstUse {
+            listeners: known,
+            obstacle,
+        }) = &state.first_use
+        {
             // The names stay out of the log. The API reads them from Envoy.
-            let loaded = state.loaded.as_ref().map_or(0, |loaded| loaded.listeners.min(*known));
-            spec["firstUse"] = json!(FirstUseInsight { known: *known, loaded, reason: obstacle.clone() });
+            let loaded = state
+                .loaded
+                .as_ref()
+                .map_or(0, |loaded| loaded.listeners.min(*known));
+            spec["firstUse"] = json!(FirstUseInsight {
+                known: *known,
+                loaded,
+                reason: obstacle.clone()
+            });
         }
         spec
     }
@@ -340,12 +460,25 @@ impl Proxies {
         }
     }
 
-    /// Whether the stored insight counts a rejected response on the stream that the proxy had before this one.
+    /// Whether the stored insight counts a rejected response on the stream that the proxy had
+    /// before this one.
     pub(crate) fn rejected_before(&self, proxy: &Proxy) -> bool {
         let world = self.store.world();
-        let Some(insight) = world.get(&proxy.id.insight()).filter(|r| r.spec.text().contains("responsesRejected")) else { return false };
-        let (spec, own) = (insight.spec.parsed(), proxy.state.lock().subscription.id.clone());
-        let previous = spec["subscriptions"].as_array().into_iter().flatten().rfind(|s| s["id"] != own);
+        let Some(insight) = world
+            .get(&proxy.id.insight())
+            .filter(|r| r.spec.text().contains("responsesRejected"))
+        else {
+            return false;
+        };
+        let (spec, own) = (
+            insight.spec.parsed(),
+            proxy.state.lock().subscription.id.clone(),
+        );
+        let previous = spec["subscriptions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .rfind(|s| s["id"] != own);
         previous.is_some_and(|s| !s["status"]["total"]["responsesRejected"].is_null())
     }
 
@@ -368,7 +501,9 @@ impl Proxies {
         while marked < most
             && let Some(next) = { self.progress.counted.lock().pop_front() }
         {
-            let Some(proxy) = next.upgrade() else { continue };
+            let Some(proxy) = next.upgrade() else {
+                continue;
+            };
             let mut state = proxy.state.lock();
             // The flag is clear if the insight was written meanwhile.
             if std::mem::take(&mut state.insight_counted) {
@@ -378,19 +513,32 @@ impl Proxies {
         }
     }
 
-    /// Takes the dirty insights as the streams of each proxy, with a closed one before the open one. It also returns how many were deferred: during a
-    /// burst, a new proxy is written once it is in sync, unless it comes from another node.
+    /// Takes the dirty insights as the streams of each proxy, with a closed one before the open
+    /// one. It also returns how many were deferred: during a burst, a new proxy is written once it
+    /// is in sync, unless it comes from another node.
     pub(crate) fn take_dirty_insights(&self) -> (Vec<Vec<Arc<Proxy>>>, usize) {
         let table = self.table.lock();
-        let is_burst = table.values().filter(|p| p.state.lock().insight_dirty).nth(BURST).is_some();
+        let is_burst = table
+            .values()
+            .filter(|p| p.state.lock().insight_dirty)
+            .nth(BURST)
+            .is_some();
         let (now, world, mut later) = (now(), self.store.world(), 0);
         let mut all: BTreeMap<ProxyId, Vec<Arc<Proxy>>> =
-            std::mem::take(&mut *self.connect.disconnected.lock()).into_iter().map(|(id, p)| (id, vec![p])).collect();
+            std::mem::take(&mut *self.connect.disconnected.lock())
+                .into_iter()
+                .map(|(id, p)| (id, vec![p]))
+                .collect();
         for (id, proxy) in &*table {
             let has_all = is_burst && proxy.sync.lock().was_in_sync();
             let mut state = proxy.state.lock();
             let disconnected = all.contains_key(id);
-            if is_burst && state.insight_dirty && !disconnected && state.subscription.is_starting(now, has_all) && !self.is_elsewhere(&world, id) {
+            if is_burst
+                && state.insight_dirty
+                && !disconnected
+                && state.subscription.is_starting(now, has_all)
+                && !self.is_elsewhere(&world, id)
+            {
                 later += 1;
             } else if std::mem::take(&mut state.insight_dirty) || disconnected {
                 state.insight_counted = false;
@@ -419,8 +567,9 @@ impl Proxies {
         self.flush(usize::MAX).await
     }
 
-    /// Writes the dirty insights and up to `counted` with changed counters, and returns their number. This is the node's only writer, so its writes
-    /// never conflict with each other. What the store rejects is retried with the next flush.
+    /// Writes the dirty insights and up to `counted` with changed counters, and returns their
+    /// number. This is the node's only writer, so its writes never conflict with each other. What
+    /// the store rejects is retried with the next flush.
     async fn flush(&self, counted: usize) -> usize {
         self.mark_counted(counted);
         let (dirty, later) = self.take_dirty_insights();
@@ -438,7 +587,11 @@ impl Proxies {
             }
             let world = self.store.world();
             // The insight of a deleted Dataplane would never be removed.
-            let alive = batch.iter().filter(|streams| streams.first().is_some_and(|p| world.get(&p.id.key()).is_some()));
+            let alive = batch.iter().filter(|streams| {
+                streams
+                    .first()
+                    .is_some_and(|p| world.get(&p.id.key()).is_some())
+            });
             let mut puts = Vec::with_capacity(batch.len());
             for (n, streams) in alive.enumerate() {
                 // Streams are served by the same threads.
@@ -446,7 +599,10 @@ impl Proxies {
                     tokio::task::yield_now().await;
                 }
                 if let Some(proxy) = streams.first() {
-                    puts.push((self.insight_put(&world, &proxy.id, streams), streams.clone()));
+                    puts.push((
+                        self.insight_put(&world, &proxy.id, streams),
+                        streams.clone(),
+                    ));
                 }
             }
             unwritten.extend(self.write_insights(puts).await);
@@ -460,14 +616,25 @@ impl Proxies {
     pub(crate) fn insight_put(&self, world: &World, id: &ProxyId, streams: &[Arc<Proxy>]) -> Op {
         let spec = Json::from_value(&self.insight_spec(world, id, streams));
         // Another node may write it too, for an earlier or later stream of the proxy.
-        let expect = world.get(&id.insight()).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
-        // With the owner a deletion between here and the entry rejects the command instead of leaving an insight behind.
-        Op::Put(Put { owner: Some(id.key()), expect, ..Put::new(id.insight(), Labels::new(), spec) })
+        let expect = world
+            .get(&id.insight())
+            .map_or(Expect::Absent, |stored| Expect::Version(stored.version));
+        // With the owner a deletion between here and the entry rejects the command instead of
+        // leaving an insight behind.
+        Op::Put(Put {
+            owner: Some(id.key()),
+            expect,
+            ..Put::new(id.insight(), Labels::new(), spec)
+        })
     }
 
-    /// Writes insights in as few commands as their size allows, and returns the unwritten ones. A command is halved if it is too large, if one of its
-    /// Dataplanes is deleted, or if another node has written one of its insights.
-    pub(crate) async fn write_insights(&self, puts: Vec<(Op, Vec<Arc<Proxy>>)>) -> Vec<Vec<Arc<Proxy>>> {
+    /// Writes insights in as few commands as their size allows, and returns the unwritten ones. A
+    /// command is halved if it is too large, if one of its Dataplanes is deleted, or if another
+    /// node has written one of its insights.
+    pub(crate) async fn write_insights(
+        &self,
+        puts: Vec<(Op, Vec<Arc<Proxy>>)>,
+    ) -> Vec<Vec<Arc<Proxy>>> {
         let mut todo = by_size(puts);
         let mut overtaken = Vec::new();
         while let Some(mut puts) = todo.pop() {
@@ -475,18 +642,36 @@ impl Proxies {
                 continue;
             }
             let ops = puts.iter().map(|(op, _)| op.clone()).collect();
-            match self.store.propose(Command { id: self.store.new_id(), ops }).await {
+            match self
+                .store
+                .propose(Command {
+                    id: self.store.new_id(),
+                    ops,
+                })
+                .await
+            {
                 Ok(_) => {}
-                Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. }) if puts.len() > 1 => {
+                Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. })
+                    if puts.len() > 1 =>
+                {
                     let half = puts.split_off(puts.len() / 2);
                     todo.extend([half, puts]);
                 }
                 Err(error @ ProposeError::TooLarge { .. }) => {
-                    let proxy = puts.first().and_then(|(_, s)| s.first()).map(|p| p.id.to_string());
-                    tracing::warn!(proxy, %error, "an insight is not written: the metadata of the proxy's node is too large");
+                    let proxy = puts
+                        .first()
+                        .and_then(|(_, s)| s.first())
+                        .map(|p| p.id.to_string());
+                    tracing::warn!(
+                        proxy,
+                        %error,
+                        "an insight is not written: the metadata of the proxy's node is too large"
+                    );
                 }
                 // The next attempt builds on what the other node has written.
-                Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) => {
+                Err(ProposeError::Rejected(r))
+                    if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) =>
+                {
                     overtaken.extend(puts.into_iter().map(|(_, streams)| streams));
                     self.progress.insight_wake.notify_one();
                 }
@@ -495,7 +680,11 @@ impl Proxies {
                 Err(error) => {
                     todo.push(puts);
                     overtaken.extend(todo.into_iter().flatten().map(|(_, streams)| streams));
-                    tracing::warn!(%error, proxies = overtaken.len(), "cannot write insights; retrying later");
+                    tracing::warn!(
+                        %error,
+                        proxies = overtaken.len(),
+                        "cannot write insights; retrying later"
+                    );
                     return overtaken;
                 }
             }
@@ -503,20 +692,30 @@ impl Proxies {
         overtaken
     }
 
-    /// Writes an insight again after another node has taken this one for dead and closed its subscription. If the insight has an open subscription,
-    /// that one is newer or is closed soon.
+    /// Writes an insight again after another node has taken this one for dead and closed its
+    /// subscription. If the insight has an open subscription, that one is newer or is closed soon.
     pub(crate) fn reopen_insight(self: &Arc<Self>, change: &Change) {
-        let Some(after) = change.after.as_ref() else { return };
-        let Some(id) = ProxyId::of(&after.key) else { return };
-        let Some(proxy) = self.connected(&id) else { return };
+        let Some(after) = change.after.as_ref() else {
+            return;
+        };
+        let Some(id) = ProxyId::of(&after.key) else {
+            return;
+        };
+        let Some(proxy) = self.connected(&id) else {
+            return;
+        };
         self.follow_name(&proxy, after);
-        if subscriptions(after).iter().any(|s| s.disconnect_time.is_none()) {
+        if subscriptions(after)
+            .iter()
+            .any(|s| s.disconnect_time.is_none())
+        {
             return;
         }
         self.insight_changed(&proxy);
     }
 
-    /// Writes the insight again when the Dataplane of a connected proxy is recreated. It was deleted with the Dataplane.
+    /// Writes the insight again when the Dataplane of a connected proxy is recreated. It was
+    /// deleted with the Dataplane.
     pub(crate) fn recreate_insight(&self, change: &Change) {
         let created = change.before.is_none().then(|| change.key()).flatten();
         let proxy = created.and_then(|k| self.connected(&ProxyId::of(k)?));
@@ -525,9 +724,14 @@ impl Proxies {
         }
     }
 
-    /// Writes changed insights: soon after a connect or a certificate, else at most once per flush interval. Idle when nothing changes.
+    /// Writes changed insights: soon after a connect or a certificate, else at most once per flush
+    /// interval. Idle when nothing changes.
     pub async fn run_insights(self: Arc<Self>, stop: CancellationToken) {
-        let interval = self.options.insights.flush_interval.max(Duration::from_millis(100));
+        let interval = self
+            .options
+            .insights
+            .flush_interval
+            .max(Duration::from_millis(100));
         let mut next = tokio::time::Instant::now() + interval;
         loop {
             tokio::select! {
@@ -541,7 +745,8 @@ impl Proxies {
                 next = now + interval;
             }
             if self.flush(if due { COUNTED } else { 0 }).await > BURST {
-                // Without a pause, thousands of connecting proxies would each be written at every step.
+                // Without a pause, thousands of connecting proxies would each be written at every
+                // step.
                 tokio::select! {
                     () = stop.cancelled() => break,
                     () = tokio::time::sleep(interval.min(BURST_PAUSE)) => {}
@@ -560,9 +765,14 @@ impl Proxies {
         }
     }
 
-    /// On the leader, closes the subscriptions of stopped processes at each idle timeout. That leaves a process time to restart, and its proxies time
-    /// to reconnect. `living` returns the ids of the running processes.
-    pub async fn run_finalizer(self: Arc<Self>, living: impl Fn(&World, Duration) -> BTreeSet<String> + Send, stop: CancellationToken) {
+    /// On the leader, closes the subscriptions of stopped processes at each idle timeout. That
+    /// leaves a process time to restart, and its proxies time to reconnect. `living` returns the
+    /// ids of the running processes.
+    pub async fn run_finalizer(
+        self: Arc<Self>,
+        living: impl Fn(&World, Duration) -> BTreeSet<String> + Send,
+        stop: CancellationToken,
+    ) {
         let interval = self.options.insights.idle_timeout.max(SHORTEST_IDLE);
         let leads = self.store.leadership();
         loop {
@@ -572,18 +782,31 @@ impl Proxies {
             }
             if *leads.borrow() {
                 let world = self.store.world();
-                self.finalize(&world, &living(&world, interval), &stop).await;
+                self.finalize(&world, &living(&world, interval), &stop)
+                    .await;
             }
         }
     }
 
-    /// Closes the subscriptions that were left open by this process, and by processes that are not in `living`.
-    pub(crate) async fn finalize(&self, world: &World, living: &BTreeSet<String>, stop: &CancellationToken) {
-        for r in ProxyKind::ALL.map(|kind| world.list(kind.insight())).into_iter().flatten() {
+    /// Closes the subscriptions that were left open by this process, and by processes that are not
+    /// in `living`.
+    pub(crate) async fn finalize(
+        &self,
+        world: &World,
+        living: &BTreeSet<String>,
+        stop: &CancellationToken,
+    ) {
+        for r in ProxyKind::ALL
+            .map(|kind| world.list(kind.insight()))
+            .into_iter()
+            .flatten()
+        {
             if stop.is_cancelled() {
                 return;
             }
-            let Some(id) = ProxyId::of(&r.key) else { continue };
+            let Some(id) = ProxyId::of(&r.key) else {
+                continue;
+            };
             if self.connected(&id).is_some() {
                 continue;
             }
@@ -599,12 +822,25 @@ impl Proxies {
             if !close_subscriptions(&mut spec, now(), gone) {
                 continue;
             }
-            let op = Op::Put(Put { expect: Expect::Version(r.version), ..Put::new(r.key.clone(), r.labels.clone(), Json::from_value(&spec)) });
-            match self.store.propose(Command { id: self.store.new_id(), ops: vec![op] }).await {
+            let op = Op::Put(Put {
+                expect: Expect::Version(r.version),
+                ..Put::new(r.key.clone(), r.labels.clone(), Json::from_value(&spec))
+            });
+            match self
+                .store
+                .propose(Command {
+                    id: self.store.new_id(),
+                    ops: vec![op],
+                })
+                .await
+            {
                 // A rejection means that another node has just written the insight.
                 Ok(_) | Err(ProposeError::Rejected(_)) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot close the subscriptions of a stopped control plane; retrying later");
+                    tracing::warn!(
+                        %error,
+                        "cannot close the subscriptions of a stopped control plane; retrying later"
+                    );
                     break;
                 }
             }
@@ -618,14 +854,21 @@ mod tests {
 
     #[test]
     fn shape_of_the_recording() {
-        let metadata = json!({"version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}}});
+        let metadata =
+            json!({"version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}}});
         let mut s = Subscription::new("host-1-a1b2", &metadata);
         s.count(type_url::CLUSTER, Event::Sent);
         s.count(type_url::CLUSTER, Event::Acknowledged);
         s.count(type_url::SECRET, Event::Sent);
         let v = s.to_json();
-        assert_eq!(v["status"]["cds"], json!({"responsesSent": "1", "responsesAcknowledged": "1"}));
-        assert_eq!(v["status"]["total"], json!({"responsesSent": "2", "responsesAcknowledged": "1"}));
+        assert_eq!(
+            v["status"]["cds"],
+            json!({"responsesSent": "1", "responsesAcknowledged": "1"})
+        );
+        assert_eq!(
+            v["status"]["total"],
+            json!({"responsesSent": "2", "responsesAcknowledged": "1"})
+        );
         assert_eq!(v["status"]["rds"], json!({}));
         assert_eq!(v["version"]["kumaDp"]["kumaCpCompatible"], true);
         assert!(v.get("disconnectTime").is_none());
@@ -637,7 +880,12 @@ mod tests {
 
     #[test]
     fn the_newest_is_last_whoever_writes() {
-        let s = |id: &str, second: i64| json!({"id": id, "connectTime": Timestamp(second * 1_000_000_000).to_string()});
+        let s = |id: &str, second: i64| {
+            json!({
+                "id": id,
+                "connectTime": Timestamp(second * 1_000_000_000).to_string(),
+            })
+        };
         let mut list = vec![s("a", 1), s("b", 5)];
         insert_by_time(&mut list, s("c", 3), Timestamp(3_000_000_000));
         insert_by_time(&mut list, s("d", 9), Timestamp(9_000_000_000));

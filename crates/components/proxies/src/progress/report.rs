@@ -1,4 +1,5 @@
-//! Builds the report of `/propagation` and `ikadactl inspect propagation`: the latest changes, their timings, and the proxies that are pending.
+//! Builds the report of `/propagation` and `ikadactl inspect propagation`: the latest changes,
+//! their timings, and the proxies that are pending.
 
 use crate::{
     Proxies, ProxyId,
@@ -7,7 +8,10 @@ use crate::{
         sync::Waiting,
     },
 };
-use ikada_api_types::propagation::{ChangeReport, Figures, PropagationReport, ResourceReport, SlowReport, StagesReport, WaitingProxy, WaitingReport};
+use ikada_api_types::propagation::{
+    ChangeReport, Figures, PropagationReport, ResourceReport, SlowReport, StagesReport,
+    WaitingProxy, WaitingReport,
+};
 use ikada_metrics::Stage;
 use ikada_metrics::{Line, Observed};
 use std::{collections::HashMap, time::Duration};
@@ -22,7 +26,11 @@ fn ms(d: Duration) -> f64 {
 }
 
 fn figures(histogram: &LatencyHistogram) -> Option<Figures> {
-    Some(Figures { p50_ms: ms(histogram.quantile(0.5)?), p99_ms: ms(histogram.quantile(0.99)?), max_ms: ms(histogram.max()) })
+    Some(Figures {
+        p50_ms: ms(histogram.quantile(0.5)?),
+        p99_ms: ms(histogram.quantile(0.99)?),
+        max_ms: ms(histogram.max()),
+    })
 }
 
 fn names(id: &ProxyId) -> (String, String) {
@@ -56,7 +64,12 @@ fn change_report(record: &Record) -> ChangeReport {
             ack: stage(Stage::Ack),
             total: stage(Stage::Total),
         },
-        slowest: outcome.slowest.iter().map(|(d, id)| (names(id), ms(*d))).map(|((mesh, name), ms)| SlowReport { mesh, name, ms }).collect(),
+        slowest: outcome
+            .slowest
+            .iter()
+            .map(|(d, id)| (names(id), ms(*d)))
+            .map(|((mesh, name), ms)| SlowReport { mesh, name, ms })
+            .collect(),
     }
 }
 
@@ -74,17 +87,37 @@ fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
 impl Proxies {
     /// Collects the values that are computed when the metrics are scraped.
     pub fn observed(&self) -> Observed {
-        let mut observed = Observed { interned: self.configure.interner.len(), ca_lookups: self.certificates.ca_lookups(), ..Observed::default() };
-        for waiting in [Waiting::Generate, Waiting::Failed, Waiting::Send, Waiting::Ack, Waiting::Rejected] {
+        let mut observed = Observed {
+            interned: self.configure.interner.len(),
+            ca_lookups: self.certificates.ca_lookups(),
+            ..Observed::default()
+        };
+        for waiting in [
+            Waiting::Generate,
+            Waiting::Failed,
+            Waiting::Send,
+            Waiting::Ack,
+            Waiting::Rejected,
+        ] {
             observed.waiting.insert(waiting.name(), 0);
         }
         for proxy in self.all() {
-            *observed.clients.entry(client_version(proxy.metadata()).to_owned()).or_default() += 1;
+            *observed
+                .clients
+                .entry(client_version(proxy.metadata()).to_owned())
+                .or_default() += 1;
             if let Some(waiting) = proxy.sync.lock().stage() {
                 *observed.waiting.entry(waiting.name()).or_default() += 1;
             }
-            if let Some(end) = proxy.certificates.expiration().map(|end| end.0 / 1_000_000_000) {
-                let first = observed.expirations.entry(proxy.id.mesh.to_string()).or_insert(end);
+            if let Some(end) = proxy
+                .certificates
+                .expiration()
+                .map(|end| end.0 / 1_000_000_000)
+            {
+                let first = observed
+                    .expirations
+                    .entry(proxy.id.mesh.to_string())
+                    .or_insert(end);
                 *first = end.min(*first);
             }
         }
@@ -97,32 +130,65 @@ impl Proxies {
             let sync = proxy.sync.lock();
             let state = match sync.waits().last() {
                 None => "in step".to_owned(),
-                Some((revision, waiting, _)) => format!("revision {revision} waits for: {}", waiting.name()),
+                Some((revision, waiting, _)) => {
+                    format!("revision {revision} waits for: {}", waiting.name())
+                }
             };
             let detail = format!("stream {}, {sync}", proxy.stream_id);
-            Line { path: vec!["stream".into(), "ads".into(), proxy.id.to_string()], state, detail }
+            Line {
+                path: vec!["stream".into(), "ads".into(), proxy.id.to_string()],
+                state,
+                detail,
+            }
         };
         self.all().iter().map(line).collect()
     }
 
     /// The latest changes, `last` of them at most.
     pub fn propagation_report(&self, last: Option<usize>) -> PropagationReport {
-        let records = self.progress.changes.latest(last.unwrap_or(SHOWN).clamp(1, HISTORY));
+        let records = self
+            .progress
+            .changes
+            .latest(last.unwrap_or(SHOWN).clamp(1, HISTORY));
         let mut changes: Vec<_> = records.iter().map(|r| change_report(r)).collect();
-        let places: HashMap<u64, usize> = records.iter().enumerate().map(|(n, r)| (r.revision, n)).collect();
+        let places: HashMap<u64, usize> = records
+            .iter()
+            .enumerate()
+            .map(|(n, r)| (r.revision, n))
+            .collect();
         let all = self.all();
         for proxy in &all {
-            let waits: Vec<_> = proxy.sync.lock().waits().map(|(revision, waiting, why)| (revision, waiting, why.map(str::to_owned))).collect();
+            let waits: Vec<_> = proxy
+                .sync
+                .lock()
+                .waits()
+                .map(|(revision, waiting, why)| (revision, waiting, why.map(str::to_owned)))
+                .collect();
             for (revision, waiting, why) in waits {
-                let Some(change) = places.get(&revision).and_then(|n| changes.get_mut(*n)) else { continue };
+                let Some(change) = places.get(&revision).and_then(|n| changes.get_mut(*n)) else {
+                    continue;
+                };
                 change.waiting.count(waiting);
                 if change.waiting.proxies.len() < NAMED {
-                    let reason = if waiting == Waiting::Failed { proxy.state.lock().error.clone() } else { why };
+                    let reason = if waiting == Waiting::Failed {
+                        proxy.state.lock().error.clone()
+                    } else {
+                        why
+                    };
                     let (mesh, name) = names(&proxy.id);
-                    change.waiting.proxies.push(WaitingProxy { mesh, name, waiting, reason });
+                    change.waiting.proxies.push(WaitingProxy {
+                        mesh,
+                        name,
+                        waiting,
+                        reason,
+                    });
                 }
             }
         }
-        PropagationReport { instance: self.options.instance_id.clone(), proxies: all.len(), changes }
+        PropagationReport {
+            instance: self.options.instance_id.clone(),
+            proxies: all.len(),
+            changes,
+        }
     }
 }

@@ -8,17 +8,20 @@ use ikada_api_types::batch::{PendingProxy, ProxyState, Rollout};
 use std::sync::Arc;
 
 impl Proxies {
-    /// Reports on the proxies that a revision affects. `meshes` are those that the revision changed; if it is empty, any may be. `node` is this
-    /// node's name.
+    /// Reports on the proxies that a revision affects. `meshes` are those that the revision
+    /// changed; if it is empty, any may be. `node` is this node's name.
     pub fn rollout(&self, revision: u64, meshes: &[String], node: &str) -> Rollout {
         // Read first: a change is noted with its proxies before it counts as planned.
         let is_planned = self.progress.commits.settled() >= revision;
         let batches = self.await_batches(revision, false);
         let pending = |proxy: &Arc<Proxy>| {
-            let may_be_affected = meshes.is_empty() || proxy.id.mesh.is_empty() || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh);
+            let may_be_affected = meshes.is_empty()
+                || proxy.id.mesh.is_empty()
+                || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh);
             let (waiting, rejection) = if is_planned {
                 let sync = proxy.sync.lock();
-                sync.lacks(revision, may_be_affected, &self.progress.commits).or_else(|| sync.lacks_batch(batches.get(&proxy.id.mesh).copied()))?
+                sync.lacks(revision, may_be_affected, &self.progress.commits)
+                    .or_else(|| sync.lacks_batch(batches.get(&proxy.id.mesh).copied()))?
             } else {
                 may_be_affected.then_some((Waiting::Generate, None))?
             };
@@ -29,10 +32,25 @@ impl Proxies {
                 Waiting::Rejected => (ProxyState::Rejected, rejection),
             };
             let (mesh, name) = (proxy.id.mesh.to_string(), proxy.id.name.to_string());
-            Some(PendingProxy { state, mesh, name, node: node.to_owned(), zone: String::new(), reason })
+            Some(PendingProxy {
+                state,
+                mesh,
+                name,
+                node: node.to_owned(),
+                zone: String::new(),
+                reason,
+            })
         };
         let rollout = Rollout::from(self.all().iter().filter_map(pending).collect::<Vec<_>>());
-        let record = self.progress.changes.latest(HISTORY).into_iter().find(|record| record.revision == revision);
-        Rollout { acknowledged: record.map_or(0, |record| record.outcome().acknowledged), ..rollout }
+        let record = self
+            .progress
+            .changes
+            .latest(HISTORY)
+            .into_iter()
+            .find(|record| record.revision == revision);
+        Rollout {
+            acknowledged: record.map_or(0, |record| record.outcome().acknowledged),
+            ..rollout
+        }
     }
 }

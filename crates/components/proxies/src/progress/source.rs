@@ -1,6 +1,8 @@
-//! Records in an insight from where its proxy connects, and whether that shows its registered address to be out of date.
+//! Records in an insight from where its proxy connects, and whether that shows its registered
+//! address to be out of date.
 //!
-//! A source that differs from `networking.address` is normal behind NAT or a load balancer. It is a sign only if the two were equal before.
+//! A source that differs from `networking.address` is normal behind NAT or a load balancer. It is a
+//! sign only if the two were equal before.
 
 use ikada_model::{Key, Kind};
 use ikada_world::Change;
@@ -15,10 +17,13 @@ const MAX_DEPARTED: usize = 10_000;
 
 /// The address that a proxy last had, by its insight.
 pub(crate) fn earlier(insight: &Value) -> Option<IpAddr> {
-    [STALE, SOURCE].into_iter().find_map(|field| insight[field].as_str()?.parse().ok())
+    [STALE, SOURCE]
+        .into_iter()
+        .find_map(|field| insight[field].as_str()?.parse().ok())
 }
 
-/// The addresses in deleted insights. A machine that loses its address looks dead, so its proxy is often deregistered before it connects again.
+/// The addresses in deleted insights. A machine that loses its address looks dead, so its proxy is
+/// often deregistered before it connects again.
 #[derive(Default)]
 pub(crate) struct Departed(Mutex<HashMap<Key, IpAddr>>);
 
@@ -31,7 +36,9 @@ impl Departed {
                 if all.len() >= MAX_DEPARTED {
                     all.clear();
                 }
-                all.extend(earlier(&deleted.spec.parsed()).map(|address| (deleted.key.clone(), address)));
+                all.extend(
+                    earlier(&deleted.spec.parsed()).map(|address| (deleted.key.clone(), address)),
+                );
             }
             (None, Some(created)) => _ = self.0.lock().remove(&created.key),
             _ => {}
@@ -44,11 +51,20 @@ impl Departed {
 }
 
 /// Sets the fields of `spec`. `registered` reads `networking.address`.
-pub(crate) fn record(spec: &mut Value, earlier: Option<IpAddr>, source: IpAddr, registered: impl FnOnce() -> Option<IpAddr>) {
+pub(crate) fn record(
+    spec: &mut Value,
+    earlier: Option<IpAddr>,
+    source: IpAddr,
+    registered: impl FnOnce() -> Option<IpAddr>,
+) {
     spec[SOURCE] = source.to_string().into();
     let Some(earlier) = earlier else { return };
-    // A node on the proxy's own machine, or one of the other address family, sees another source of a proxy that has not changed.
-    let has_moved = earlier != source && earlier.is_ipv4() == source.is_ipv4() && !source.is_loopback() && !earlier.is_loopback();
+    // A node on the proxy's own machine, or one of the other address family, sees another source of
+    // a proxy that has not changed.
+    let has_moved = earlier != source
+        && earlier.is_ipv4() == source.is_ipv4()
+        && !source.is_loopback()
+        && !earlier.is_loopback();
     if has_moved && registered() == Some(earlier) {
         spec[STALE] = earlier.to_string().into();
     }
@@ -64,7 +80,9 @@ mod tests {
         let mut stored = json!({});
         let step = |stream: &str| {
             let ((registered, source), mut spec) = (stream.split_once('<').unwrap(), json!({}));
-            record(&mut spec, earlier(&stored), source.parse().unwrap(), || registered.parse().ok());
+            record(&mut spec, earlier(&stored), source.parse().unwrap(), || {
+                registered.parse().ok()
+            });
             stored = spec;
             stored.get(STALE).is_some()
         };
@@ -74,9 +92,19 @@ mod tests {
     #[test]
     fn an_address_is_stale_only_after_the_proxy_has_left_it() {
         let moved = "10.0.0.1<10.0.0.1 10.0.0.1<10.0.0.2 10.0.0.1<10.0.0.2";
-        assert_eq!(stale(&format!("{moved} 10.0.0.2<10.0.0.2")), [false, true, true, false]);
-        assert_eq!(stale(&format!("{moved} 10.0.0.1<10.0.0.1")), [false, true, true, false]);
-        for unchanged in ["10.0.0.1<192.0.2.1 10.0.0.1<192.0.2.2", "10.0.0.1<10.0.0.1 10.0.0.1<fd00::1", "10.0.0.1<10.0.0.1 10.0.0.1<127.0.0.1"] {
+        assert_eq!(
+            stale(&format!("{moved} 10.0.0.2<10.0.0.2")),
+            [false, true, true, false]
+        );
+        assert_eq!(
+            stale(&format!("{moved} 10.0.0.1<10.0.0.1")),
+            [false, true, true, false]
+        );
+        for unchanged in [
+            "10.0.0.1<192.0.2.1 10.0.0.1<192.0.2.2",
+            "10.0.0.1<10.0.0.1 10.0.0.1<fd00::1",
+            "10.0.0.1<10.0.0.1 10.0.0.1<127.0.0.1",
+        ] {
             assert_eq!(stale(unchanged), [false, false], "{unchanged}");
         }
     }

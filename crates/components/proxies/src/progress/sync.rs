@@ -1,7 +1,7 @@
 //! Tracks since when each proxy has acknowledged everything that a revision changed for it.
 //!
-//! A change updates only the proxies that it affects, and the shared number of the last planned revision. A proxy that no change up to that revision
-//! has affected is in sync with it.
+//! A change updates only the proxies that it affects, and the shared number of the last planned
+//! revision. A proxy that no change up to that revision has affected is in sync with it.
 
 use crate::{
     Proxies, Proxy, ProxyId,
@@ -23,7 +23,8 @@ use std::{
 const MAX_COMMITS: usize = 256;
 /// The number of periods that are kept for each proxy.
 const MAX_PERIODS: usize = 8;
-/// The longest pause between two polls of a waiter. The reported times do not depend on it, because they are taken at the ACK.
+/// The longest pause between two polls of a waiter. The reported times do not depend on it, because
+/// they are taken at the ACK.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 /// The most bytes that are kept of the reason for a NACK.
 const MAX_REASON: usize = 512;
@@ -44,7 +45,11 @@ impl Commits {
     fn push(&self, index: u64, committed: Option<Instant>) {
         let mut commits = self.0.lock();
         if commits.back().is_none_or(|c| c.index < index) {
-            commits.push_back(Commit { index, committed, planned: Instant::now() });
+            commits.push_back(Commit {
+                index,
+                committed,
+                planned: Instant::now(),
+            });
             if commits.len() > MAX_COMMITS {
                 commits.pop_front();
             }
@@ -65,7 +70,9 @@ impl Commits {
     /// The first change set at `index` or after it.
     fn from(&self, index: u64) -> Option<Commit> {
         let commits = self.0.lock();
-        commits.get(commits.partition_point(|c| c.index < index)).copied()
+        commits
+            .get(commits.partition_point(|c| c.index < index))
+            .copied()
     }
 }
 
@@ -98,7 +105,8 @@ pub struct State {
     rejected: Option<String>,
     /// The stream has closed.
     left: bool,
-    /// It gets the endpoints that it does not use in batches. Their changes are neither due nor pending.
+    /// It gets the endpoints that it does not use in batches. Their changes are neither due nor
+    /// pending.
     pub(crate) is_batched: bool,
     /// The first and the last revision that affect it and that it was not generated from yet.
     due: Option<(u64, u64)>,
@@ -142,7 +150,10 @@ impl State {
     /// Records a generation from the world at `index`. Returns whether the snapshot has changed.
     fn generated(&mut self, index: u64, digest: Option<u64>, settled: u64) -> bool {
         let before = std::mem::replace(&mut self.generated, index);
-        self.due = self.due.filter(|(_, last)| *last > index).map(|(first, last)| (first.max(index + 1), last));
+        self.due = self
+            .due
+            .filter(|(_, last)| *last > index)
+            .map(|(first, last)| (first.max(index + 1), last));
         let changed = digest.is_some_and(|_| self.published != digest);
         self.failed &= digest.is_none();
         if changed {
@@ -184,11 +195,18 @@ impl State {
         if let Some(since) = self.since.take() {
             metrics.delivered(since.elapsed());
         }
-        // It has rejected at its first use what it had ACKed. Any earlier revision may have brought that.
-        if self.acknowledged.take_if(|digest| Some(*digest) == self.published).is_some() {
+        // It has rejected at its first use what it had ACKed. Any earlier revision may have brought
+        // that.
+        if self
+            .acknowledged
+            .take_if(|digest| Some(*digest) == self.published)
+            .is_some()
+        {
             self.periods.clear();
         }
-        self.rejected = reason.get(..reason.floor_char_boundary(MAX_REASON)).map(str::to_owned);
+        self.rejected = reason
+            .get(..reason.floor_char_boundary(MAX_REASON))
+            .map(str::to_owned);
     }
     fn leave(&mut self) {
         self.left = true;
@@ -211,8 +229,14 @@ impl State {
         });
         if self.open().is_none() {
             // The period ends before a revision that affects the proxy and is not generated yet.
-            let until = self.due.map_or(u64::MAX, |(first, _)| self.generated.max(first - 1));
-            self.periods.push_back(Period { from: Instant::now(), revision: self.generated, until });
+            let until = self
+                .due
+                .map_or(u64::MAX, |(first, _)| self.generated.max(first - 1));
+            self.periods.push_back(Period {
+                from: Instant::now(),
+                revision: self.generated,
+                until,
+            });
             if self.periods.len() > MAX_PERIODS {
                 self.periods.pop_front();
             }
@@ -231,10 +255,18 @@ impl State {
     pub(super) fn lacks_batch(&self, revision: Option<u64>) -> Option<(Waiting, Option<String>)> {
         let revision = revision.filter(|_| self.is_batched && !self.left)?;
         let waiting = match self {
-            _ if self.periods.back().is_some_and(|period| period.revision >= revision) => return None,
+            _ if self
+                .periods
+                .back()
+                .is_some_and(|period| period.revision >= revision) =>
+            {
+                return None;
+            }
             _ if self.generated < revision => Waiting::Generate,
             _ if self.published == self.acknowledged => return None,
-            State { rejected: Some(_), .. } => Waiting::Rejected,
+            State {
+                rejected: Some(_), ..
+            } => Waiting::Rejected,
             _ => Waiting::Ack,
         };
         Some((waiting, self.rejected.clone()))
@@ -246,7 +278,10 @@ impl State {
     }
     /// The last revision that the proxy had, if it is behind now.
     pub(crate) fn acked_revision(&self) -> Option<u64> {
-        self.periods.back().map(|period| period.until).filter(|until| *until != u64::MAX)
+        self.periods
+            .back()
+            .map(|period| period.until)
+            .filter(|until| *until != u64::MAX)
     }
     /// When the proxy got in sync with a revision.
     fn at(&self, revision: u64, commits: &Commits) -> Option<Instant> {
@@ -258,20 +293,40 @@ impl State {
     }
     fn waiting(&self, pending: &PendingChange) -> Waiting {
         match pending {
-            PendingChange { generated: None, .. } if self.failed => Waiting::Failed,
-            PendingChange { generated: None, .. } => Waiting::Generate,
+            PendingChange {
+                generated: None, ..
+            } if self.failed => Waiting::Failed,
+            PendingChange {
+                generated: None, ..
+            } => Waiting::Generate,
             _ if self.rejected.is_some() => Waiting::Rejected,
             PendingChange { sent: None, .. } => Waiting::Send,
             _ => Waiting::Ack,
         }
     }
-    /// What it waits for to have a planned revision, and why it rejected it. `None` if it has the revision or is not affected.
-    /// For a proxy that connected after the revision, only `may_be_affected` can tell.
-    pub(super) fn lacks(&self, revision: u64, may_be_affected: bool, commits: &Commits) -> Option<(Waiting, Option<String>)> {
+    /// What it waits for to have a planned revision, and why it rejected it. `None` if it has the
+    /// revision or is not affected. For a proxy that connected after the revision, only
+    /// `may_be_affected` can tell.
+    pub(super) fn lacks(
+        &self,
+        revision: u64,
+        may_be_affected: bool,
+        commits: &Commits,
+    ) -> Option<(Waiting, Option<String>)> {
         let is_unplanned = !self.was_in_sync() || self.pending.is_empty();
-        let waiting = match self.pending.iter().find(|pending| pending.record.revision == revision) {
+        let waiting = match self
+            .pending
+            .iter()
+            .find(|pending| pending.record.revision == revision)
+        {
             Some(pending) => self.waiting(pending),
-            None if self.left || !may_be_affected || !is_unplanned || self.at(revision, commits).is_some() => return None,
+            None if self.left
+                || !may_be_affected
+                || !is_unplanned
+                || self.at(revision, commits).is_some() =>
+            {
+                return None;
+            }
             None if self.failed => Waiting::Failed,
             None if self.generated < revision => Waiting::Generate,
             None if self.rejected.is_some() => Waiting::Rejected,
@@ -283,11 +338,14 @@ impl State {
             _ => Some((waiting, self.rejected.clone())),
         }
     }
-    /// What it waits for now. A failure and a NACK count without a pending change too, as after a new connection.
+    /// What it waits for now. A failure and a NACK count without a pending change too, as after a
+    /// new connection.
     pub(super) fn stage(&self) -> Option<Waiting> {
         match self {
             State { failed: true, .. } => Some(Waiting::Failed),
-            State { rejected: Some(_), .. } if self.published != self.acknowledged => Some(Waiting::Rejected),
+            State {
+                rejected: Some(_), ..
+            } if self.published != self.acknowledged => Some(Waiting::Rejected),
             _ => self.pending.back().map(|pending| self.waiting(pending)),
         }
     }
@@ -295,14 +353,25 @@ impl State {
     pub(crate) fn waits(&self) -> impl Iterator<Item = (u64, Waiting, Option<&str>)> {
         self.pending.iter().map(|pending| {
             let waiting = self.waiting(pending);
-            (pending.record.revision, waiting, self.rejected.as_deref().filter(|_| waiting == Waiting::Rejected))
+            (
+                pending.record.revision,
+                waiting,
+                self.rejected
+                    .as_deref()
+                    .filter(|_| waiting == Waiting::Rejected),
+            )
         })
     }
 }
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "generated from revision {}, {} changes to come", self.generated, self.pending.len())?;
+        write!(
+            f,
+            "generated from revision {}, {} changes to come",
+            self.generated,
+            self.pending.len()
+        )?;
         match self.periods.back() {
             Some(p) if p.until == u64::MAX => write!(f, ", in step for {:.1?}", p.from.elapsed()),
             _ => Ok(()),
@@ -341,10 +410,12 @@ impl Proxies {
     }
     /// Records that a revision without a policy change affects these proxies.
     pub(crate) fn record_affected(&self, revision: u64, proxies: &[Arc<Proxy>]) {
-        proxies.iter().for_each(|p| p.sync.lock().affect(revision, revision));
+        proxies
+            .iter()
+            .for_each(|p| p.sync.lock().affect(revision, revision));
     }
-    /// Records a generation from the world at `index`, before its snapshot is published. `digest` is `None` if the snapshot stays. Returns whether
-    /// the snapshot has changed.
+    /// Records a generation from the world at `index`, before its snapshot is published. `digest`
+    /// is `None` if the snapshot stays. Returns whether the snapshot has changed.
     pub(crate) fn generated(&self, proxy: &Proxy, index: u64, digest: Option<u64>) -> bool {
         let settled = self.progress.commits.settled();
         let mut s = proxy.sync.lock();
@@ -352,7 +423,8 @@ impl Proxies {
         s.update(&proxy.id, &self.metrics);
         changed
     }
-    /// Records a failed generation. The proxy is in sync with no further revision until one succeeds.
+    /// Records a failed generation. The proxy is in sync with no further revision until one
+    /// succeeds.
     pub(crate) fn not_generated(&self, proxy: &Proxy) {
         let settled = self.progress.commits.settled();
         proxy.sync.lock().failed(settled);
@@ -378,10 +450,19 @@ impl Proxies {
     pub(crate) fn left(&self, proxy: &Proxy) {
         proxy.sync.lock().leave();
     }
-    /// When a proxy got what it uses of a revision. It is `None` until it also has the `batches` up to that revision.
-    fn synced_at(&self, proxy: &Proxy, revision: u64, batches: &HashMap<Arc<str>, u64>) -> Option<Instant> {
+    /// When a proxy got what it uses of a revision. It is `None` until it also has the `batches` up
+    /// to that revision.
+    fn synced_at(
+        &self,
+        proxy: &Proxy,
+        revision: u64,
+        batches: &HashMap<Arc<str>, u64>,
+    ) -> Option<Instant> {
         let sync = proxy.sync.lock();
-        sync.at(revision, &self.progress.commits).filter(|_| sync.lacks_batch(batches.get(&proxy.id.mesh).copied()).is_none())
+        sync.at(revision, &self.progress.commits).filter(|_| {
+            sync.lacks_batch(batches.get(&proxy.id.mesh).copied())
+                .is_none()
+        })
     }
 
     /// Whether all connected proxies have a revision.
@@ -389,23 +470,42 @@ impl Proxies {
         // A revision that is planned after this may have been left for a batch.
         let is_planned = self.progress.commits.settled() >= revision;
         let batches = self.await_batches(revision, true);
-        self.all().iter().all(|p| self.synced_at(p, revision, &batches).is_some() && (is_planned || !p.sync.lock().is_batched))
+        self.all().iter().all(|p| {
+            self.synced_at(p, revision, &batches).is_some()
+                && (is_planned || !p.sync.lock().is_batched)
+        })
     }
     /// Reports the progress of all connected proxies towards a revision.
     pub fn sync_report(&self, revision: u64) -> SyncReport {
-        let committed = self.progress.commits.from(revision).filter(|c| c.index == revision).and_then(|c| c.committed);
+        let committed = self
+            .progress
+            .commits
+            .from(revision)
+            .filter(|c| c.index == revision)
+            .and_then(|c| c.committed);
         let batches = self.await_batches(revision, true);
         let mut proxies: Vec<_> = self
             .all()
             .iter()
             .map(|p| {
                 let at = self.synced_at(p, revision, &batches);
-                let ms = at.zip(committed).map(|(a, c)| a.saturating_duration_since(c).as_secs_f64() * 1e3);
-                ProxySync { mesh: p.id.mesh.to_string(), name: p.id.name.to_string(), synced: at.is_some(), ms }
+                let ms = at
+                    .zip(committed)
+                    .map(|(a, c)| a.saturating_duration_since(c).as_secs_f64() * 1e3);
+                ProxySync {
+                    mesh: p.id.mesh.to_string(),
+                    name: p.id.name.to_string(),
+                    synced: at.is_some(),
+                    ms,
+                }
             })
             .collect();
         proxies.sort_by(|a, b| (&a.mesh, &a.name).cmp(&(&b.mesh, &b.name)));
-        SyncReport { revision, synced: proxies.iter().all(|p| p.synced), proxies }
+        SyncReport {
+            revision,
+            synced: proxies.iter().all(|p| p.synced),
+            proxies,
+        }
     }
     /// Waits until all connected proxies have a revision, at most `wait`.
     pub async fn wait_synced(&self, revision: u64, wait: Duration) -> SyncReport {

@@ -33,18 +33,32 @@ impl Authenticator for Gated {
     async fn any_proxy(&self, attempt: &Attempt<'_>) -> Result<(), AuthError> {
         self.delayed(self.tokens.any_proxy(attempt).await).await
     }
-    async fn dataplane(&self, attempt: &Attempt<'_>, id: &ProxyId) -> Result<Verified<DataplaneClaims>, AuthError> {
+    async fn dataplane(
+        &self,
+        attempt: &Attempt<'_>,
+        id: &ProxyId,
+    ) -> Result<Verified<DataplaneClaims>, AuthError> {
         self.delayed(self.tokens.dataplane(attempt, id).await).await
     }
-    async fn zone_proxy(&self, attempt: &Attempt<'_>, id: &ProxyId) -> Result<Verified<ZoneClaims>, AuthError> {
-        self.delayed(self.tokens.zone_proxy(attempt, id).await).await
+    async fn zone_proxy(
+        &self,
+        attempt: &Attempt<'_>,
+        id: &ProxyId,
+    ) -> Result<Verified<ZoneClaims>, AuthError> {
+        self.delayed(self.tokens.zone_proxy(attempt, id).await)
+            .await
     }
 }
 
 async fn bench() -> (Bench, Arc<Gate>) {
     let (mut b, gate) = (grants::bench().await, Arc::<Gate>::default());
     let options = b.proxies.options.clone();
-    b.proxies = Proxies::with_authenticator(b.store.clone(), options, Arc::default(), |tokens| Arc::new(Gated { tokens, gate: gate.clone() }));
+    b.proxies = Proxies::with_authenticator(b.store.clone(), options, Arc::default(), |tokens| {
+        Arc::new(Gated {
+            tokens,
+            gate: gate.clone(),
+        })
+    });
     (b, gate)
 }
 
@@ -54,14 +68,32 @@ async fn a_token_that_is_revoked_during_its_verification_registers_nothing() {
     let (token, web) = (token(&b, json!({"Mesh": "default"})), resource("web"));
     let closed = gate.lock.write().await;
     let revoke = async {
-        eventually("the verification waits", LIMIT, || gate.calls.load(Ordering::Relaxed) == 1).await;
-        let id = unverified_claims(&token).unwrap()["jti"].as_str().unwrap().to_owned();
-        let list = Key::new(Kind::GlobalSecret, "", "dataplane-token-revocations-default");
-        b.apply(vec![Op::Put(Put::new(list, Labels::new(), ikada_world::secrets::spec(id.as_bytes())))]).await;
+        eventually("the verification waits", LIMIT, || {
+            gate.calls.load(Ordering::Relaxed) == 1
+        })
+        .await;
+        let id = unverified_claims(&token).unwrap()["jti"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let list = Key::new(
+            Kind::GlobalSecret,
+            "",
+            "dataplane-token-revocations-default",
+        );
+        b.apply(vec![Op::Put(Put::new(
+            list,
+            Labels::new(),
+            ikada_world::secrets::spec(id.as_bytes()),
+        ))])
+        .await;
         drop(closed);
     };
     let (opened, ()) = tokio::join!(connect(&b, &web, &token), revoke);
-    assert_eq!(opened.err().unwrap().message(), "authentication failed: token is revoked");
+    assert_eq!(
+        opened.err().unwrap().message(),
+        "authentication failed: token is revoked"
+    );
     assert!(b.dataplane("web").is_none());
 }
 
@@ -71,7 +103,10 @@ async fn opening_a_stream_asks_the_authenticator_once_whatever_the_size_of_its_d
     let token = token(&b, json!({"Mesh": "default"}));
     for (calls, padding) in [(1, 0), (2, ikada_request_budget::SMALL)] {
         let text = resource("web").to_string() + &" ".repeat(padding);
-        let open = StreamOpen { credential: Some(token.clone()), ..b.opening("web", &json!({"dataplane.resource": text}), false) };
+        let open = StreamOpen {
+            credential: Some(token.clone()),
+            ..b.opening("web", &json!({"dataplane.resource": text}), false)
+        };
         ProxySource(b.proxies.clone()).open(open).await.unwrap();
         assert_eq!(gate.calls.load(Ordering::Relaxed), calls);
     }

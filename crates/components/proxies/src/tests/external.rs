@@ -1,4 +1,5 @@
-//! Certificates from an external CA, which signs in this process. The suite `external_ca` has the real ones.
+//! Certificates from an external CA, which signs in this process. The suite `external_ca` has the
+//! real ones.
 
 use super::*;
 use ikada_ca::{external::External, mesh_ca};
@@ -19,10 +20,16 @@ struct Remote {
 
 impl Remote {
     fn open(&self) -> Result<PemPair, IssueError> {
-        if self.is_sealed.load(Ordering::Relaxed) { Err(IssueError::Unavailable("it is sealed".to_owned())) } else { Ok(self.root.lock().clone()) }
+        if self.is_sealed.load(Ordering::Relaxed) {
+            Err(IssueError::Unavailable("it is sealed".to_owned()))
+        } else {
+            Ok(self.root.lock().clone())
+        }
     }
     fn signer(&self) -> Result<Ca, IssueError> {
-        self.open().map(|root| Ca::from_pair(&root).unwrap()).inspect(|_| _ = self.signatures.fetch_add(1, Ordering::Relaxed))
+        self.open()
+            .map(|root| Ca::from_pair(&root).unwrap())
+            .inspect(|_| _ = self.signatures.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -32,12 +39,30 @@ impl ExternalCa for Remote {
         Ok(self.open()?.cert_pem)
     }
     async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError> {
-        let leaf = self.signer()?.certificate_of(&request.uris, request.lifetime.min(self.longest), SystemTime::now()).unwrap();
-        Ok(PemPair { cert_pem: leaf.chain_pem, key_pem: leaf.key_pem })
+        let leaf = self
+            .signer()?
+            .certificate_of(
+                &request.uris,
+                request.lifetime.min(self.longest),
+                SystemTime::now(),
+            )
+            .unwrap();
+        Ok(PemPair {
+            cert_pem: leaf.chain_pem,
+            key_pem: leaf.key_pem,
+        })
     }
     async fn sign_intermediate(&self, request: &IntermediateRequest) -> Result<String, IssueError> {
         let now = SystemTime::now();
-        Ok(self.signer()?.sign_intermediate(&request.csr_pem, 0, now + request.lifetime.min(self.longest), now).unwrap())
+        Ok(self
+            .signer()?
+            .sign_intermediate(
+                &request.csr_pem,
+                0,
+                now + request.lifetime.min(self.longest),
+                now,
+            )
+            .unwrap())
     }
 }
 
@@ -48,14 +73,28 @@ fn root() -> PemPair {
 /// A mesh with this `conf.intermediate`, whose certificates live for 20 s unless the CA cuts that.
 async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
     let b = Bench::new(Duration::from_secs(3600)).await;
-    let vault = json!({"address": "http://vault.test", "pki": "pki", "role": "dp", "auth": {"token": {"inlineString": "token"}}});
+    let vault = json!({
+        "address": "http://vault.test",
+        "pki": "pki",
+        "role": "dp",
+        "auth": {"token": {"inlineString": "token"}},
+    });
     let mut spec = rotating("20s");
     spec["mtls"]["backends"][0]["type"] = "vault".into();
     spec["mtls"]["backends"][0]["conf"] = json!({"fromCp": vault, "intermediate": intermediate});
     b.mesh(spec).await;
-    b.apply(vec![ikada_ca::version_key::create().unwrap()]).await;
+    b.apply(vec![ikada_ca::version_key::create().unwrap()])
+        .await;
     let (is_sealed, signatures) = Default::default();
-    (b, Arc::new(Remote { root: Mutex::new(root()), is_sealed, longest: Duration::from_secs(longest), signatures }))
+    (
+        b,
+        Arc::new(Remote {
+            root: Mutex::new(root()),
+            is_sealed,
+            longest: Duration::from_secs(longest),
+            signatures,
+        }),
+    )
 }
 
 /// A node that runs until the test ends.
@@ -63,16 +102,27 @@ fn node(b: &Bench, remote: &Arc<Remote>) -> Arc<Proxies> {
     let proxies = Proxies::new(b.store.clone(), b.proxies.options.clone(), Arc::default());
     tokio::spawn(proxies.clone().run_reconcile(CancellationToken::new()));
     let (own, remote) = (proxies.clone(), remote.clone());
-    tokio::spawn(async move { own.run_links(|world, external| Link::with_client(world, external, Ok(remote.clone()))).await });
+    tokio::spawn(async move {
+        own.run_links(|world, external| Link::with_client(world, external, Ok(remote.clone())))
+            .await
+    });
     proxies
 }
 
 fn secret(session: &session::ProxySession, name: &str) -> Option<Arc<Encoded>> {
-    session.snapshots().borrow().clone()?.typed(type_url::SECRET)?.get(name).cloned()
+    session
+        .snapshots()
+        .borrow()
+        .clone()?
+        .typed(type_url::SECRET)?
+        .get(name)
+        .cloned()
 }
 
 fn pems(session: &session::ProxySession, name: &str) -> String {
-    secret(session, name).map(|secret| ikada_model::pem::certificates(&String::from_utf8_lossy(secret.body()))).unwrap_or_default()
+    secret(session, name)
+        .map(|secret| ikada_model::pem::certificates(&String::from_utf8_lossy(secret.body())))
+        .unwrap_or_default()
 }
 
 fn is_under(session: &session::ProxySession, root: &str) -> bool {
@@ -89,35 +139,110 @@ async fn in_an_outage_a_proxy_keeps_its_certificate_and_gets_other_changes() {
     remote.is_sealed.store(true, Ordering::Relaxed);
 
     let two = node(&b, &remote);
-    let moved = b.connect_as(&two, "web", &json!({"dataplane.type": "dataplane", "dataplane.resource": resource("web").to_string()}), true).await;
-    moved.on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), version.clone())]));
-    eventually("it is kept", LIMIT, || secret(&moved, IDENTITY).is_some_and(|kept| kept.is_held())).await;
+    let moved = b
+        .connect_as(
+            &two,
+            "web",
+            &json!({
+                "dataplane.type": "dataplane",
+                "dataplane.resource": resource("web").to_string(),
+            }),
+            true,
+        )
+        .await;
+    moved.on_first(
+        type_url::SECRET,
+        &HashMap::from([(IDENTITY.to_owned(), version.clone())]),
+    );
+    eventually("it is kept", LIMIT, || {
+        secret(&moved, IDENTITY).is_some_and(|kept| kept.is_held())
+    })
+    .await;
 
-    let metadata = json!({"dataplane.type": "dataplane", "dataplane.resource": resource("other").to_string()});
+    let metadata =
+        json!({"dataplane.type": "dataplane", "dataplane.resource": resource("other").to_string()});
     let other = b.connect_as(&two, "other", &metadata, true).await;
-    other.on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), version.clone())]));
-    let has_configuration = || two.connected(&b.id("other")).unwrap().certificates.is_retrying() && secret(&other, IDENTITY).is_some();
-    eventually("one with an outdated certificate is configured", LIMIT, has_configuration).await;
+    other.on_first(
+        type_url::SECRET,
+        &HashMap::from([(IDENTITY.to_owned(), version.clone())]),
+    );
+    let has_configuration = || {
+        two.connected(&b.id("other"))
+            .unwrap()
+            .certificates
+            .is_retrying()
+            && secret(&other, IDENTITY).is_some()
+    };
+    eventually(
+        "one with an outdated certificate is configured",
+        LIMIT,
+        has_configuration,
+    )
+    .await;
 
     let new = b.connect_to(&one, "new").await;
-    let error = || one.connected(&b.id("new")).unwrap().state.lock().error.clone().unwrap_or_default();
+    let error = || {
+        one.connected(&b.id("new"))
+            .unwrap()
+            .state
+            .lock()
+            .error
+            .clone()
+            .unwrap_or_default()
+    };
     eventually("the reason", LIMIT, || error().contains("it is sealed")).await;
     assert!(new.snapshots().borrow().is_none());
-    eventually("the renewal is due by the certificate's own dates", LIMIT, || one.connected(&b.id("web")).unwrap().certificates.is_retrying()).await;
+    eventually(
+        "the renewal is due by the certificate's own dates",
+        LIMIT,
+        || {
+            one.connected(&b.id("web"))
+                .unwrap()
+                .certificates
+                .is_retrying()
+        },
+    )
+    .await;
     let state = one.external_cas().remove(0);
-    assert_eq!((state.failure.as_deref(), state.deadline), (Some("it is sealed"), one.connected(&b.id("web")).unwrap().certificates.expiration()));
+    assert_eq!(
+        (state.failure.as_deref(), state.deadline),
+        (
+            Some("it is sealed"),
+            one.connected(&b.id("web"))
+                .unwrap()
+                .certificates
+                .expiration()
+        )
+    );
 
     let digest = || web.snapshots().borrow().as_ref().unwrap().digest();
     let (before, mut spec) = (digest(), b.dataplane("web").unwrap().spec.parsed());
     spec["networking"]["inbound"][0]["servicePort"] = 81.into();
-    b.apply(vec![Op::Put(Put::new(b.id("web").key(), b.dataplane("web").unwrap().labels.clone(), spec.into()))]).await;
+    b.apply(vec![Op::Put(Put::new(
+        b.id("web").key(),
+        b.dataplane("web").unwrap().labels.clone(),
+        spec.into(),
+    ))])
+    .await;
     eventually("another change", LIMIT, || digest() != before).await;
     assert_eq!(secret(&web, IDENTITY).unwrap().version_text(), version);
 
-    assert!(secret(&other, IDENTITY).unwrap().is_undecided() && two.connected(&b.id("other")).unwrap().state.lock().error.is_none());
+    assert!(
+        secret(&other, IDENTITY).unwrap().is_undecided()
+            && two
+                .connected(&b.id("other"))
+                .unwrap()
+                .state
+                .lock()
+                .error
+                .is_none()
+    );
 
     remote.is_sealed.store(false, Ordering::Relaxed);
-    eventually("certificates", LIMIT, || is_under(&new, &root) && secret(&web, IDENTITY).unwrap().version_text() != version).await;
+    eventually("certificates", LIMIT, || {
+        is_under(&new, &root) && secret(&web, IDENTITY).unwrap().version_text() != version
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,12 +253,26 @@ async fn an_intermediate_is_signed_once_and_serves_all_nodes() {
     eventually("a certificate", LIMIT, || is_under(&web, &root)).await;
     remote.is_sealed.store(true, Ordering::Relaxed);
     let api = b.connect_to(&node(&b, &remote), "api").await;
-    eventually("a certificate in the outage", LIMIT, || is_under(&api, &root)).await;
+    eventually("a certificate in the outage", LIMIT, || {
+        is_under(&api, &root)
+    })
+    .await;
     assert_eq!(remote.signatures.load(Ordering::Relaxed), 1);
 
-    let stored = || b.store.world().iter().filter(|(_, r)| r.name().contains("external")).count();
+    let stored = || {
+        b.store
+            .world()
+            .iter()
+            .filter(|(_, r)| r.name().contains("external"))
+            .count()
+    };
     assert_eq!(stored(), 2);
-    b.apply(vec![Op::Put(Put::new(Key::new(Kind::Mesh, "", "default"), Labels::new(), json!({}).into()))]).await;
+    b.apply(vec![Op::Put(Put::new(
+        Key::new(Kind::Mesh, "", "default"),
+        Labels::new(),
+        json!({}).into(),
+    ))])
+    .await;
     eventually("its key and its root are deleted", LIMIT, || stored() == 0).await;
 }
 
@@ -141,24 +280,49 @@ async fn an_intermediate_is_signed_once_and_serves_all_nodes() {
 async fn a_new_root_is_trusted_before_it_is_used() {
     for intermediate in [Value::Null, json!({})] {
         let (b, remote) = bench(intermediate, 3600).await;
-        let (one, old, new) = (node(&b, &remote), remote.root.lock().cert_pem.clone(), root());
+        let (one, old, new) = (
+            node(&b, &remote),
+            remote.root.lock().cert_pem.clone(),
+            root(),
+        );
         let web = b.connect_to(&one, "web").await;
         eventually("a certificate", LIMIT, || is_under(&web, &old)).await;
         let insight = |accepts: Vec<String>| {
             let spec = json!({"mTLS": {"issuedBackend": "ca-1", "supportedBackends": accepts}});
-            vec![Op::Put(Put::new(b.id("web").insight(), Labels::new(), spec.into()))]
+            vec![Op::Put(Put::new(
+                b.id("web").insight(),
+                Labels::new(),
+                spec.into(),
+            ))]
         };
         b.apply(insight(Vec::new())).await;
 
         *remote.root.lock() = new.clone();
-        eventually("the new root is sent", LIMIT, || pems(&web, "mesh_ca:secret:default").contains(&new.cert_pem)).await;
+        eventually("the new root is sent", LIMIT, || {
+            pems(&web, "mesh_ca:secret:default").contains(&new.cert_pem)
+        })
+        .await;
         let late = b.connect_to(&one, "late").await;
-        eventually("an answer of the CA", LIMIT, || is_under(&late, &old) || one.external_cas()[0].failure.is_some()).await;
+        eventually("an answer of the CA", LIMIT, || {
+            is_under(&late, &old) || one.external_cas()[0].failure.is_some()
+        })
+        .await;
         let world = b.store.world();
-        let external = External::of_mesh("default", mesh_ca::enabled_backend(&world, "default").unwrap()).unwrap();
-        assert!(external.usable_root(&world).unwrap() == old && is_under(&web, &old) && !is_under(&late, &new.cert_pem));
+        let external = External::of_mesh(
+            "default",
+            mesh_ca::enabled_backend(&world, "default").unwrap(),
+        )
+        .unwrap();
+        assert!(
+            external.usable_root(&world).unwrap() == old
+                && is_under(&web, &old)
+                && !is_under(&late, &new.cert_pem)
+        );
 
-        let (receipt, proxy) = (external.roots(&world).unwrap().receipt().unwrap(), one.connected(&b.id("web")).unwrap());
+        let (receipt, proxy) = (
+            external.roots(&world).unwrap().receipt().unwrap(),
+            one.connected(&b.id("web")).unwrap(),
+        );
         let accepts = || {
             let digest = web.snapshots().borrow().as_ref().unwrap().digest();
             web.on_synced(digest);
@@ -166,44 +330,118 @@ async fn a_new_root_is_trusted_before_it_is_used() {
         };
         eventually("the receipt", LIMIT, || accepts().contains(&receipt)).await;
         b.apply(insight(accepts())).await;
-        eventually("certificates under the new root", LIMIT, || is_under(&web, &new.cert_pem) && is_under(&late, &new.cert_pem)).await;
-        assert!(pems(&web, "mesh_ca:secret:default").contains(&old), "other proxies may still have certificates under it");
+        eventually("certificates under the new root", LIMIT, || {
+            is_under(&web, &new.cert_pem) && is_under(&late, &new.cert_pem)
+        })
+        .await;
+        assert!(
+            pems(&web, "mesh_ca:secret:default").contains(&old),
+            "other proxies may still have certificates under it"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_egress_that_reconnects_in_an_outage_keeps_its_configuration() {
     let (b, remote) = bench(Value::Null, 3600).await;
-    let put = |kind, mesh, name, spec: Value| Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), spec.into()));
-    let egress = put(Kind::ZoneEgress, "", "egress", json!({"networking": {"address": "127.0.0.1", "port": 10002}}));
-    b.apply(vec![egress, put(Kind::ExternalService, "default", "db", json!({}))]).await;
+    let put = |kind, mesh, name, spec: Value| {
+        Op::Put(Put::new(
+            Key::new(kind, mesh, name),
+            Labels::new(),
+            spec.into(),
+        ))
+    };
+    let egress = put(
+        Kind::ZoneEgress,
+        "",
+        "egress",
+        json!({"networking": {"address": "127.0.0.1", "port": 10002}}),
+    );
+    b.apply(vec![
+        egress,
+        put(Kind::ExternalService, "default", "db", json!({})),
+    ])
+    .await;
     let one = node(&b, &remote);
-    eventually("the root", LIMIT, || b.store.world().iter().any(|(_, r)| r.name().contains("ca-external"))).await;
+    eventually("the root", LIMIT, || {
+        b.store
+            .world()
+            .iter()
+            .any(|(_, r)| r.name().contains("ca-external"))
+    })
+    .await;
     remote.is_sealed.store(true, Ordering::Relaxed);
 
     let (world, key) = (b.store.world(), Key::new(Kind::ZoneEgress, "", "egress"));
-    let id = ProxyId { kind: ikada_model::ProxyKind::Egress, mesh: "".into(), name: "egress".into() };
-    let (holder, resource) = (certificates::Holder::new(id, 100, true, true), world.get(&key).unwrap());
-    let of_mesh = || one.certificates.secrets(&world, &holder, resource, false).unwrap().meshes.remove("default").unwrap();
-    let generated = ikada_xds::Resource { name: IDENTITY.into(), type_url: type_url::SECRET, version: 1, body: Default::default() };
-    let own = || one.certificates.encode(&world, &holder, resource, &generated).unwrap();
+    let id = ProxyId {
+        kind: ikada_model::ProxyKind::Egress,
+        mesh: "".into(),
+        name: "egress".into(),
+    };
+    let (holder, resource) = (
+        certificates::Holder::new(id, 100, true, true),
+        world.get(&key).unwrap(),
+    );
+    let of_mesh = || {
+        one.certificates
+            .secrets(&world, &holder, resource, false)
+            .unwrap()
+            .meshes
+            .remove("default")
+            .unwrap()
+    };
+    let generated = ikada_xds::Resource {
+        name: IDENTITY.into(),
+        type_url: type_url::SECRET,
+        version: 1,
+        body: Default::default(),
+    };
+    let own = || {
+        one.certificates
+            .encode(&world, &holder, resource, &generated)
+            .unwrap()
+    };
     assert!(of_mesh().mesh_ca.is_some() && own().unwrap().is_undecided());
     remote.is_sealed.store(false, Ordering::Relaxed);
-    eventually("a certificate", LIMIT, || !of_mesh().identity.unwrap().0.is_empty()).await;
+    eventually("a certificate", LIMIT, || {
+        !of_mesh().identity.unwrap().0.is_empty()
+    })
+    .await;
     assert!(own().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_from_before_the_zone_had_its_key_is_recognized() {
     let (b, remote) = bench(Value::Null, 0).await;
-    b.apply(vec![Op::Delete { key: Key::new(Kind::Mesh, "", "default"), expect: Expect::Any }]).await;
-    b.apply(vec![Op::Delete { key: ikada_ca::version_key::key(), expect: Expect::Any }]).await;
+    b.apply(vec![Op::Delete {
+        key: Key::new(Kind::Mesh, "", "default"),
+        expect: Expect::Any,
+    }])
+    .await;
+    b.apply(vec![Op::Delete {
+        key: ikada_ca::version_key::key(),
+        expect: Expect::Any,
+    }])
+    .await;
     b.mesh(rotating("1h")).await;
     let web = b.connect_to(&node(&b, &remote), "web").await;
     eventually("a certificate", LIMIT, || secret(&web, IDENTITY).is_some()).await;
-    b.apply(vec![ikada_ca::version_key::create().unwrap()]).await;
-    let metadata = json!({"dataplane.type": "dataplane", "dataplane.resource": resource("web").to_string()});
-    let moved = b.connect_as(&node(&b, &remote), "web", &metadata, true).await;
-    moved.on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), secret(&web, IDENTITY).unwrap().version_text().to_owned())]));
-    eventually("it is kept", LIMIT, || secret(&moved, IDENTITY).is_some_and(|kept| kept.is_held())).await;
+    b.apply(vec![ikada_ca::version_key::create().unwrap()])
+        .await;
+    let metadata =
+        json!({"dataplane.type": "dataplane", "dataplane.resource": resource("web").to_string()});
+    let moved = b
+        .connect_as(&node(&b, &remote), "web", &metadata, true)
+        .await;
+    moved.on_first(
+        type_url::SECRET,
+        &HashMap::from([(
+            IDENTITY.to_owned(),
+            secret(&web, IDENTITY).unwrap().version_text().to_owned(),
+        )]),
+    );
+    eventually("it is kept", LIMIT, || {
+        secret(&moved, IDENTITY).is_some_and(|kept| kept.is_held())
+    })
+    .await;
 }

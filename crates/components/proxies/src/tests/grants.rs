@@ -12,7 +12,10 @@ use tonic::Code;
 /// A control plane that requires tokens.
 pub(super) async fn bench() -> Bench {
     let mut b = Bench::new(Duration::from_secs(3600)).await;
-    let mut options = ProxiesOptions { require_token: true, ..b.proxies.options.clone() };
+    let mut options = ProxiesOptions {
+        require_token: true,
+        ..b.proxies.options.clone()
+    };
     options.zone_proxies.require_token = true;
     b.proxies = Proxies::new(b.store.clone(), options, Arc::new(Metrics::default()));
     b.mesh(json!({"meshServices": {"mode": "Exclusive"}})).await;
@@ -20,23 +23,67 @@ pub(super) async fn bench() -> Bench {
 }
 
 pub(super) fn token(b: &Bench, claims: Value) -> String {
-    let (scope, all) = (KeyScope::Dataplane { mesh: "default".into() }, secrets::all(&b.store.world(), "default"));
-    let key = SigningKey::latest(&scope, all.iter().map(|(name, data)| (name.as_str(), data.as_slice()))).unwrap().unwrap();
-    issue(&serde_json::from_value::<DataplaneClaims>(claims).unwrap(), &key, Duration::from_secs(3600), SystemTime::now()).unwrap()
+    let (scope, all) = (
+        KeyScope::Dataplane {
+            mesh: "default".into(),
+        },
+        secrets::all(&b.store.world(), "default"),
+    );
+    let key = SigningKey::latest(
+        &scope,
+        all.iter()
+            .map(|(name, data)| (name.as_str(), data.as_slice())),
+    )
+    .unwrap()
+    .unwrap();
+    issue(
+        &serde_json::from_value::<DataplaneClaims>(claims).unwrap(),
+        &key,
+        Duration::from_secs(3600),
+        SystemTime::now(),
+    )
+    .unwrap()
 }
 
-pub(super) async fn connect(b: &Bench, dataplane: &Value, token: &str) -> Result<session::ProxySession, Status> {
-    let fields = [("dataplane.resource".to_owned(), Pb { kind: Some(value::Kind::StringValue(dataplane.to_string())) })];
-    let node =
-        Node { id: format!("default.{}", dataplane["name"].as_str().unwrap()), metadata: Some(Struct { fields: fields.into() }), ..Node::default() };
-    let (stream_id, credential) = (b.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1, Some(token.to_owned()));
-    let open = StreamOpen { stream_id, node, credential, delta: true, resumes: false, returns: false, peer: None, handle: StreamHandle::default() };
+pub(super) async fn connect(
+    b: &Bench,
+    dataplane: &Value,
+    token: &str,
+) -> Result<session::ProxySession, Status> {
+    let fields = [(
+        "dataplane.resource".to_owned(),
+        Pb {
+            kind: Some(value::Kind::StringValue(dataplane.to_string())),
+        },
+    )];
+    let node = Node {
+        id: format!("default.{}", dataplane["name"].as_str().unwrap()),
+        metadata: Some(Struct {
+            fields: fields.into(),
+        }),
+        ..Node::default()
+    };
+    let (stream_id, credential) = (
+        b.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1,
+        Some(token.to_owned()),
+    );
+    let open = StreamOpen {
+        stream_id,
+        node,
+        credential,
+        delta: true,
+        resumes: false,
+        returns: false,
+        peer: None,
+        handle: StreamHandle::default(),
+    };
     ProxySource(b.proxies.clone()).open(open).await
 }
 
 fn with_listener(name: &str, kind: &str) -> Value {
     let mut dataplane = resource(name);
-    dataplane["networking"]["listeners"] = json!([{"type": kind, "name": "zone", "address": "127.0.0.1", "port": 10002}]);
+    dataplane["networking"]["listeners"] =
+        json!([{"type": kind, "name": "zone", "address": "127.0.0.1", "port": 10002}]);
     dataplane
 }
 
@@ -49,14 +96,22 @@ fn with_labels(name: &str, labels: Value) -> Value {
 async fn store(b: &Bench, dataplane: &Value) {
     let key = b.id(dataplane["name"].as_str().unwrap()).key();
     let labels = serde_json::from_value(dataplane["labels"].clone()).unwrap_or_default();
-    b.apply(vec![Op::Put(Put::new(key, labels, Json::from_value(&json!({"networking": dataplane["networking"]}))))]).await;
+    b.apply(vec![Op::Put(Put::new(
+        key,
+        labels,
+        Json::from_value(&json!({"networking": dataplane["networking"]})),
+    ))])
+    .await;
 }
 
 #[tokio::test]
 async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
     let b = bench().await;
     let dataplane = |n: usize, is_gateway: bool, labels: &Value, more: &Value| {
-        let (mut dataplane, mut tags) = (with_labels(&format!("proxy-{n}"), labels.clone()), more.clone());
+        let (mut dataplane, mut tags) = (
+            with_labels(&format!("proxy-{n}"), labels.clone()),
+            more.clone(),
+        );
         tags["kuma.io/service"] = "web".into();
         dataplane["networking"] = match is_gateway {
             true => json!({"address": "192.0.2.1", "gateway": {"type": "BUILTIN", "tags": tags}}),
@@ -64,30 +119,132 @@ async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
         };
         dataplane
     };
-    let (none, web, bound) = (json!({}), json!({"app": "web"}), json!({"app": ["web"], "rack": ["*"]}));
+    let (none, web, bound) = (
+        json!({}),
+        json!({"app": "web"}),
+        json!({"app": ["web"], "rack": ["*"]}),
+    );
     let cases = [
-        ("dataplane", Value::Null, true, json!({"app": "payments"}), json!({"tier": "db"}), ""),
-        ("gateway", bound.clone(), true, web.clone(), none.clone(), ""),
-        ("sidecar", bound.clone(), false, json!({"app": "web", "rack": "7"}), json!({"rack": "8", "kuma.io/protocol": "http"}), ""),
-        ("sidecar", Value::Null, true, web.clone(), none.clone(), "is a gateway"),
-        ("gateway", Value::Null, false, web.clone(), none.clone(), "is a sidecar"),
-        ("sidecar", bound.clone(), false, json!({"app": "payments"}), none.clone(), "needs the label"),
-        ("sidecar", bound.clone(), false, none.clone(), none.clone(), "needs the label"),
-        ("sidecar", bound.clone(), false, json!({"app": "web", "team": "payments"}), none.clone(), "does not list"),
-        ("sidecar", bound.clone(), false, json!({"app": "web", "kuma.io/display-name": "payments"}), none.clone(), "does not list"),
-        ("sidecar", bound.clone(), false, web, json!({"app": "payments"}), "does not list"),
-        ("sidecar", none.clone(), false, json!({"kuma.io/workload": "payments"}), none, "does not list"),
+        (
+            "dataplane",
+            Value::Null,
+            true,
+            json!({"app": "payments"}),
+            json!({"tier": "db"}),
+            "",
+        ),
+        (
+            "gateway",
+            bound.clone(),
+            true,
+            web.clone(),
+            none.clone(),
+            "",
+        ),
+        (
+            "sidecar",
+            bound.clone(),
+            false,
+            json!({"app": "web", "rack": "7"}),
+            json!({"rack": "8", "kuma.io/protocol": "http"}),
+            "",
+        ),
+        (
+            "sidecar",
+            Value::Null,
+            true,
+            web.clone(),
+            none.clone(),
+            "is a gateway",
+        ),
+        (
+            "gateway",
+            Value::Null,
+            false,
+            web.clone(),
+            none.clone(),
+            "is a sidecar",
+        ),
+        (
+            "sidecar",
+            bound.clone(),
+            false,
+            json!({"app": "payments"}),
+            none.clone(),
+            "needs the label",
+        ),
+        (
+            "sidecar",
+            bound.clone(),
+            false,
+            none.clone(),
+            none.clone(),
+            "needs the label",
+        ),
+        (
+            "sidecar",
+            bound.clone(),
+            false,
+            json!({"app": "web", "team": "payments"}),
+            none.clone(),
+            "does not list",
+        ),
+        (
+            "sidecar",
+            bound.clone(),
+            false,
+            json!({"app": "web", "kuma.io/display-name": "payments"}),
+            none.clone(),
+            "does not list",
+        ),
+        (
+            "sidecar",
+            bound.clone(),
+            false,
+            web,
+            json!({"app": "payments"}),
+            "does not list",
+        ),
+        (
+            "sidecar",
+            none.clone(),
+            false,
+            json!({"kuma.io/workload": "payments"}),
+            none,
+            "does not list",
+        ),
     ];
-    for (n, (proxy_type, bound, is_gateway, labels, tags, reason)) in cases.into_iter().enumerate() {
-        let token = token(&b, json!({"Tags": {"kuma.io/service": ["web"]}, "Type": proxy_type, "Labels": bound}));
-        let refusal = connect(&b, &dataplane(n, is_gateway, &labels, &tags), &token).await.err();
-        assert!(refusal.as_ref().map_or(reason.is_empty(), |status| !reason.is_empty() && status.message().contains(reason)), "{n}: {refusal:?}");
-        assert_eq!(b.dataplane(&format!("proxy-{n}")).is_some(), reason.is_empty());
+    for (n, (proxy_type, bound, is_gateway, labels, tags, reason)) in cases.into_iter().enumerate()
+    {
+        let token = token(
+            &b,
+            json!({"Tags": {"kuma.io/service": ["web"]}, "Type": proxy_type, "Labels": bound}),
+        );
+        let refusal = connect(&b, &dataplane(n, is_gateway, &labels, &tags), &token)
+            .await
+            .err();
+        assert!(
+            refusal
+                .as_ref()
+                .map_or(reason.is_empty(), |status| !reason.is_empty()
+                    && status.message().contains(reason)),
+            "{n}: {refusal:?}"
+        );
+        assert_eq!(
+            b.dataplane(&format!("proxy-{n}")).is_some(),
+            reason.is_empty()
+        );
     }
     // The first case has stored a Dataplane with app=payments.
     let (id, token) = (b.id("proxy-0"), token(&b, json!({"Labels": bound})));
     let principal = b.proxies.authenticate(&id, Some(&token)).await.unwrap();
-    assert!(b.proxies.authorize(&id, &principal, None).unwrap_err().message().contains("needs the label"));
+    assert!(
+        b.proxies
+            .authorize(&id, &principal, None)
+            .unwrap_err()
+            .message()
+            .contains("needs the label")
+    );
 }
 
 #[tokio::test]
@@ -102,24 +259,59 @@ async fn a_zone_proxy_role_comes_from_the_token_or_the_stored_dataplane() {
     ];
     for (n, (proxy_type, listener, is_allowed)) in cases.into_iter().enumerate() {
         let name = format!("proxy-{n}");
-        let rejected = connect(&b, &with_listener(&name, listener), &token(&b, json!({"Name": name, "Type": proxy_type}))).await.err();
-        assert_eq!((rejected.is_none(), b.dataplane(&name).is_some()), (is_allowed, is_allowed), "{proxy_type} as {listener}: {rejected:?}");
-        assert!(rejected.is_none_or(|status| status.code() == Code::Unauthenticated && status.message().contains("--proxy-type")));
+        let rejected = connect(
+            &b,
+            &with_listener(&name, listener),
+            &token(&b, json!({"Name": name, "Type": proxy_type})),
+        )
+        .await
+        .err();
+        assert_eq!(
+            (rejected.is_none(), b.dataplane(&name).is_some()),
+            (is_allowed, is_allowed),
+            "{proxy_type} as {listener}: {rejected:?}"
+        );
+        assert!(
+            rejected.is_none_or(|status| status.code() == Code::Unauthenticated
+                && status.message().contains("--proxy-type"))
+        );
     }
     let egress = with_listener("out", "ZoneEgress");
     store(&b, &egress).await;
     let of_whole_mesh = token(&b, json!({"Mesh": "default"}));
-    assert!(connect(&b, &egress, &of_whole_mesh).await.is_err() && connect(&b, &resource("out"), &of_whole_mesh).await.is_err());
-    assert!(connect(&b, &egress, &token(&b, json!({"Name": "out"}))).await.is_ok());
+    assert!(
+        connect(&b, &egress, &of_whole_mesh).await.is_err()
+            && connect(&b, &resource("out"), &of_whole_mesh).await.is_err()
+    );
+    assert!(
+        connect(&b, &egress, &token(&b, json!({"Name": "out"})))
+            .await
+            .is_ok()
+    );
 }
 
 #[tokio::test]
 async fn a_proxy_cannot_choose_computed_labels_and_is_validated_as_on_rest() {
     let b = bench().await;
     let any = token(&b, json!({"Mesh": "default"}));
-    let claimed = json!({"kuma.io/origin": "global", "kuma.io/display-name": "bank", "kuma.io/env": "kubernetes", "kuma.io/listener-zoneegress": "enabled", "team": "a"});
-    connect(&b, &with_labels("web", claimed), &any).await.unwrap();
-    let stored = json!({"kuma.io/origin": "zone", "kuma.io/zone": "default", "kuma.io/mesh": "default", "kuma.io/env": "universal", "kuma.io/proxy-type": "sidecar", "team": "a"});
+    let claimed = json!({
+        "kuma.io/origin": "global",
+        "kuma.io/display-name": "bank",
+        "kuma.io/env": "kubernetes",
+        "kuma.io/listener-zoneegress": "enabled",
+        "team": "a",
+    });
+    connect(&b, &with_labels("web", claimed), &any)
+        .await
+        .unwrap();
+    let stored = json!({
+        "kuma.io/origin": "zone",
+        "kuma.io/zone": "default",
+        "kuma.io/mesh": "default",
+        "kuma.io/env": "universal",
+        "kuma.io/proxy-type": "sidecar",
+        "team": "a",
+    });
     assert_eq!(json!(*b.dataplane("web").unwrap().labels), stored);
     for labels in [
         json!({"kuma.io/zone": "east"}),
@@ -129,13 +321,22 @@ async fn a_proxy_cannot_choose_computed_labels_and_is_validated_as_on_rest() {
         json!({"k8s.kuma.io/service-account": "bank"}),
         json!({"team": "a b"}),
     ] {
-        assert!(connect(&b, &with_labels("new", labels.clone()), &any).await.is_err() && b.dataplane("new").is_none(), "{labels}");
+        assert!(
+            connect(&b, &with_labels("new", labels.clone()), &any)
+                .await
+                .is_err()
+                && b.dataplane("new").is_none(),
+            "{labels}"
+        );
     }
     let mut upper_case = resource("new");
     upper_case["name"] = "New".into();
     assert!(connect(&b, &upper_case, &any).await.is_err());
     // An earlier version stored this one while its proxy was running.
-    let running = with_labels("old", json!({"team": "a b", "k8s.kuma.io/namespace": "shop"}));
+    let running = with_labels(
+        "old",
+        json!({"team": "a b", "k8s.kuma.io/namespace": "shop"}),
+    );
     store(&b, &running).await;
     assert!(connect(&b, &running, &any).await.is_ok());
 }
@@ -143,7 +344,8 @@ async fn a_proxy_cannot_choose_computed_labels_and_is_validated_as_on_rest() {
 #[tokio::test]
 async fn open_streams_end_when_their_grant_is_withdrawn() {
     let b = bench().await;
-    let tokens = ["revoked", "promoted", "other"].map(|name| (name, token(&b, json!({"Mesh": "default"}))));
+    let tokens =
+        ["revoked", "promoted", "other"].map(|name| (name, token(&b, json!({"Mesh": "default"}))));
     for (name, token) in &tokens {
         connect(&b, &resource(name), token).await.unwrap();
     }
@@ -151,15 +353,43 @@ async fn open_streams_end_when_their_grant_is_withdrawn() {
     let task = tokio::spawn(b.proxies.clone().run_revocations(stop.clone()));
     let is_ended = |name| b.proxy(name).handle.is_ended();
 
-    let id = unverified_claims(&tokens[0].1).unwrap()["jti"].as_str().unwrap().to_uppercase();
-    let list = Key::new(Kind::GlobalSecret, "", "dataplane-token-revocations-default");
-    b.apply(vec![Op::Put(Put::new(list, Labels::new(), secrets::spec(id.as_bytes())))]).await;
-    eventually("the revoked token's stream ends", LIMIT, || is_ended("revoked")).await;
+    let id = unverified_claims(&tokens[0].1).unwrap()["jti"]
+        .as_str()
+        .unwrap()
+        .to_uppercase();
+    let list = Key::new(
+        Kind::GlobalSecret,
+        "",
+        "dataplane-token-revocations-default",
+    );
+    b.apply(vec![Op::Put(Put::new(
+        list,
+        Labels::new(),
+        secrets::spec(id.as_bytes()),
+    ))])
+    .await;
+    eventually("the revoked token's stream ends", LIMIT, || {
+        is_ended("revoked")
+    })
+    .await;
     assert!(!is_ended("promoted"));
     store(&b, &with_listener("promoted", "ZoneEgress")).await;
-    eventually("a token of the whole mesh does not become an egress", LIMIT, || is_ended("promoted")).await;
+    eventually(
+        "a token of the whole mesh does not become an egress",
+        LIMIT,
+        || is_ended("promoted"),
+    )
+    .await;
     assert!(!is_ended("other"));
-    b.apply(vec![Op::Delete { key: Key::new(Kind::Secret, "default", "dataplane-token-signing-key-default-1"), expect: Expect::Any }]).await;
+    b.apply(vec![Op::Delete {
+        key: Key::new(
+            Kind::Secret,
+            "default",
+            "dataplane-token-signing-key-default-1",
+        ),
+        expect: Expect::Any,
+    }])
+    .await;
     eventually("the deleted key's stream ends", LIMIT, || is_ended("other")).await;
     stop.cancel();
     task.await.unwrap();
@@ -168,18 +398,32 @@ async fn open_streams_end_when_their_grant_is_withdrawn() {
 #[tokio::test]
 async fn open_streams_end_when_the_cluster_gets_stricter() {
     let config = |env: &[(&str, &str)]| {
-        let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        ikada_config::Config::load(None, env, &ikada_config::Flags::default()).unwrap().0
+        let env = env
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        ikada_config::Config::load(None, env, &ikada_config::Flags::default())
+            .unwrap()
+            .0
     };
     let b = bench().await;
-    b.proxies.require(&config(&[("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none")]));
+    b.proxies
+        .require(&config(&[("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none")]));
     connect(&b, &resource("unchecked"), "").await.unwrap();
     b.proxies.require(&config(&[]));
-    connect(&b, &resource("checked"), &token(&b, json!({"Mesh": "default"}))).await.unwrap();
+    connect(
+        &b,
+        &resource("checked"),
+        &token(&b, json!({"Mesh": "default"})),
+    )
+    .await
+    .unwrap();
     assert!(b.proxy("unchecked").handle.is_ended() && !b.proxy("checked").handle.is_ended());
 
     let valid = token(&b, json!({"Mesh": "default"}));
-    b.proxies.require(&config(&[("KUMA_DP_SERVER_AUTHN_DP_PROXY_DP_TOKEN_VALIDATOR_USE_SECRETS", "false")]));
+    b.proxies.require(&config(&[(
+        "KUMA_DP_SERVER_AUTHN_DP_PROXY_DP_TOKEN_VALIDATOR_USE_SECRETS",
+        "false",
+    )]));
     assert!(b.proxy("checked").handle.is_ended());
     assert!(connect(&b, &resource("late"), &valid).await.is_err());
 }
@@ -188,9 +432,21 @@ async fn open_streams_end_when_the_cluster_gets_stricter() {
 async fn a_credential_is_checked_from_the_headers_alone() {
     let b = bench().await;
     for claims in [json!({"Mesh": "default", "Name": "web"}), json!({})] {
-        assert!(b.proxies.check_credential(Some(&token(&b, claims))).await.is_ok());
+        assert!(
+            b.proxies
+                .check_credential(Some(&token(&b, claims)))
+                .await
+                .is_ok()
+        );
     }
-    for bad in [None, Some("a.b.c"), Some(&*token(&b, json!({"Mesh": "other"})))] {
-        assert_eq!(b.proxies.check_credential(bad).await.unwrap_err().code(), Code::Unauthenticated);
+    for bad in [
+        None,
+        Some("a.b.c"),
+        Some(&*token(&b, json!({"Mesh": "other"}))),
+    ] {
+        assert_eq!(
+            b.proxies.check_credential(bad).await.unwrap_err().code(),
+            Code::Unauthenticated
+        );
     }
 }

@@ -5,7 +5,11 @@ use ikada_pki::PemPair;
 
 fn secret(name: &str, pem: &str) -> Op {
     let spec = ikada_world::secrets::spec(pem.as_bytes());
-    Op::Put(Put::new(Key::new(Kind::Secret, "default", name), Labels::new(), spec))
+    Op::Put(Put::new(
+        Key::new(Kind::Secret, "default", name),
+        Labels::new(),
+        spec,
+    ))
 }
 
 fn pair() -> PemPair {
@@ -13,7 +17,10 @@ fn pair() -> PemPair {
 }
 
 fn ca(pair: &PemPair) -> Vec<Op> {
-    vec![secret("i-root-ca", &pair.cert_pem), secret("i-private-key", &pair.key_pem)]
+    vec![
+        secret("i-root-ca", &pair.cert_pem),
+        secret("i-private-key", &pair.key_pem),
+    ]
 }
 
 /// In use with this CA.
@@ -21,9 +28,21 @@ fn identity(path: &str, ca: &str) -> Op {
     let names = json!({"trustDomain": "t", "path": path});
     let spec = json!({"selector": {"dataplane": {}}, "spiffeID": names,
         "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}});
-    let terms = json!({"selector": {"dataplane": {}}, "spiffeID": names, "provider": {"type": "Bundled"}, "ca": ca});
-    let put = Put::new(Key::new(Kind::MeshIdentity, "default", "i"), Labels::new(), Json::from_value(&spec));
-    Op::Put(Put { status: Some(Json::from_value(&json!({ "inUse": terms }))), ..put })
+    let terms = json!({
+        "selector": {"dataplane": {}},
+        "spiffeID": names,
+        "provider": {"type": "Bundled"},
+        "ca": ca,
+    });
+    let put = Put::new(
+        Key::new(Kind::MeshIdentity, "default", "i"),
+        Labels::new(),
+        Json::from_value(&spec),
+    );
+    Op::Put(Put {
+        status: Some(Json::from_value(&json!({ "inUse": terms }))),
+        ..put
+    })
 }
 
 fn exclusive() -> Value {
@@ -39,7 +58,8 @@ fn metadata(name: &str, labels: Value) -> Value {
 impl Bench {
     /// Issues what is due, and returns the SPIFFE ID and the subject of the proxy's certificate.
     fn named(&self, name: &str) -> Result<(String, Vec<u8>), certificates::CertificateError> {
-        self.secrets(name).map(|()| self.proxy(name).certificates.issued_for().unwrap())
+        self.secrets(name)
+            .map(|()| self.proxy(name).certificates.issued_for().unwrap())
     }
 }
 
@@ -55,7 +75,12 @@ async fn a_replaced_ca_issues_nothing_until_it_is_accepted() {
     b.apply(ca(&new)).await;
     assert_eq!(b.named("web").unwrap(), first, "it keeps what it has");
     let _late = b.connect_with("late", &metadata("late", json!({}))).await;
-    assert!(b.named("late").unwrap_err().to_string().contains("not all proxies trust"));
+    assert!(
+        b.named("late")
+            .unwrap_err()
+            .to_string()
+            .contains("not all proxies trust")
+    );
     b.apply(vec![identity("/all", &new.cert_pem)]).await;
     let second = b.named("web").unwrap();
     assert!(second.0 == first.0 && second.1 != first.1 && b.named("late").is_ok());
@@ -67,21 +92,41 @@ async fn another_label_gives_another_name_when_others_know_it() {
     b.mesh(exclusive()).await;
     let pair = pair();
     b.apply(ca(&pair)).await;
-    b.apply(vec![identity("/{{ label \"app\" }}", &pair.cert_pem)]).await;
+    b.apply(vec![identity("/{{ label \"app\" }}", &pair.cert_pem)])
+        .await;
     let service = |ids: &[&str]| {
-        let ids: Vec<Value> = ids.iter().map(|id| json!({"type": "SpiffeID", "value": id})).collect();
-        let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": "web"}}, "identities": ids});
-        Op::Put(Put::new(Key::new(Kind::MeshService, "default", "web"), Labels::new(), Json::from_value(&spec)))
+        let ids: Vec<Value> = ids
+            .iter()
+            .map(|id| json!({"type": "SpiffeID", "value": id}))
+            .collect();
+        let spec =
+            json!({"selector": {"dataplaneTags": {"kuma.io/service": "web"}}, "identities": ids});
+        Op::Put(Put::new(
+            Key::new(Kind::MeshService, "default", "web"),
+            Labels::new(),
+            Json::from_value(&spec),
+        ))
     };
     b.apply(vec![service(&["spiffe://t/a"])]).await;
-    let _web = b.connect_with("web", &metadata("web", json!({"app": "a"}))).await;
+    let _web = b
+        .connect_with("web", &metadata("web", json!({"app": "a"})))
+        .await;
     assert_eq!(b.named("web").unwrap().0, "spiffe://t/a");
     let stored = b.dataplane("web").unwrap();
     let labels = Labels::from([("app".to_owned(), "b".to_owned())]);
-    b.apply(vec![Op::Put(Put::new(stored.key.clone(), labels, stored.spec.clone()))]).await;
+    b.apply(vec![Op::Put(Put::new(
+        stored.key.clone(),
+        labels,
+        stored.spec.clone(),
+    ))])
+    .await;
     assert_eq!(b.named("web").unwrap().0, "spiffe://t/a");
-    b.apply(vec![service(&["spiffe://t/a", "spiffe://t/b"])]).await;
-    eventually("its new name", LIMIT, || b.named("web").unwrap().0 == "spiffe://t/b").await;
+    b.apply(vec![service(&["spiffe://t/a", "spiffe://t/b"])])
+        .await;
+    eventually("its new name", LIMIT, || {
+        b.named("web").unwrap().0 == "spiffe://t/b"
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -92,32 +137,57 @@ async fn a_proxy_that_cannot_be_named_stays_with_the_ca_of_the_mesh() {
     b.mesh(mesh).await;
     let pair = pair();
     b.apply(ca(&pair)).await;
-    b.apply(vec![identity("/workload/{{ .Workload }}", &pair.cert_pem)]).await;
+    b.apply(vec![identity("/workload/{{ .Workload }}", &pair.cert_pem)])
+        .await;
     let _web = b.connect_with("web", &metadata("web", json!({}))).await;
     b.secrets("web").unwrap();
-    assert_eq!(b.proxy("web").certificates.insight().unwrap().trust.issuer, "ca-1");
+    assert_eq!(
+        b.proxy("web").certificates.insight().unwrap().trust.issuer,
+        "ca-1"
+    );
 }
 
 #[tokio::test]
 async fn tokens_are_checked_against_the_identity_that_a_proxy_has() {
     let b = grants::bench().await;
     let token = grants::token(&b, json!({"Name": "web", "Mesh": "default"}));
-    let principal = b.proxies.authenticate(&b.id("web"), Some(&token)).await.unwrap();
+    let principal = b
+        .proxies
+        .authenticate(&b.id("web"), Some(&token))
+        .await
+        .unwrap();
     assert!(!principal.grant.is_bound);
     let labels = Labels::from([("kuma.io/workload".to_owned(), "web".to_owned())]);
     let dataplane = Resource::new(b.id("web").key(), Json::default()).with_labels(labels);
-    let check = || b.proxies.authorize(&b.id("web"), &principal, Some(&dataplane));
-    let Op::Put(of_workload) = identity("/workload/{{ .Workload }}", "") else { panic!("it is put") };
+    let check = || {
+        b.proxies
+            .authorize(&b.id("web"), &principal, Some(&dataplane))
+    };
+    let Op::Put(of_workload) = identity("/workload/{{ .Workload }}", "") else {
+        panic!("it is put")
+    };
     // It is not in use yet.
-    b.apply(vec![Op::Put(Put { status: None, ..of_workload.clone() })]).await;
+    b.apply(vec![Op::Put(Put {
+        status: None,
+        ..of_workload.clone()
+    })])
+    .await;
     check().unwrap();
     b.apply(vec![Op::Put(of_workload)]).await;
     assert!(check().unwrap_err().message().contains("workload-bound"));
     // A narrower one is the proxy's.
-    let Op::Put(narrow) = identity("/all", "") else { panic!("it is put") };
+    let Op::Put(narrow) = identity("/all", "") else {
+        panic!("it is put")
+    };
     let mut status = narrow.status.as_ref().unwrap().value().clone();
-    status["inUse"]["selector"] = json!({"dataplane": {"matchLabels": {"kuma.io/workload": "web"}}});
+    status["inUse"]["selector"] =
+        json!({"dataplane": {"matchLabels": {"kuma.io/workload": "web"}}});
     let key = Key::new(Kind::MeshIdentity, "default", "narrow");
-    b.apply(vec![Op::Put(Put { key, status: Some(Json::from_value(&status)), ..narrow })]).await;
+    b.apply(vec![Op::Put(Put {
+        key,
+        status: Some(Json::from_value(&status)),
+        ..narrow
+    })])
+    .await;
     check().unwrap();
 }

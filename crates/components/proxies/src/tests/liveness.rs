@@ -1,4 +1,5 @@
-//! A dead machine loses its Dataplane at once, and no fault of the node takes that of a healthy one.
+//! A dead machine loses its Dataplane at once, and no fault of the node takes that of a healthy
+//! one.
 
 use super::*;
 use crate::connect::liveness::GRACE;
@@ -19,8 +20,14 @@ async fn node(machines: u8) -> (Bench, Vec<session::ProxySession>) {
     b.mesh(json!({})).await;
     for machine in 0..machines {
         let name = format!("p{machine}");
-        let metadata = json!({"dataplane.type": "dataplane", "dataplane.resource": resource(&name).to_string()});
-        let open = StreamOpen { peer: Some(address(machine)), ..b.opening(&name, &metadata, false) };
+        let metadata = json!({
+            "dataplane.type": "dataplane",
+            "dataplane.resource": resource(&name).to_string(),
+        });
+        let open = StreamOpen {
+            peer: Some(address(machine)),
+            ..b.opening(&name, &metadata, false)
+        };
         sessions.push(ProxySource(b.proxies.clone()).open(open).await.unwrap());
     }
     (b, sessions)
@@ -46,8 +53,12 @@ async fn one_dead_machine_is_removed_at_once_and_many_get_time_to_move() {
     sleep(MOMENT).await;
     assert_eq!(registered(&b), 3);
 
-    [1, 2].into_iter().for_each(|machine| b.proxies.liveness().silent(address(machine), true));
-    sessions[1..3].iter().for_each(|session| session.closed(&client_left()));
+    [1, 2]
+        .into_iter()
+        .for_each(|machine| b.proxies.liveness().silent(address(machine), true));
+    sessions[1..3]
+        .iter()
+        .for_each(|session| session.closed(&client_left()));
     hear(&b, false, GRACE - MOMENT).await;
     assert_eq!(registered(&b), 3);
     hear(&b, false, 3 * MOMENT).await;
@@ -58,10 +69,16 @@ async fn one_dead_machine_is_removed_at_once_and_many_get_time_to_move() {
 async fn a_node_that_is_cut_off_removes_nobody_until_it_is_reached_again() {
     let (b, sessions) = node(2).await;
     (0..2).for_each(|machine| b.proxies.liveness().silent(address(machine), false));
-    sessions.iter().for_each(|session| session.closed(&client_left()));
+    sessions
+        .iter()
+        .for_each(|session| session.closed(&client_left()));
     hear(&b, true, Duration::from_secs(600)).await;
     hear(&b, false, Duration::from_secs(31)).await;
-    assert_eq!(registered(&b), 2, "a sidecar on the node's own machine proves nothing, and Envoy's backoff is up to 30 s");
+    assert_eq!(
+        registered(&b),
+        2,
+        "a sidecar on the node's own machine proves nothing, and Envoy's backoff is up to 30 s"
+    );
     let _back = b.connect("p0").await;
     hear(&b, false, GRACE).await;
     assert!(b.dataplane("p0").is_some() && b.dataplane("p1").is_none());
@@ -79,7 +96,10 @@ async fn a_node_that_was_paused_or_had_no_leader_waits_for_its_proxies() {
     sleep(2 * MOMENT).await;
     assert_eq!(registered(&b), 1);
 
-    b.store.conditions().contact = Contact { leader: None, ..Contact::ALONE };
+    b.store.conditions().contact = Contact {
+        leader: None,
+        ..Contact::ALONE
+    };
     sessions[1].closed(&client_left());
     sleep(3 * DELAY).await;
     b.store.conditions().contact = Contact::ALONE;

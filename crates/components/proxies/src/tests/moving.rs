@@ -20,7 +20,10 @@ async fn bench(expiration: &str) -> Bench {
         user_tokens: false,
         bootstrap_admin_token: false,
     };
-    for missing in ikada_admission::ensure_defaults(&options, &b.store.world(), now()).await.unwrap() {
+    for missing in ikada_admission::ensure_defaults(&options, &b.store.world(), now())
+        .await
+        .unwrap()
+    {
         b.apply(missing.ops).await;
     }
     b
@@ -35,17 +38,27 @@ struct Node {
 
 impl Node {
     fn start(b: &Bench, instance: &str) -> Node {
-        let options = ProxiesOptions { instance_id: instance.into(), ..b.proxies.options.clone() };
+        let options = ProxiesOptions {
+            instance_id: instance.into(),
+            ..b.proxies.options.clone()
+        };
         let proxies = Proxies::new(b.store.clone(), options, Arc::new(Metrics::default()));
         let stop = CancellationToken::new();
         let task = tokio::spawn(proxies.clone().run_reconcile(stop.clone()));
-        Node { proxies, stop, task }
+        Node {
+            proxies,
+            stop,
+            task,
+        }
     }
     /// Certificates issued, and kept.
     fn counts(&self) -> (u64, u64) {
         let text = self.proxies.metrics.encode();
         let count = |name: &str| {
-            let line = text.lines().find(|l| l.starts_with(name)).and_then(|l| l.rsplit(' ').next()?.parse().ok());
+            let line = text
+                .lines()
+                .find(|l| l.starts_with(name))
+                .and_then(|l| l.rsplit(' ').next()?.parse().ok());
             line.unwrap_or(0)
         };
         (count("cert_generation{"), count("cert_kept{"))
@@ -59,25 +72,46 @@ impl Node {
 fn metadata(name: &str) -> Value {
     let mut dataplane = resource(name);
     dataplane["networking"]["address"] = "10.1.2.3".into();
-    json!({"dataplane.type": "dataplane", "dataplane.resource": dataplane.to_string(), "dataplane.admin.port": "9901", "dataplane.readinessReporter.port": "9902"})
+    json!({
+        "dataplane.type": "dataplane",
+        "dataplane.resource": dataplane.to_string(),
+        "dataplane.admin.port": "9901",
+        "dataplane.readinessReporter.port": "9902",
+    })
 }
 
 fn find(session: &session::ProxySession, url: &str, name: &str) -> Option<Arc<Encoded>> {
-    session.snapshots().borrow().clone()?.typed(url)?.get(name).cloned()
+    session
+        .snapshots()
+        .borrow()
+        .clone()?
+        .typed(url)?
+        .get(name)
+        .cloned()
 }
 
 /// Identity and admin listener, when they are decided.
 async fn own(session: &session::ProxySession) -> (Arc<Encoded>, Arc<Encoded>) {
     let identity = || find(session, type_url::SECRET, IDENTITY).filter(|e| !e.is_undecided());
     eventually("an identity", LIMIT, || identity().is_some()).await;
-    (identity().unwrap(), find(session, type_url::LISTENER, ADMIN).unwrap())
+    (
+        identity().unwrap(),
+        find(session, type_url::LISTENER, ADMIN).unwrap(),
+    )
 }
 
 /// A proxy that says it has this identity comes to a node.
 async fn comes(b: &Bench, node: &Node, mark: &str) -> session::ProxySession {
-    let session = b.connect_as(&node.proxies, "web", &metadata("web"), true).await;
-    session
-        .on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), mark.to_owned()), ("mesh_ca:secret:default".to_owned(), "x".to_owned())]));
+    let session = b
+        .connect_as(&node.proxies, "web", &metadata("web"), true)
+        .await;
+    session.on_first(
+        type_url::SECRET,
+        &HashMap::from([
+            (IDENTITY.to_owned(), mark.to_owned()),
+            ("mesh_ca:secret:default".to_owned(), "x".to_owned()),
+        ]),
+    );
     session
 }
 
@@ -85,7 +119,9 @@ async fn comes(b: &Bench, node: &Node, mark: &str) -> session::ProxySession {
 async fn a_proxy_that_moves_keeps_its_certificates() {
     let b = bench("1h").await;
     let (one, two) = (Node::start(&b, "one"), Node::start(&b, "two"));
-    let first = b.connect_as(&one.proxies, "web", &metadata("web"), false).await;
+    let first = b
+        .connect_as(&one.proxies, "web", &metadata("web"), false)
+        .await;
     let (identity, admin) = own(&first).await;
     assert!(!identity.is_held() && !identity.body().is_empty() && !admin.is_held());
     assert!(String::from_utf8_lossy(admin.body()).contains("BEGIN CERTIFICATE"));
@@ -102,11 +138,20 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
             .unwrap()
             .certificates
             .insight()
-            .map(|m| (m.expiration.unwrap(), m.last_regeneration.unwrap(), m.regenerations))
+            .map(|m| {
+                (
+                    m.expiration.unwrap(),
+                    m.last_regeneration.unwrap(),
+                    m.regenerations,
+                )
+            })
     };
     let (there, here) = (insight(&one).unwrap(), insight(&two).unwrap());
     // To the millisecond that the version carries.
-    assert!(there.0 == here.0 && (there.1.0 - here.1.0).abs() < 1_000_000, "{there:?} {here:?}");
+    assert!(
+        there.0 == here.0 && (there.1.0 - here.1.0).abs() < 1_000_000,
+        "{there:?} {here:?}"
+    );
 
     // It turns out not to have them.
     moved.on_missing(type_url::SECRET, &[IDENTITY.into()]);
@@ -133,13 +178,27 @@ async fn a_proxy_is_released_three_times_and_only_while_its_token_is_valid() {
     use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
     let b = bench("1h").await;
     let node = Node::start(&b, "one");
-    let now = SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+    let now = SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
     let address = |port: u16| std::net::SocketAddr::from(([10, 1, 2, 3], port));
     let mut sessions = Vec::new();
-    for (name, port, end) in [("expired", 1, now - 1), ("expiring", 2, now + 60), ("valid", 3, now + 3600)] {
+    for (name, port, end) in [
+        ("expired", 1, now - 1),
+        ("expiring", 2, now + 60),
+        ("valid", 3, now + 3600),
+    ] {
         // This node requires no token, so it reads only the claims.
-        let token = format!("header.{}.signature", URL_SAFE_NO_PAD.encode(json!({ "exp": end }).to_string()));
-        let open = StreamOpen { credential: Some(token), peer: Some(address(port)), ..b.opening(name, &metadata(name), false) };
+        let token = format!(
+            "header.{}.signature",
+            URL_SAFE_NO_PAD.encode(json!({ "exp": end }).to_string())
+        );
+        let open = StreamOpen {
+            credential: Some(token),
+            peer: Some(address(port)),
+            ..b.opening(name, &metadata(name), false)
+        };
         let session = ProxySource(node.proxies.clone()).open(open).await.unwrap();
         own(&session).await;
         sessions.push(session);
@@ -160,14 +219,24 @@ async fn a_claim_causes_a_generation_only_if_one_has_waited_for_it() {
     let claim = HashMap::from([(IDENTITY.to_owned(), "unknown".to_owned())]);
     let marked = || std::mem::take(&mut b.proxies.configure.inbox.lock().marked);
 
-    let early = b.connect_as(&b.proxies, "web", &metadata("web"), true).await;
+    let early = b
+        .connect_as(&b.proxies, "web", &metadata("web"), true)
+        .await;
     assert_eq!(marked(), [b.id("web")]);
     early.on_first(type_url::SECRET, &claim);
-    assert_eq!(marked(), [], "the first generation is still to come and reads the claim");
+    assert_eq!(
+        marked(),
+        [],
+        "the first generation is still to come and reads the claim"
+    );
 
-    let late = b.connect_as(&b.proxies, "api", &metadata("api"), true).await;
+    let late = b
+        .connect_as(&b.proxies, "api", &metadata("api"), true)
+        .await;
     assert_eq!(marked(), [b.id("api")]);
-    b.proxy("api").certificates.wait_for_claim_until(SystemTime::now() + Duration::from_secs(3600));
+    b.proxy("api")
+        .certificates
+        .wait_for_claim_until(SystemTime::now() + Duration::from_secs(3600));
     b.secrets("api").unwrap();
     late.on_first(type_url::SECRET, &claim);
     assert_eq!(marked(), [b.id("api")]);
@@ -177,31 +246,53 @@ async fn a_claim_causes_a_generation_only_if_one_has_waited_for_it() {
 async fn what_was_not_issued_for_just_this_is_replaced() {
     let b = bench("1h").await;
     let one = Node::start(&b, "one");
-    let first = b.connect_as(&one.proxies, "web", &metadata("web"), false).await;
+    let first = b
+        .connect_as(&one.proxies, "web", &metadata("web"), false)
+        .await;
     let mark = own(&first).await.0.version_text().to_owned();
-    let other = b.connect_as(&one.proxies, "api", &metadata("api"), false).await;
+    let other = b
+        .connect_as(&one.proxies, "api", &metadata("api"), false)
+        .await;
     let foreign = own(&other).await.0.version_text().to_owned();
     let mut parts: Vec<String> = mark.split('-').map(str::to_owned).collect();
     // An hour longer.
-    parts[2] = format!("{:x}", u64::from_str_radix(&parts[2], 16).unwrap() + 3_600_000);
+    parts[2] = format!(
+        "{:x}",
+        u64::from_str_radix(&parts[2], 16).unwrap() + 3_600_000
+    );
     let longer = parts.join("-");
     let cut = mark[..mark.len() - 1].to_owned();
     let upper = mark.to_uppercase().replace("IDENTITY1", "identity1");
     let old = "0123456789abcdef".to_owned();
-    for (i, claim) in [foreign, longer, cut, upper, format!("{mark}-"), "identity1---".into(), "identity1-+1-1-x".into(), String::new(), old]
-        .into_iter()
-        .enumerate()
+    for (i, claim) in [
+        foreign,
+        longer,
+        cut,
+        upper,
+        format!("{mark}-"),
+        "identity1---".into(),
+        "identity1-+1-1-x".into(),
+        String::new(),
+        old,
+    ]
+    .into_iter()
+    .enumerate()
     {
         let node = Node::start(&b, &format!("n{i}"));
         let session = comes(&b, &node, &claim).await;
         let identity = own(&session).await.0;
-        assert!(!identity.is_held() && identity.version_text() != claim, "{claim}");
+        assert!(
+            !identity.is_held() && identity.version_text() != claim,
+            "{claim}"
+        );
         assert_eq!(node.counts(), (1, 0), "{claim}");
         node.end().await;
     }
     // Nothing is claimed at all: the wait for it ends.
     let node = Node::start(&b, "silent");
-    let session = b.connect_as(&node.proxies, "web", &metadata("web"), true).await;
+    let session = b
+        .connect_as(&node.proxies, "web", &metadata("web"), true)
+        .await;
     assert!(!own(&session).await.0.is_held());
     node.end().await;
     // Genuine, and then the proxy's tags are others.
@@ -211,11 +302,20 @@ async fn what_was_not_issued_for_just_this_is_replaced() {
     let mut changed = resource("web");
     changed["networking"]["address"] = "10.1.2.3".into();
     changed["networking"]["inbound"][0]["tags"]["version"] = "2".into();
-    b.apply(vec![Op::Put(Put::new(stored.key.clone(), stored.labels.clone(), Json::from_value(&spec)))]).await;
+    b.apply(vec![Op::Put(Put::new(
+        stored.key.clone(),
+        stored.labels.clone(),
+        Json::from_value(&spec),
+    ))])
+    .await;
     let node = Node::start(&b, "tags");
-    let metadata = json!({"dataplane.type": "dataplane", "dataplane.resource": changed.to_string()});
+    let metadata =
+        json!({"dataplane.type": "dataplane", "dataplane.resource": changed.to_string()});
     let session = b.connect_as(&node.proxies, "web", &metadata, true).await;
-    session.on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), mark.clone())]));
+    session.on_first(
+        type_url::SECRET,
+        &HashMap::from([(IDENTITY.to_owned(), mark.clone())]),
+    );
     let identity = || find(&session, type_url::SECRET, IDENTITY).filter(|e| !e.is_undecided());
     eventually("an identity", LIMIT, || identity().is_some()).await;
     assert!(!identity().unwrap().is_held());
@@ -227,12 +327,17 @@ async fn what_was_not_issued_for_just_this_is_replaced() {
 async fn a_kept_certificate_is_renewed_in_time_and_an_expired_one_is_not_kept() {
     let b = bench("4s").await;
     let (one, two) = (Node::start(&b, "one"), Node::start(&b, "two"));
-    let first = b.connect_as(&one.proxies, "web", &metadata("web"), false).await;
+    let first = b
+        .connect_as(&one.proxies, "web", &metadata("web"), false)
+        .await;
     let mark = own(&first).await.0.version_text().to_owned();
     one.end().await;
     let moved = comes(&b, &two, &mark).await;
     assert!(own(&moved).await.0.is_held());
-    eventually("a renewal", LIMIT, || find(&moved, type_url::SECRET, IDENTITY).is_some_and(|e| !e.is_held())).await;
+    eventually("a renewal", LIMIT, || {
+        find(&moved, type_url::SECRET, IDENTITY).is_some_and(|e| !e.is_held())
+    })
+    .await;
     two.end().await;
     let three = Node::start(&b, "three");
     let late = comes(&b, &three, &mark).await;
@@ -246,21 +351,33 @@ async fn endpoints_that_are_made_alone_are_those_of_a_whole_generation() {
     let b = bench("1h").await;
     let one = Node::start(&b, "one");
     let mut client = resource("client");
-    client["networking"]["outbound"] = json!([{"port": 10_000, "tags": {"kuma.io/service": "web"}}]);
+    client["networking"]["outbound"] =
+        json!([{"port": 10_000, "tags": {"kuma.io/service": "web"}}]);
     let client = json!({"dataplane.type": "dataplane", "dataplane.resource": client.to_string()});
     let session = b.connect_as(&one.proxies, "client", &client, false).await;
     let digests = |session: &session::ProxySession| {
         let snapshot = session.snapshots().borrow().clone()?;
-        Some([type_url::CLUSTER, type_url::ENDPOINTS, type_url::LISTENER].map(|url| snapshot.typed(url).map(|typed| typed.digest())))
+        Some(
+            [type_url::CLUSTER, type_url::ENDPOINTS, type_url::LISTENER]
+                .map(|url| snapshot.typed(url).map(|typed| typed.digest())),
+        )
     };
     let instance = |name: &str, address: &str| {
         let mut spec = resource("web");
         spec["networking"]["address"] = address.into();
-        Op::Put(Put::new(Key::new(Kind::Dataplane, "default", name), Labels::new(), Json::from_value(&json!({"networking": spec["networking"]}))))
+        Op::Put(Put::new(
+            Key::new(Kind::Dataplane, "default", name),
+            Labels::new(),
+            Json::from_value(&json!({"networking": spec["networking"]})),
+        ))
     };
     eventually("a configuration", LIMIT, || digests(&session).is_some()).await;
     let mut seen = digests(&session);
-    for (name, address) in [("web-1", "10.0.0.1"), ("web-2", "10.0.0.2"), ("web-1", "10.0.0.3")] {
+    for (name, address) in [
+        ("web-1", "10.0.0.1"),
+        ("web-2", "10.0.0.2"),
+        ("web-1", "10.0.0.3"),
+    ] {
         b.apply(vec![instance(name, address)]).await;
         eventually("other endpoints", LIMIT, || digests(&session) != seen).await;
         seen = digests(&session);

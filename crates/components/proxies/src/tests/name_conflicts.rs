@@ -9,7 +9,10 @@ fn metadata(address: &str) -> Value {
 }
 
 fn address(b: &Bench) -> String {
-    b.dataplane("web").unwrap().spec.value()["networking"]["address"].as_str().unwrap().to_owned()
+    b.dataplane("web").unwrap().spec.value()["networking"]["address"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 #[tokio::test]
@@ -22,14 +25,36 @@ async fn the_one_that_was_started_last_keeps_the_name() {
     assert_eq!(address(&b), "10.0.0.2");
     let index = b.store.world().index();
     for _ in 0..3 {
-        let refused = b.try_connect(&b.proxies, "web", &one, true).await.err().unwrap();
+        let refused = b
+            .try_connect(&b.proxies, "web", &one, true)
+            .await
+            .err()
+            .unwrap();
         let text = refused.message();
-        assert!(text.contains("the one at 10.0.0.2, which") && text.contains("the one at 10.0.0.1 is turned away"), "{text}");
+        assert!(
+            text.contains("the one at 10.0.0.2, which")
+                && text.contains("the one at 10.0.0.1 is turned away"),
+            "{text}"
+        );
     }
-    assert_eq!((address(&b), b.store.world().index()), ("10.0.0.2".to_owned(), index), "nothing is written");
+    assert_eq!(
+        (address(&b), b.store.world().index()),
+        ("10.0.0.2".to_owned(), index),
+        "nothing is written"
+    );
     b.proxies.flush_insights().await;
-    let insight = b.store.world().get(&b.id("web").insight()).unwrap().spec.value().clone();
-    assert!(insight["lastError"].as_str().unwrap().contains("10.0.0.1"), "{insight:#}");
+    let insight = b
+        .store
+        .world()
+        .get(&b.id("web").insight())
+        .unwrap()
+        .spec
+        .value()
+        .clone();
+    assert!(
+        insight["lastError"].as_str().unwrap().contains("10.0.0.1"),
+        "{insight:#}"
+    );
 
     // The same proxy may come back whenever it likes, and the other one when this one has gone.
     let again = b.connect_as(&b.proxies, "web", &two, true).await;
@@ -44,48 +69,93 @@ async fn the_one_that_was_started_last_keeps_the_name() {
 
 /// Another node over the bench's store, which generates configurations until `stop`.
 fn node(b: &Bench, instance: &str, stop: &CancellationToken) -> Arc<Proxies> {
-    let options = ProxiesOptions { instance_id: instance.into(), ..b.proxies.options.clone() };
+    let options = ProxiesOptions {
+        instance_id: instance.into(),
+        ..b.proxies.options.clone()
+    };
     let proxies = Proxies::new(b.store.clone(), options, Arc::new(Metrics::default()));
     tokio::spawn(proxies.clone().run_reconcile(stop.clone()));
     proxies
 }
 
 fn insight(b: &Bench) -> Value {
-    b.store.world().get(&b.id("web").insight()).map(|insight| insight.spec.parsed()).unwrap_or_default()
+    b.store
+        .world()
+        .get(&b.id("web").insight())
+        .map(|insight| insight.spec.parsed())
+        .unwrap_or_default()
 }
 
 #[tokio::test]
 async fn the_rule_holds_across_nodes_and_nobody_gets_the_others_configuration() {
     let mut other_port = metadata("10.0.0.1");
-    other_port["dataplane.resource"] = other_port["dataplane.resource"].as_str().unwrap().replace("8080", "8081").into();
+    other_port["dataplane.resource"] = other_port["dataplane.resource"]
+        .as_str()
+        .unwrap()
+        .replace("8080", "8081")
+        .into();
     // The insight of the first proxy may or may not be written when the second one starts.
-    for (copy, is_written) in [(metadata("10.0.0.2"), true), (metadata("10.0.0.2"), false), (other_port, true)] {
-        let (b, stop) = (Bench::new(Duration::from_secs(3600)).await, CancellationToken::new());
+    for (copy, is_written) in [
+        (metadata("10.0.0.2"), true),
+        (metadata("10.0.0.2"), false),
+        (other_port, true),
+    ] {
+        let (b, stop) = (
+            Bench::new(Duration::from_secs(3600)).await,
+            CancellationToken::new(),
+        );
         b.mesh(json!({})).await;
-        let ([one, two, three], original) = (["one", "two", "three"].map(|name| node(&b, name, &stop)), metadata("10.0.0.1"));
+        let ([one, two, three], original) = (
+            ["one", "two", "three"].map(|name| node(&b, name, &stop)),
+            metadata("10.0.0.1"),
+        );
         let first = b.connect_as(&one, "web", &original, false).await;
-        let digest = || first.snapshots().borrow().as_ref().map(|snapshot| snapshot.digest());
+        let digest = || {
+            first
+                .snapshots()
+                .borrow()
+                .as_ref()
+                .map(|snapshot| snapshot.digest())
+        };
         eventually("a configuration", LIMIT, || digest().is_some()).await;
         if is_written {
             one.flush_insights().await;
         }
         let (own, stream) = (digest(), one.connected(&b.id("web")).unwrap());
         let second = b.connect_as(&two, "web", &copy, false).await;
-        eventually("the end of the first stream", LIMIT, || stream.handle.is_ended()).await;
-        eventually("a configuration", LIMIT, || second.snapshots().borrow().is_some()).await;
+        eventually("the end of the first stream", LIMIT, || {
+            stream.handle.is_ended()
+        })
+        .await;
+        eventually("a configuration", LIMIT, || {
+            second.snapshots().borrow().is_some()
+        })
+        .await;
         assert_eq!(digest(), own);
         first.closed(&client_left());
         one.flush_insights().await;
         let version = b.dataplane("web").unwrap().version;
         for node in [&one, &three] {
-            let refused = b.try_connect(node, "web", &original, true).await.err().unwrap();
+            let refused = b
+                .try_connect(node, "web", &original, true)
+                .await
+                .err()
+                .unwrap();
             assert_eq!(refused.code(), tonic::Code::AlreadyExists);
         }
         let holder = two.connected(&b.id("web")).unwrap();
-        eventually("the holder's node knows", LIMIT, || holder.state.lock().name_conflict.is_some()).await;
+        eventually("the holder's node knows", LIMIT, || {
+            holder.state.lock().name_conflict.is_some()
+        })
+        .await;
         two.flush_insights().await;
         assert_eq!(insight(&b)["nameConflict"]["otherAddress"], "10.0.0.1");
-        assert!(insight(&b)["lastError"].as_str().unwrap().starts_with("two proxies are called"));
+        assert!(
+            insight(&b)["lastError"]
+                .as_str()
+                .unwrap()
+                .starts_with("two proxies are called")
+        );
         assert!(!holder.handle.is_ended() && b.dataplane("web").unwrap().version == version);
 
         second.closed(&client_left());
@@ -97,15 +167,29 @@ async fn the_rule_holds_across_nodes_and_nobody_gets_the_others_configuration() 
 
 #[tokio::test]
 async fn a_proxy_that_moves_or_restarts_is_not_locked_out_by_its_own_streams() {
-    let (b, stop) = (Bench::new(Duration::from_secs(3600)).await, CancellationToken::new());
+    let (b, stop) = (
+        Bench::new(Duration::from_secs(3600)).await,
+        CancellationToken::new(),
+    );
     b.mesh(json!({})).await;
-    let ([one, two, three], before, after) = (["one", "two", "three"].map(|name| node(&b, name, &stop)), metadata("10.0.0.1"), metadata("10.0.0.7"));
+    let ([one, two, three], before, after) = (
+        ["one", "two", "three"].map(|name| node(&b, name, &stop)),
+        metadata("10.0.0.1"),
+        metadata("10.0.0.7"),
+    );
     // No node notices that the proxy has left it. The clock of the first is an hour ahead.
     b.connect_as(&one, "web", &before, false).await;
     one.flush_insights().await;
     let mut ahead = insight(&b);
-    ahead["subscriptions"][0]["connectTime"] = ikada_model::Timestamp(now().0 + 3_600_000_000_000).to_string().into();
-    b.apply(vec![Op::Put(Put::new(b.id("web").insight(), Labels::new(), Json::from_value(&ahead)))]).await;
+    ahead["subscriptions"][0]["connectTime"] = ikada_model::Timestamp(now().0 + 3_600_000_000_000)
+        .to_string()
+        .into();
+    b.apply(vec![Op::Put(Put::new(
+        b.id("web").insight(),
+        Labels::new(),
+        Json::from_value(&ahead),
+    ))])
+    .await;
     b.connect_as(&two, "web", &before, true).await;
     // It restarts with another address, and that node writes no insight any more.
     b.connect_as(&three, "web", &after, false).await;
@@ -113,7 +197,10 @@ async fn a_proxy_that_moves_or_restarts_is_not_locked_out_by_its_own_streams() {
         b.connect_as(node, "web", &after, true).await;
         assert!(!node.end_if_replaced(&b.store.world(), &node.connected(&b.id("web")).unwrap()));
     }
-    assert_eq!((address(&b), insight(&b).get("nameConflict")), ("10.0.0.7".to_owned(), None));
+    assert_eq!(
+        (address(&b), insight(&b).get("nameConflict")),
+        ("10.0.0.7".to_owned(), None)
+    );
     stop.cancel();
 }
 

@@ -30,7 +30,10 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
         let b = b.clone();
         async move { b.connect("first").await }
     });
-    eventually("the first is proposed", LIMIT, || b.store.proposals() > proposals).await;
+    eventually("the first is proposed", LIMIT, || {
+        b.store.proposals() > proposals
+    })
+    .await;
     let connecting = tokio::spawn({
         let b = b.clone();
         async move { all_connect(&b).await }
@@ -39,18 +42,31 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
         let b = b.clone();
         async move {
             // It builds on a version that is not there.
-            let put = Put { expect: Expect::Version(12345), ..Put::new(b.id("bad").key(), Labels::new(), Json::from_value(&resource("bad"))) };
+            let put = Put {
+                expect: Expect::Version(12345),
+                ..Put::new(
+                    b.id("bad").key(),
+                    Labels::new(),
+                    Json::from_value(&resource("bad")),
+                )
+            };
             let store: Arc<dyn Replicator> = b.store.clone();
             b.proxies.connect.registrations.put(&store, put).await
         }
     });
-    eventually("all wait", LIMIT, || b.proxies.connect.registrations.waiting() > MANY).await;
+    eventually("all wait", LIMIT, || {
+        b.proxies.connect.registrations.waiting() > MANY
+    })
+    .await;
     drop(held);
     let _first = first.await.unwrap();
     let sessions = connecting.await.unwrap();
     assert!(matches!(bad.await.unwrap(), Err(ProposeError::Rejected(_))));
     assert_eq!(sessions.len(), MANY);
-    assert!((0..MANY).all(|n| b.dataplane(&format!("web-{n}")).is_some()) && b.dataplane("bad").is_none());
+    assert!(
+        (0..MANY).all(|n| b.dataplane(&format!("web-{n}")).is_some())
+            && b.dataplane("bad").is_none()
+    );
     let entries = b.store.world().index() - before;
     assert!(entries < 30, "{entries} entries for {MANY} proxies");
     // Who comes again with the same dataplane writes nothing.
@@ -68,11 +84,17 @@ async fn first_generations_are_limited_and_all_proxies_get_one() {
     let marked = b.proxies.configure.inbox.lock().marked.len();
     assert!(marked > 0 && marked < MANY / 2, "{marked} marked at once");
     // Some leave while they wait.
-    let (gone, here): (Vec<_>, Vec<_>) = sessions.into_iter().enumerate().partition(|(n, _)| n % 3 == 0);
+    let (gone, here): (Vec<_>, Vec<_>) = sessions
+        .into_iter()
+        .enumerate()
+        .partition(|(n, _)| n % 3 == 0);
     gone.iter().for_each(|(_, s)| s.closed(&client_left()));
     let stop = CancellationToken::new();
     let reconcile = tokio::spawn(b.proxies.clone().run_reconcile(stop.clone()));
-    eventually("all have a configuration", LIMIT, || here.iter().all(|(_, s)| s.snapshots().borrow().is_some())).await;
+    eventually("all have a configuration", LIMIT, || {
+        here.iter().all(|(_, s)| s.snapshots().borrow().is_some())
+    })
+    .await;
     stop.cancel();
     reconcile.await.unwrap();
 }

@@ -1,4 +1,5 @@
-//! The archive file: all resources and outcomes at one position, in one stream that needs nothing else to be read.
+//! The archive file: all resources and outcomes at one position, in one stream that needs nothing
+//! else to be read.
 //!
 //! ```text
 //! header   magic "IKADAARC", version u16, 2 zero bytes, crc32c u32                         (16 bytes)
@@ -7,14 +8,15 @@
 //! end      number of records u64
 //! ```
 //!
-//! All numbers are little endian. A frame's checksum continues that of the frame before, so that frames cannot be left out, repeated or
-//! exchanged. Nothing follows the end.
+//! All numbers are little endian. A frame's checksum continues that of the frame before, so that
+//! frames cannot be left out, repeated or exchanged. Nothing follows the end.
 
 use super::ArchiveError;
 use std::io::{self, Read, Write};
 
 const MAGIC: &[u8; 8] = b"IKADAARC";
-/// Layout of the file. A newer one is refused. Version 2 has the same frames, and may hold records of data format 3.
+/// Layout of the file. A newer one is refused. Version 2 has the same frames, and may hold records
+/// of data format 3.
 pub(super) const VERSION: u16 = 2;
 const HEADER_BYTES: usize = 16;
 const FRAME_BYTES: usize = 12;
@@ -49,9 +51,19 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(out: &'a mut dyn Write, version: u16, description: &[u8]) -> io::Result<Self> {
+    pub(super) fn new(
+        out: &'a mut dyn Write,
+        version: u16,
+        description: &[u8],
+    ) -> io::Result<Self> {
         let header = header(version);
-        let mut writer = Writer { out, bytes: 0, chain: crc32c::crc32c(&header), records: 0, chunk: Vec::new() };
+        let mut writer = Writer {
+            out,
+            bytes: 0,
+            chain: crc32c::crc32c(&header),
+            records: 0,
+            chunk: Vec::new(),
+        };
         writer.write(&header)?;
         writer.frame(DESCRIPTION, description)?;
         Ok(writer)
@@ -64,8 +76,15 @@ impl<'a> Writer<'a> {
     }
 
     fn frame(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
-        let len = u32::try_from(body.len()).ok().filter(|_| body.len() <= MAX_FRAME);
-        let len = len.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a record is larger than an archive can hold"))?;
+        let len = u32::try_from(body.len())
+            .ok()
+            .filter(|_| body.len() <= MAX_FRAME);
+        let len = len.ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "a record is larger than an archive can hold",
+            )
+        })?;
         let mut head = len.to_le_bytes().to_vec();
         head.extend([kind, 0, 0, 0]);
         self.chain = crc32c::crc32c_append(crc32c::crc32c_append(self.chain, &head), body);
@@ -75,15 +94,27 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn push(&mut self, record: &[u8]) -> io::Result<()> {
-        self.chunk.extend(u32::try_from(record.len()).unwrap_or(u32::MAX).to_le_bytes());
+        self.chunk.extend(
+            u32::try_from(record.len())
+                .unwrap_or(u32::MAX)
+                .to_le_bytes(),
+        );
         self.chunk.extend(record);
         self.records += 1;
-        if self.chunk.len() >= CHUNK_BYTES { self.flush() } else { Ok(()) }
+        if self.chunk.len() >= CHUNK_BYTES {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         let chunk = std::mem::take(&mut self.chunk);
-        if chunk.is_empty() { Ok(()) } else { self.frame(RECORDS, &chunk) }
+        if chunk.is_empty() {
+            Ok(())
+        } else {
+            self.frame(RECORDS, &chunk)
+        }
     }
 
     /// Ends the archive and gives its size in bytes.
@@ -110,7 +141,15 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// A reader behind the description, and the description.
     pub(super) fn new(input: &'a mut dyn Read) -> Result<(Self, Vec<u8>), ArchiveError> {
-        let mut reader = Reader { input, at: 0, chain: 0, records: 0, chunk: Vec::new(), next: 0, ended: false };
+        let mut reader = Reader {
+            input,
+            at: 0,
+            chain: 0,
+            records: 0,
+            chunk: Vec::new(),
+            next: 0,
+            ended: false,
+        };
         let found = reader.take(HEADER_BYTES)?;
         if found.get(..8) != Some(MAGIC) {
             return Err(ArchiveError::NotAnArchive);
@@ -121,7 +160,10 @@ impl<'a> Reader<'a> {
         if let Some([low, high]) = found.get(8..10) {
             let version = u16::from_le_bytes([*low, *high]);
             if version > VERSION {
-                return Err(ArchiveError::Newer { found: version, supported: VERSION });
+                return Err(ArchiveError::Newer {
+                    found: version,
+                    supported: VERSION,
+                });
             }
         }
         if !(1..=VERSION).any(|version| found == header(version)) {
@@ -135,20 +177,29 @@ impl<'a> Reader<'a> {
     }
 
     fn damaged(&self, what: &str) -> ArchiveError {
-        ArchiveError::Damaged { at: self.at, what: what.to_owned() }
+        ArchiveError::Damaged {
+            at: self.at,
+            what: what.to_owned(),
+        }
     }
 
-    /// Up to so many bytes, fewer only at the end. Memory grows with what is there, not with what is announced.
+    /// Up to so many bytes, fewer only at the end. Memory grows with what is there, not with what
+    /// is announced.
     fn take(&mut self, bytes: usize) -> Result<Vec<u8>, ArchiveError> {
         let mut found = Vec::with_capacity(bytes.min(64 << 10));
-        (&mut *self.input).take(bytes as u64).read_to_end(&mut found).map_err(|e| ArchiveError::Read(e.to_string()))?;
+        (&mut *self.input)
+            .take(bytes as u64)
+            .read_to_end(&mut found)
+            .map_err(|e| ArchiveError::Read(e.to_string()))?;
         self.at += found.len() as u64;
         Ok(found)
     }
 
     fn frame(&mut self) -> Result<(u8, Vec<u8>), ArchiveError> {
         let head = self.take(FRAME_BYTES)?;
-        let Ok([a, b, c, d, kind, z1, z2, z3, crc @ ..]) = <[u8; FRAME_BYTES]>::try_from(head.as_slice()) else {
+        let Ok([a, b, c, d, kind, z1, z2, z3, crc @ ..]) =
+            <[u8; FRAME_BYTES]>::try_from(head.as_slice())
+        else {
             return Err(self.damaged("it is cut"));
         };
         let len = u32::from_le_bytes([a, b, c, d]) as usize;
@@ -159,7 +210,10 @@ impl<'a> Reader<'a> {
         if body.len() < len {
             return Err(self.damaged("it is cut"));
         }
-        self.chain = crc32c::crc32c_append(crc32c::crc32c_append(self.chain, head.get(..8).unwrap_or_default()), &body);
+        self.chain = crc32c::crc32c_append(
+            crc32c::crc32c_append(self.chain, head.get(..8).unwrap_or_default()),
+            &body,
+        );
         if crc != self.chain.to_le_bytes() {
             return Err(self.damaged("the checksum of a frame does not match"));
         }
@@ -188,9 +242,13 @@ impl<'a> Reader<'a> {
             }
         }
         let rest = self.chunk.get(self.next..).unwrap_or_default();
-        let Some((len, rest)) = rest.split_first_chunk::<4>() else { return Err(self.damaged("a record is cut")) };
+        let Some((len, rest)) = rest.split_first_chunk::<4>() else {
+            return Err(self.damaged("a record is cut"));
+        };
         let len = u32::from_le_bytes(*len) as usize;
-        let Some(record) = rest.get(..len) else { return Err(self.damaged("a record is cut")) };
+        let Some(record) = rest.get(..len) else {
+            return Err(self.damaged("a record is cut"));
+        };
         let record = record.to_vec();
         self.next += 4 + len;
         self.records += 1;

@@ -1,4 +1,5 @@
-//! The record of the clusters that a restored or recovered one has replaced. It is in the first snapshot, so no node ever runs without it.
+//! The record of the clusters that a restored or recovered one has replaced. It is in the first
+//! snapshot, so no node ever runs without it.
 
 use crate::types::Membership;
 use ikada_api_types::incarnation::COPY_PREFIX;
@@ -31,7 +32,8 @@ pub struct Lineage {
     cluster: String,
     /// The name of a lineage that began with a copy. Any other is named after its CA.
     pub name: Option<String>,
-    /// When this cluster took the place of all others, in milliseconds since 1970. It is above that of each predecessor, whatever the clocks say.
+    /// When this cluster took the place of all others, in milliseconds since 1970. It is above that
+    /// of each predecessor, whatever the clocks say.
     pub since: u64,
     /// Oldest first.
     pub predecessors: Vec<Predecessor>,
@@ -49,28 +51,52 @@ fn push_bounded<T>(list: &mut Vec<T>, item: T) {
 }
 
 fn after(since: u64, now: Timestamp) -> u64 {
-    u64::try_from(now.0 / 1_000_000).unwrap_or(0).max(since.saturating_add(1))
+    u64::try_from(now.0 / 1_000_000)
+        .unwrap_or(0)
+        .max(since.saturating_add(1))
 }
 
 impl Lineage {
     /// The lineage of the cluster that has this world.
     pub fn read(world: &World, cluster: ClusterId) -> Lineage {
         let cluster = cluster.to_string();
-        match world.get(&key()).and_then(|stored| Lineage::deserialize(stored.spec.value()).ok()) {
+        match world
+            .get(&key())
+            .and_then(|stored| Lineage::deserialize(stored.spec.value()).ok())
+        {
             Some(own) if own.cluster == cluster => own,
             // An earlier version has restored the data, and left the record of the predecessor.
-            Some(former) => Lineage { cluster, since: former.since.saturating_add(1), ..former },
-            None => Lineage { cluster, ..Lineage::default() },
+            Some(former) => Lineage {
+                cluster,
+                since: former.since.saturating_add(1),
+                ..former
+            },
+            None => Lineage {
+                cluster,
+                ..Lineage::default()
+            },
         }
     }
 
-    /// The write by which a running cluster stays the successor, although `other` was restored at the time `since`.
-    pub fn overrule(world: &World, cluster: ClusterId, other: ClusterId, since: u64, now: Timestamp) -> Op {
+    /// The write by which a running cluster stays the successor, although `other` was restored at
+    /// the time `since`.
+    pub fn overrule(
+        world: &World,
+        cluster: ClusterId,
+        other: ClusterId,
+        since: u64,
+        now: Timestamp,
+    ) -> Op {
         let mut own = Lineage::read(world, cluster);
         own.since = after(own.since.max(since), now);
         push_bounded(&mut own.overruled, other.to_string());
-        let expect = world.get(&key()).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
-        Op::Put(Put { expect, ..Put::new(key(), Labels::new(), own.spec()) })
+        let expect = world
+            .get(&key())
+            .map_or(Expect::Absent, |stored| Expect::Version(stored.version));
+        Op::Put(Put {
+            expect,
+            ..Put::new(key(), Labels::new(), own.spec())
+        })
     }
 
     fn spec(&self) -> Json {
@@ -86,17 +112,45 @@ pub(super) struct Source<'a> {
 }
 
 /// Adds the record of the new cluster to its first world.
-pub(super) fn begin(world: World, cluster: ClusterId, source: &Source<'_>, is_copy: bool, now: Timestamp) -> World {
-    let mut lineage = Lineage { cluster: cluster.to_string(), ..Lineage::read(&world, source.cluster) };
+pub(super) fn begin(
+    world: World,
+    cluster: ClusterId,
+    source: &Source<'_>,
+    is_copy: bool,
+    now: Timestamp,
+) -> World {
+    let mut lineage = Lineage {
+        cluster: cluster.to_string(),
+        ..Lineage::read(&world, source.cluster)
+    };
     lineage.since = after(lineage.since, now);
     if is_copy {
-        lineage = Lineage { cluster: lineage.cluster, name: Some(format!("{COPY_PREFIX}{cluster}")), ..Lineage::default() };
+        lineage = Lineage {
+            cluster: lineage.cluster,
+            name: Some(format!("{COPY_PREFIX}{cluster}")),
+            ..Lineage::default()
+        };
     } else {
-        let addresses = source.members.membership().nodes().map(|(_, node)| node.address.clone()).filter(|address| !address.is_empty()).collect();
-        let predecessor = Predecessor { cluster: source.cluster.to_string(), addresses, until: lineage.since, is_recovered: source.is_recovered };
+        let addresses = source
+            .members
+            .membership()
+            .nodes()
+            .map(|(_, node)| node.address.clone())
+            .filter(|address| !address.is_empty())
+            .collect();
+        let predecessor = Predecessor {
+            cluster: source.cluster.to_string(),
+            addresses,
+            until: lineage.since,
+            is_recovered: source.is_recovered,
+        };
         push_bounded(&mut lineage.predecessors, predecessor);
     }
     let mut record = Resource::new(key(), lineage.spec());
-    (record.version, record.creation_time, record.modification_time) = (world.index(), now, now);
+    (
+        record.version,
+        record.creation_time,
+        record.modification_time,
+    ) = (world.index(), now, now);
     world.with_resource(record)
 }

@@ -19,11 +19,16 @@ impl Recent {
         self.entries.front().map(|(e, _)| e.log_id.index)
     }
     pub(super) fn get(&self, index: u64) -> Option<&(Entry, usize)> {
-        self.entries.get(usize::try_from(index.checked_sub(self.first()?)?).ok()?)
+        self.entries
+            .get(usize::try_from(index.checked_sub(self.first()?)?).ok()?)
     }
     pub(super) fn push(&mut self, entry: Entry, size: usize) {
         // After a snapshot took the place of the log, entries begin behind it.
-        if self.entries.back().is_some_and(|(last, _)| last.log_id.index + 1 != entry.log_id.index) {
+        if self
+            .entries
+            .back()
+            .is_some_and(|(last, _)| last.log_id.index + 1 != entry.log_id.index)
+        {
             self.entries.clear();
             self.bytes = 0;
         }
@@ -39,7 +44,11 @@ impl Recent {
         }
     }
     pub(super) fn truncate_from(&mut self, index: u64) {
-        while self.entries.back().is_some_and(|(e, _)| e.log_id.index >= index) {
+        while self
+            .entries
+            .back()
+            .is_some_and(|(e, _)| e.log_id.index >= index)
+        {
             let Some((_, size)) = self.entries.pop_back() else {
                 break;
             };

@@ -9,7 +9,8 @@ use tokio::{
     time::Instant,
 };
 
-/// With less room than this ahead, in bytes, and a full disk, entries are refused: the largest one has to fit.
+/// With less room than this ahead, in bytes, and a full disk, entries are refused: the largest one
+/// has to fit.
 const LOW_ROOM: u64 = 2 << 20;
 /// Most room that is reserved at a time.
 const MOST_ROOM: u64 = 256 << 20;
@@ -37,7 +38,11 @@ impl Writer {
         loop {
             let full = self.shared.full.lock().is_some();
             let next = self.queue.recv_many(&mut batch, QUEUE);
-            match if full { tokio::time::timeout(FULL_LOOK, next).await } else { Ok(next.await) } {
+            match if full {
+                tokio::time::timeout(FULL_LOOK, next).await
+            } else {
+                Ok(next.await)
+            } {
                 Ok(0) => return,
                 Ok(_) => self.process(&mut batch).await,
                 Err(_) => drop(self.look_ahead()),
@@ -64,7 +69,9 @@ impl Writer {
                     answers.push(answer);
                 }
                 // Not having got room is no failure of the log.
-                Job::Room(bytes, answer) => drop(answer.send(done.and_then(|()| self.make_room(bytes)))),
+                Job::Room(bytes, answer) => {
+                    drop(answer.send(done.and_then(|()| self.make_room(bytes))))
+                }
                 Job::Purge(_) => failed = done.err().or(failed),
             }
         }
@@ -87,7 +94,8 @@ impl Writer {
             self.timings.fsync(began.elapsed());
         }
         match &failed {
-            // Only when the node closes: what was accepted and is not written is as if the process had died.
+            // Only when the node closes: what was accepted and is not written is as if the process
+            // had died.
             Some(StoreError::Full { .. }) => self.given_up.clone_from(&failed),
             Some(e) => self.shared.fail(e),
             None => {}
@@ -107,7 +115,10 @@ impl Writer {
     /// How far the log is committed, if that is to be written and the entry is.
     fn committed(&self) -> Option<Mark> {
         let last = self.shared.log.state().last;
-        self.shared.committed.lock().take_if(|mark| last.is_some_and(|last| mark.index <= last.index))
+        self.shared
+            .committed
+            .lock()
+            .take_if(|mark| last.is_some_and(|last| mark.index <= last.index))
     }
 
     async fn write(&self, job: &Job) -> Result<(), StoreError> {
@@ -115,7 +126,11 @@ impl Writer {
         match job {
             Job::Append(records, promises, _) => {
                 self.retried(|| log.append(records)).await?;
-                self.shared.room.set(if self.shared.full.lock().is_some() { 0 } else { log.room() });
+                self.shared.room.set(if self.shared.full.lock().is_some() {
+                    0
+                } else {
+                    log.room()
+                });
                 promises.iter().for_each(|promise| promise.kept());
                 if let Some(last) = records.last() {
                     let mut recent = self.shared.recent.lock();
@@ -131,13 +146,19 @@ impl Writer {
         }
     }
 
-    /// Tries until the disk has space, or the node closes. It has room reserved for all that comes here; but not every file system keeps what
-    /// it reserves.
-    async fn retried(&self, mut change: impl FnMut() -> Result<(), StoreError>) -> Result<(), StoreError> {
+    /// Tries until the disk has space, or the node closes. It has room reserved for all that comes
+    /// here; but not every file system keeps what it reserves.
+    async fn retried(
+        &self,
+        mut change: impl FnMut() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
         loop {
             match change() {
                 Err(e @ StoreError::Full { .. }) if *self.closing.borrow() => return Err(e),
-                Err(e @ StoreError::Full { .. }) => self.set_full(Some(FullDisk { message: e.to_string(), stalled: true })),
+                Err(e @ StoreError::Full { .. }) => self.set_full(Some(FullDisk {
+                    message: e.to_string(),
+                    stalled: true,
+                })),
                 other => {
                     if self.shared.full.lock().as_ref().is_some_and(|f| f.stalled) {
                         self.set_full(None);
@@ -160,7 +181,11 @@ impl Writer {
             (Some(_), None) => tracing::info!("there is space on the disk again, writes resume"),
             _ => {}
         }
-        self.shared.room.set(if full.is_some() { 0 } else { self.shared.log.room() });
+        self.shared.room.set(if full.is_some() {
+            0
+        } else {
+            self.shared.log.room()
+        });
         *now = full;
     }
 
@@ -168,7 +193,10 @@ impl Writer {
     fn look_ahead(&self) -> Result<(), StoreError> {
         match self.shared.log.prepare(0) {
             Err(e @ StoreError::Full { .. }) if self.shared.log.room() < LOW_ROOM => {
-                self.set_full(Some(FullDisk { message: e.to_string(), stalled: false }));
+                self.set_full(Some(FullDisk {
+                    message: e.to_string(),
+                    stalled: false,
+                }));
                 return Err(e);
             }
             Err(e @ StoreError::Full { .. }) => tracing::debug!("{e}"),
@@ -193,9 +221,12 @@ impl Writer {
             }
             let needed = room.promised().saturating_add(bytes);
             if needed > MOST_ROOM {
-                return Err(StoreError::Invalid(format!("{needed} bytes of entries wait to be written: try again")));
+                return Err(StoreError::Invalid(format!(
+                    "{needed} bytes of entries wait to be written: try again"
+                )));
             }
-            // More than that, if the disk has it: each step takes a sync, and entries come by the hundred to a follower that catches up.
+            // More than that, if the disk has it: each step takes a sync, and entries come by the
+            // hundred to a follower that catches up.
             let log = &self.shared.log;
             let prepared = match log.prepare(needed + needed.min(SURPLUS)) {
                 Err(StoreError::Full { .. }) => log.prepare(needed),

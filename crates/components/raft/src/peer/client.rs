@@ -1,7 +1,9 @@
 //! Connections to peers: made when they are needed, kept, and made anew when they break.
 
 use super::{MAX_MESSAGE, convert, proto, proto::peer_client::PeerClient};
-use crate::connection::{CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_ANSWER, MAX_FRAME, Net, SEND_BUFFER, STREAM_WINDOW};
+use crate::connection::{
+    CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_ANSWER, MAX_FRAME, Net, SEND_BUFFER, STREAM_WINDOW,
+};
 use http::{Request, Response, Uri};
 use hyper::{
     body::Incoming,
@@ -59,7 +61,9 @@ pub(crate) enum PeerError {
 impl fmt::Display for PeerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            PeerError::Unreachable(why) | PeerError::Refused(why) | PeerError::Broken(why) => f.write_str(why),
+            PeerError::Unreachable(why) | PeerError::Refused(why) | PeerError::Broken(why) => {
+                f.write_str(why)
+            }
             PeerError::Timeout(after) => write!(f, "no answer within {} ms", after.as_millis()),
         }
     }
@@ -76,9 +80,11 @@ impl From<Status> for PeerError {
     fn from(status: Status) -> Self {
         match status.code() {
             // Only our own checks answer with these.
-            Code::InvalidArgument | Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented => {
-                PeerError::Refused(status.message().to_owned())
-            }
+            Code::InvalidArgument
+            | Code::FailedPrecondition
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::Unimplemented => PeerError::Refused(status.message().to_owned()),
             _ => PeerError::Broken(status.to_string()),
         }
     }
@@ -167,7 +173,8 @@ impl Peers {
         }
     }
 
-    /// A node was found at this address, whatever the membership says until it changes. Whether that is news.
+    /// A node was found at this address, whatever the membership says until it changes. Whether
+    /// that is news.
     pub(crate) fn found(&self, node: u64, address: &str) -> bool {
         let news = self.address(node).as_deref() != Some(address);
         if news {
@@ -183,12 +190,19 @@ impl Peers {
         found.or_else(|| self.addresses.lock().get(&node).cloned())
     }
 
-    /// Addresses of all members. Connections to nodes that are none any more end a little later: they still have to hear of it.
+    /// Addresses of all members. Connections to nodes that are none any more end a little later:
+    /// they still have to hear of it.
     pub(crate) fn set_members(self: &Arc<Self>, members: &BTreeMap<u64, String>) {
         for (node, address) in members {
             self.set_address(*node, address);
         }
-        let gone: Vec<u64> = self.addresses.lock().keys().copied().filter(|node| !members.contains_key(node)).collect();
+        let gone: Vec<u64> = self
+            .addresses
+            .lock()
+            .keys()
+            .copied()
+            .filter(|node| !members.contains_key(node))
+            .collect();
         for node in gone {
             self.addresses.lock().remove(&node);
             let peers = self.clone();
@@ -212,7 +226,8 @@ impl Peers {
             rest
         };
         for slot in gone.into_values() {
-            // A slot that is in use is connecting; its connection ends when it finds that nobody has the slot.
+            // A slot that is in use is connecting; its connection ends when it finds that nobody
+            // has the slot.
             if let Ok(mut slot) = slot.try_lock()
                 && let Some(conn) = slot.conn.take()
             {
@@ -233,7 +248,11 @@ impl Peers {
     }
 
     /// A client on a connection that works as far as is known; makes one if there is none.
-    pub(crate) async fn client(self: &Arc<Self>, node: u64, lane: Lane) -> Result<(PeerClient<Conn>, Conn), PeerError> {
+    pub(crate) async fn client(
+        self: &Arc<Self>,
+        node: u64,
+        lane: Lane,
+    ) -> Result<(PeerClient<Conn>, Conn), PeerError> {
         if self.stop.is_cancelled() {
             return Err(PeerError::Unreachable(STOPPING.to_owned()));
         }
@@ -248,26 +267,37 @@ impl Peers {
         if slot.not_before.is_some_and(|at| Instant::now() < at) {
             return Err(PeerError::Unreachable(slot.last_error.clone()));
         }
-        // In a task of its own: a heartbeat is given up sooner than a slow handshake ends, and the next one would begin it anew.
+        // In a task of its own: a heartbeat is given up sooner than a slow handshake ends, and the
+        // next one would begin it anew.
         let peers = self.clone();
         let made = tokio::spawn(async move { peers.fill(&mut slot, node, lane).await });
-        let conn = made.await.map_err(|e| PeerError::Unreachable(e.to_string()))??;
+        let conn = made
+            .await
+            .map_err(|e| PeerError::Unreachable(e.to_string()))??;
         Ok((self.on(conn.clone()), conn))
     }
 
     /// Puts a new connection into a slot, or when to try again.
     async fn fill(&self, slot: &mut Slot, node: u64, lane: Lane) -> Result<Conn, PeerError> {
         let begun = Instant::now();
-        let made = self.stop.run_until_cancelled(self.connect(node, lane)).await;
+        let made = self
+            .stop
+            .run_until_cancelled(self.connect(node, lane))
+            .await;
         match made.unwrap_or_else(|| Err(STOPPING.to_owned())) {
             Ok(conn) => {
                 self.unreachable.lock().remove(&node);
-                *slot = Slot { conn: Some(conn.clone()), ..Slot::default() };
+                *slot = Slot {
+                    conn: Some(conn.clone()),
+                    ..Slot::default()
+                };
                 Ok(conn)
             }
             Err(e) => {
                 self.unreachable.lock().insert(node);
-                let pause = FIRST_PAUSE.saturating_mul(1 << slot.failures.min(8)).min(LAST_PAUSE);
+                let pause = FIRST_PAUSE
+                    .saturating_mul(1 << slot.failures.min(8))
+                    .min(LAST_PAUSE);
                 slot.failures = slot.failures.saturating_add(1);
                 // From its beginning: an attempt that met silence has paused enough.
                 slot.not_before = Some(begun + pause);
@@ -278,7 +308,9 @@ impl Peers {
     }
 
     fn on(&self, conn: Conn) -> PeerClient<Conn> {
-        PeerClient::with_origin(conn, self.origin.clone()).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE)
+        PeerClient::with_origin(conn, self.origin.clone())
+            .max_decoding_message_size(MAX_MESSAGE)
+            .max_encoding_message_size(MAX_MESSAGE)
     }
 
     async fn connect(&self, node: u64, lane: Lane) -> Result<Conn, String> {
@@ -288,7 +320,11 @@ impl Peers {
         }
         let failed = |e: &dyn fmt::Display| format!("cannot reach node {node} at {address}: {e}");
         let made = async {
-            let io = self.net.connect(&address, node).await.map_err(|e| failed(&e))?;
+            let io = self
+                .net
+                .connect(&address, node)
+                .await
+                .map_err(|e| failed(&e))?;
             Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .initial_stream_window_size(STREAM_WINDOW)
@@ -304,7 +340,10 @@ impl Peers {
         let (requests, connection) = match tokio::time::timeout(self.connect, made).await {
             Ok(made) => made?,
             Err(_) => {
-                return Err(failed(&format_args!("no answer within {} ms", self.connect.as_millis())));
+                return Err(failed(&format_args!(
+                    "no answer within {} ms",
+                    self.connect.as_millis()
+                )));
             }
         };
         tracing::debug!("connected to node {node} at {address} for {lane:?}");
@@ -322,7 +361,8 @@ impl Peers {
         Ok(Conn { requests, end })
     }
 
-    /// Makes one unary call. A peer that does not answer in time gets a new connection the next time.
+    /// Makes one unary call. A peer that does not answer in time gets a new connection the next
+    /// time.
     pub(crate) async fn call<T, F>(
         self: &Arc<Self>,
         node: u64,
@@ -334,10 +374,14 @@ impl Peers {
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         let deadline = Instant::now() + limit;
-        let (client, conn) = match tokio::time::timeout_at(deadline, self.client(node, lane)).await {
+        let (client, conn) = match tokio::time::timeout_at(deadline, self.client(node, lane)).await
+        {
             Ok(client) => client?,
             Err(_) => {
-                return Err(PeerError::Unreachable(format!("no connection to node {node} within {} ms", limit.as_millis())));
+                return Err(PeerError::Unreachable(format!(
+                    "no connection to node {node} within {} ms",
+                    limit.as_millis()
+                )));
             }
         };
         match tokio::time::timeout_at(deadline, call(client)).await {
@@ -350,25 +394,47 @@ impl Peers {
     }
 
     /// Time of one round trip on the connection for commands.
-    pub(crate) async fn ping(self: &Arc<Self>, node: u64, limit: Duration) -> Result<Duration, PeerError> {
+    pub(crate) async fn ping(
+        self: &Arc<Self>,
+        node: u64,
+        limit: Duration,
+    ) -> Result<Duration, PeerError> {
         // The first call may have to connect.
         self.client(node, Lane::Forward).await?;
         let start = Instant::now();
-        let request = proto::PingRequest { target: self.target(node), wants_capabilities: false };
-        self.call(node, Lane::Forward, limit, |mut client| async move { client.ping(request).await }).await?;
+        let request = proto::PingRequest {
+            target: self.target(node),
+            wants_capabilities: false,
+        };
+        self.call(node, Lane::Forward, limit, |mut client| async move {
+            client.ping(request).await
+        })
+        .await?;
         Ok(start.elapsed())
     }
 
     /// What a node reads, or `None` if it announces nothing.
-    pub(crate) async fn capabilities(self: &Arc<Self>, node: u64, limit: Duration) -> Result<Option<Capabilities>, PeerError> {
-        let request = proto::PingRequest { target: self.target(node), wants_capabilities: true };
-        let answer = self.call(node, Lane::Forward, limit, |mut client| async move { client.ping(request).await }).await?;
+    pub(crate) async fn capabilities(
+        self: &Arc<Self>,
+        node: u64,
+        limit: Duration,
+    ) -> Result<Option<Capabilities>, PeerError> {
+        let request = proto::PingRequest {
+            target: self.target(node),
+            wants_capabilities: true,
+        };
+        let answer = self
+            .call(node, Lane::Forward, limit, |mut client| async move {
+                client.ping(request).await
+            })
+            .await?;
         Ok(Capabilities::announced(answer.capabilities))
     }
 }
 
 impl Conn {
-    /// Ends it: the next user makes a new one. Streams that are open on it last until their owners drop them.
+    /// Ends it: the next user makes a new one. Streams that are open on it last until their owners
+    /// drop them.
     pub(crate) fn end(&self) {
         self.end.cancel();
     }

@@ -1,7 +1,8 @@
-//! The protocol between nodes: connections (`client`), what a node answers (`service`), snapshots on their way (`snapshot`), and how
-//! messages become openraft's types and back (`convert`).
+//! The protocol between nodes: connections (`client`), what a node answers (`service`), snapshots
+//! on their way (`snapshot`), and how messages become openraft's types and back (`convert`).
 //!
-//! Only our own messages are on the wire, and errors of a peer are text, so that a new version of openraft does not change the protocol.
+//! Only our own messages are on the wire, and errors of a peer are text, so that a new version of
+//! openraft does not change the protocol.
 
 pub(crate) mod client;
 pub(crate) mod convert;
@@ -18,7 +19,12 @@ pub(crate) mod proto {
     // Never the contents: secrets are among them.
     impl fmt::Debug for Entry {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "entry of term {} with {} bytes", self.term, self.payload.len())
+            write!(
+                f,
+                "entry of term {} with {} bytes",
+                self.term,
+                self.payload.len()
+            )
         }
     }
     impl fmt::Debug for SnapshotRecords {
@@ -33,5 +39,6 @@ pub(crate) mod proto {
     }
 }
 
-/// Largest message in bytes: a batch of entries or records at its limit of 1 MiB, or one record at the limit of the log.
+/// Largest message in bytes: a batch of entries or records at its limit of 1 MiB, or one record at
+/// the limit of the log.
 pub(crate) const MAX_MESSAGE: usize = 6 << 20;

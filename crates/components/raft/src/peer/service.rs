@@ -44,8 +44,14 @@ pub(crate) struct Service {
 
 /// The routes of a store.
 pub(crate) fn routes(store: &Arc<RaftStore>) -> Routes {
-    let service = Service { store: Arc::downgrade(store) };
-    Routes::new(peer_server::PeerServer::new(service).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+    let service = Service {
+        store: Arc::downgrade(store),
+    };
+    Routes::new(
+        peer_server::PeerServer::new(service)
+            .max_decoding_message_size(MAX_MESSAGE)
+            .max_encoding_message_size(MAX_MESSAGE),
+    )
 }
 
 fn refused(why: Malformed) -> Status {
@@ -58,7 +64,10 @@ fn stopped(e: impl std::fmt::Display) -> Status {
 
 impl Service {
     fn store(&self) -> Result<Arc<RaftStore>, Status> {
-        let store = self.store.upgrade().ok_or_else(|| stopped("the store is closed"))?;
+        let store = self
+            .store
+            .upgrade()
+            .ok_or_else(|| stopped("the store is closed"))?;
         match store.refusal() {
             // Nothing was done: whoever asks may go elsewhere.
             Some(e) => Err(Status::failed_precondition(e.to_string())),
@@ -67,33 +76,61 @@ impl Service {
     }
 
     /// The store, and who asks: a node that proved its identity and means this one.
-    fn open<T>(&self, request: &Request<T>, target: Option<&proto::Target>) -> Result<(Arc<RaftStore>, u64), Status> {
+    fn open<T>(
+        &self,
+        request: &Request<T>,
+        target: Option<&proto::Target>,
+    ) -> Result<(Arc<RaftStore>, u64), Status> {
         let (store, peer) = (self.store()?, peer(request)?);
         convert::check_target(target, store.identity).map_err(Status::failed_precondition)?;
         Ok((store, peer))
     }
 
     /// The same for what only members may ask.
-    fn open_for_member<T>(&self, request: &Request<T>, target: Option<&proto::Target>) -> Result<Arc<RaftStore>, Status> {
+    fn open_for_member<T>(
+        &self,
+        request: &Request<T>,
+        target: Option<&proto::Target>,
+    ) -> Result<Arc<RaftStore>, Status> {
         let (store, peer) = self.open(request, target)?;
         let metrics = store.raft.server_metrics();
         // Who asks a follower is told so; who may ask the leader, the leader knows.
-        let member = metrics.borrow_watched().membership_config.nodes().any(|(id, _)| *id == peer);
-        if member || !store.leads() { Ok(store) } else { Err(Status::permission_denied(format!("node {peer} is not a member of the cluster"))) }
+        let member = metrics
+            .borrow_watched()
+            .membership_config
+            .nodes()
+            .any(|(id, _)| *id == peer);
+        if member || !store.leads() {
+            Ok(store)
+        } else {
+            Err(Status::permission_denied(format!(
+                "node {peer} is not a member of the cluster"
+            )))
+        }
     }
 }
 
 fn peer<T>(request: &Request<T>) -> Result<u64, Status> {
     let identity = request.extensions().get::<PeerIdentity>();
-    identity.map(|p| p.node).ok_or_else(|| Status::unauthenticated("the connection has not proved which node it belongs to"))
+    identity.map(|p| p.node).ok_or_else(|| {
+        Status::unauthenticated("the connection has not proved which node it belongs to")
+    })
 }
 
 /// A node speaks for itself only.
 fn speaks_for_itself(peer: u64, claimed: u64) -> Result<(), Status> {
-    if peer == claimed { Ok(()) } else { Err(Status::permission_denied(format!("node {peer} speaks as node {claimed}"))) }
+    if peer == claimed {
+        Ok(())
+    } else {
+        Err(Status::permission_denied(format!(
+            "node {peer} speaks as node {claimed}"
+        )))
+    }
 }
 
-async fn in_time<T, E: std::fmt::Display>(answer: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
+async fn in_time<T, E: std::fmt::Display>(
+    answer: impl Future<Output = Result<T, E>>,
+) -> Result<T, Status> {
     match tokio::time::timeout(ANSWER_DEADLINE, answer).await {
         Ok(answer) => answer.map_err(stopped),
         Err(_) => Err(Status::deadline_exceeded("no answer from Raft in time")),
@@ -115,7 +152,8 @@ fn requests(
     let input = input.map(move |message| {
         let request = message?;
         if !known {
-            convert::check_target(request.target.as_ref(), me).map_err(Status::failed_precondition)?;
+            convert::check_target(request.target.as_ref(), me)
+                .map_err(Status::failed_precondition)?;
             known = true;
         }
         speaks_for_itself(peer, request.leader)?;
@@ -129,14 +167,16 @@ fn requests(
         Ok(request)
     });
     let store = Arc::downgrade(store);
-    let input = input.then(move |checked: Result<AppendEntriesRequest<TypeConfig>, Status>| {
-        let store = store.clone();
-        async move {
-            let mut request = checked?;
-            with_room(&store, &mut request).await?;
-            Ok(request)
-        }
-    });
+    let input = input.then(
+        move |checked: Result<AppendEntriesRequest<TypeConfig>, Status>| {
+            let store = store.clone();
+            async move {
+                let mut request = checked?;
+                with_room(&store, &mut request).await?;
+                Ok(request)
+            }
+        },
+    );
     input.scan((), move |(), checked: Result<_, Status>| {
         futures::future::ready(match checked {
             Ok(request) => Some(request),
@@ -148,19 +188,31 @@ fn requests(
     })
 }
 
-/// Refuses entries that the disk has no room for. Heartbeats, and the few bytes of a new leader's first entry, are taken all the same.
-async fn with_room(store: &Weak<RaftStore>, request: &mut AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
-    let commands = request.entries.iter_mut().filter_map(|entry| match &mut entry.payload {
-        EntryPayload::Normal(proposal) => Some(proposal),
-        _ => None,
-    });
+/// Refuses entries that the disk has no room for. Heartbeats, and the few bytes of a new leader's
+/// first entry, are taken all the same.
+async fn with_room(
+    store: &Weak<RaftStore>,
+    request: &mut AppendEntriesRequest<TypeConfig>,
+) -> Result<(), Status> {
+    let commands = request
+        .entries
+        .iter_mut()
+        .filter_map(|entry| match &mut entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal),
+            _ => None,
+        });
     let mut commands: Vec<_> = commands.collect();
     if commands.is_empty() {
         return Ok(());
     }
-    let store = store.upgrade().ok_or_else(|| stopped("the store is closed"))?;
+    let store = store
+        .upgrade()
+        .ok_or_else(|| stopped("the store is closed"))?;
     for proposal in &mut commands {
-        let promise = store.room_for(proposal.bytes.len()).await.map_err(Status::failed_precondition)?;
+        let promise = store
+            .room_for(proposal.bytes.len())
+            .await
+            .map_err(Status::failed_precondition)?;
         proposal.promise = Some(Arc::new(promise));
     }
     Ok(())
@@ -180,56 +232,99 @@ fn answer(result: Result<Option<LogId>, StreamAppendError<TypeConfig>>) -> proto
 impl peer_server::Peer for Service {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<proto::AppendResponse, Status>> + Send>>;
 
-    async fn append(&self, request: Request<Streaming<proto::AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
+    async fn append(
+        &self,
+        request: Request<Streaming<proto::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
         let (store, peer) = (self.store()?, peer(&request)?);
         let ended = Ended::default();
         let requests = requests(&store, peer, request.into_inner(), ended.clone());
-        let answers = store.raft.stream_append(requests).map(|result| result.map(answer).map_err(stopped));
-        let last = futures::stream::once(async move { ended.lock().take() }).filter_map(|status| futures::future::ready(status.map(Err)));
+        let answers = store
+            .raft
+            .stream_append(requests)
+            .map(|result| result.map(answer).map_err(stopped));
+        let last = futures::stream::once(async move { ended.lock().take() })
+            .filter_map(|status| futures::future::ready(status.map(Err)));
         Ok(Response::new(Box::pin(answers.chain(last))))
     }
 
-    async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
+    async fn vote(
+        &self,
+        request: Request<proto::VoteRequest>,
+    ) -> Result<Response<proto::VoteResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         speaks_for_itself(peer, request.get_ref().candidate)?;
         let rpc = convert::from_vote_request(request.into_inner()).map_err(refused)?;
-        Ok(Response::new(convert::to_vote_response(&in_time(store.raft.vote(rpc)).await?)))
+        Ok(Response::new(convert::to_vote_response(
+            &in_time(store.raft.vote(rpc)).await?,
+        )))
     }
 
-    async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
+    async fn pre_vote(
+        &self,
+        request: Request<proto::VoteRequest>,
+    ) -> Result<Response<proto::VoteResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         speaks_for_itself(peer, request.get_ref().candidate)?;
         let rpc = convert::from_vote_request(request.into_inner()).map_err(refused)?;
-        Ok(Response::new(convert::to_vote_response(&in_time(store.raft.pre_vote(rpc)).await?)))
+        Ok(Response::new(convert::to_vote_response(
+            &in_time(store.raft.pre_vote(rpc)).await?,
+        )))
     }
 
-    async fn install_snapshot(&self, request: Request<Streaming<proto::SnapshotPart>>) -> Result<Response<proto::SnapshotResponse>, Status> {
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<proto::SnapshotPart>>,
+    ) -> Result<Response<proto::SnapshotResponse>, Status> {
         let (store, peer) = (self.store()?, peer(&request)?);
         let vote = install(&store, peer, request.into_inner()).await?;
-        Ok(Response::new(proto::SnapshotResponse { ballot: Some(vote) }))
+        Ok(Response::new(proto::SnapshotResponse {
+            ballot: Some(vote),
+        }))
     }
 
-    async fn transfer_leader(&self, request: Request<proto::TransferLeaderRequest>) -> Result<Response<proto::TransferLeaderResponse>, Status> {
+    async fn transfer_leader(
+        &self,
+        request: Request<proto::TransferLeaderRequest>,
+    ) -> Result<Response<proto::TransferLeaderResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         let request = request.into_inner();
         speaks_for_itself(peer, request.leader)?;
         let from = convert::leader_vote(request.term, request.leader).map_err(refused)?;
         let last_log = convert::from_log_id(request.last_log).map_err(refused)?;
-        let done = in_time(store.raft.handle_transfer_leader(TransferLeaderRequest::new(from, request.to, last_log))).await?;
-        Ok(Response::new(proto::TransferLeaderResponse { refused: done.err().map(|e| e.to_string()).unwrap_or_default() }))
+        let done = in_time(
+            store
+                .raft
+                .handle_transfer_leader(TransferLeaderRequest::new(from, request.to, last_log)),
+        )
+        .await?;
+        Ok(Response::new(proto::TransferLeaderResponse {
+            refused: done.err().map(|e| e.to_string()).unwrap_or_default(),
+        }))
     }
 
-    async fn propose(&self, request: Request<proto::ProposeRequest>) -> Result<Response<proto::ProposeResponse>, Status> {
+    async fn propose(
+        &self,
+        request: Request<proto::ProposeRequest>,
+    ) -> Result<Response<proto::ProposeResponse>, Status> {
         let store = self.open_for_member(&request, request.get_ref().target.as_ref())?;
         let commands = request.into_inner().commands;
         if commands.len() > MAX_FORWARDED {
-            return Err(refused(format!("{} commands in one message, the limit is {MAX_FORWARDED}", commands.len())));
+            return Err(refused(format!(
+                "{} commands in one message, the limit is {MAX_FORWARDED}",
+                commands.len()
+            )));
         }
         let outcomes = store.write_forwarded(commands).await;
-        Ok(Response::new(proto::ProposeResponse { outcomes: outcomes.iter().map(Written::to_message).collect() }))
+        Ok(Response::new(proto::ProposeResponse {
+            outcomes: outcomes.iter().map(Written::to_message).collect(),
+        }))
     }
 
-    async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Result<Response<proto::ReadIndexResponse>, Status> {
+    async fn read_index(
+        &self,
+        request: Request<proto::ReadIndexRequest>,
+    ) -> Result<Response<proto::ReadIndexResponse>, Status> {
         use proto::read_index_response::Result as Said;
         let store = self.open_for_member(&request, request.get_ref().target.as_ref())?;
         let said = if store.leads() {
@@ -240,22 +335,36 @@ impl peer_server::Peer for Service {
         } else {
             Said::NotLeader(store.leader().unwrap_or(0))
         };
-        Ok(Response::new(proto::ReadIndexResponse { result: Some(said) }))
+        Ok(Response::new(proto::ReadIndexResponse {
+            result: Some(said),
+        }))
     }
 
-    async fn ping(&self, request: Request<proto::PingRequest>) -> Result<Response<proto::PingResponse>, Status> {
+    async fn ping(
+        &self,
+        request: Request<proto::PingRequest>,
+    ) -> Result<Response<proto::PingResponse>, Status> {
         let (store, _) = self.open(&request, request.get_ref().target.as_ref())?;
-        let capabilities = if request.get_ref().wants_capabilities { store.capabilities().names() } else { Vec::new() };
+        let capabilities = if request.get_ref().wants_capabilities {
+            store.capabilities().names()
+        } else {
+            Vec::new()
+        };
         Ok(Response::new(proto::PingResponse { capabilities }))
     }
 }
 
 /// Receives a snapshot and installs it. Gives the vote of this node.
-async fn install(store: &Arc<RaftStore>, peer: u64, mut input: Streaming<proto::SnapshotPart>) -> Result<proto::Ballot, Status> {
+async fn install(
+    store: &Arc<RaftStore>,
+    peer: u64,
+    mut input: Streaming<proto::SnapshotPart>,
+) -> Result<proto::Ballot, Status> {
     let Some(Part::Header(header)) = next_part(&mut input).await? else {
         return Err(refused("a snapshot begins with its description".to_owned()));
     };
-    convert::check_target(header.target.as_ref(), store.identity).map_err(Status::failed_precondition)?;
+    convert::check_target(header.target.as_ref(), store.identity)
+        .map_err(Status::failed_precondition)?;
     speaks_for_itself(peer, header.leader)?;
     let announced = snapshot::announced(header).map_err(refused)?;
     let vote = convert::leader_vote(announced.term, announced.leader).map_err(refused)?;
@@ -266,20 +375,36 @@ async fn install(store: &Arc<RaftStore>, peer: u64, mut input: Streaming<proto::
     if mine > vote {
         return Ok(convert::to_ballot(&mine));
     }
-    let mine = if is_needed(at, committed)? { receive(store, &announced, input).await? } else { mine };
+    let mine = if is_needed(at, committed)? {
+        receive(store, &announced, input).await?
+    } else {
+        mine
+    };
     drop(turn);
     if mine <= vote {
-        // Whichever way it went: Raft does not install what it found to be committed meanwhile, and then its log may not have it yet.
+        // Whichever way it went: Raft does not install what it found to be committed meanwhile, and
+        // then its log may not have it yet.
         kept(store, at).await?;
     }
     Ok(convert::to_ballot(&mine))
 }
 
-/// Receives what was announced and installs it, unless it is committed here by then. Gives the vote of this node.
-async fn receive(store: &Arc<RaftStore>, announced: &Announced, mut input: Streaming<proto::SnapshotPart>) -> Result<Vote, Status> {
+/// Receives what was announced and installs it, unless it is committed here by then. Gives the vote
+/// of this node.
+async fn receive(
+    store: &Arc<RaftStore>,
+    announced: &Announced,
+    mut input: Streaming<proto::SnapshotPart>,
+) -> Result<Vote, Status> {
     let at = mark(&announced.last_log);
-    tracing::info!("receiving the snapshot at {at} from node {}", announced.leader);
-    let meta = SnapshotMeta { mark: at, meta: announced.meta.to_vec() };
+    tracing::info!(
+        "receiving the snapshot at {at} from node {}",
+        announced.leader
+    );
+    let meta = SnapshotMeta {
+        mark: at,
+        meta: announced.meta.to_vec(),
+    };
     let mut incoming = Incoming::start(store.snapshots.clone(), meta.clone(), store.blocking);
     let position = loop {
         match next_part(&mut input).await? {
@@ -297,15 +422,29 @@ async fn receive(store: &Arc<RaftStore>, announced: &Announced, mut input: Strea
             None => return Err(refused("the snapshot ended early".to_owned())),
         }
     };
-    let described = openraft::SnapshotMeta { last_log_id: position.last, last_membership: position.membership.clone() };
-    let content = SnapshotFile { content: Some(Arc::new(Mutex::new(Some(position)))), ..SnapshotFile::stored(meta) };
+    let described = openraft::SnapshotMeta {
+        last_log_id: position.last,
+        last_membership: position.membership.clone(),
+    };
+    let content = SnapshotFile {
+        content: Some(Arc::new(Mutex::new(Some(position)))),
+        ..SnapshotFile::stored(meta)
+    };
     // Raft goes on while it arrives; a log that reached as far needs it no more.
     let (mine, committed) = vote_and_committed(store);
     if !is_needed(at, committed)? {
         return Ok(mine);
     }
     let vote = convert::leader_vote(announced.term, announced.leader).map_err(refused)?;
-    Ok(in_time(store.raft.install_full_snapshot(vote, Snapshot { meta: described, snapshot: content })).await?.vote)
+    Ok(in_time(store.raft.install_full_snapshot(
+        vote,
+        Snapshot {
+            meta: described,
+            snapshot: content,
+        },
+    ))
+    .await?
+    .vote)
 }
 
 fn vote_and_committed(store: &RaftStore) -> (Vote, Option<Mark>) {
@@ -319,18 +458,29 @@ fn is_needed(at: Mark, committed: Option<Mark>) -> Result<bool, Status> {
     match committed {
         // What is committed is the same everywhere: another entry at this position is damage.
         Some(mine) if mine.index == at.index && mine.term != at.term => {
-            Err(Status::failed_precondition(format!("the snapshot at {at} contradicts the committed entry {mine}")))
+            Err(Status::failed_precondition(format!(
+                "the snapshot at {at} contradicts the committed entry {mine}"
+            )))
         }
         mine => Ok(mine.is_none_or(|mine| mine.index < at.index)),
     }
 }
 
-/// Waits until this node would still have what is in the snapshot at `at` after a power loss. The leader counts whoever takes a snapshot as
-/// having its entries; that a node knows them to be committed says nothing about its own disk, which may be slow, or full.
+/// Waits until this node would still have what is in the snapshot at `at` after a power loss. The
+/// leader counts whoever takes a snapshot as having its entries; that a node knows them to be
+/// committed says nothing about its own disk, which may be slow, or full.
 async fn kept(store: &Arc<RaftStore>, at: Mark) -> Result<(), Status> {
     let waiting = async {
-        while store.snapshots.newest().is_none_or(|newest| newest.index < at.index) {
-            let log = store.log.lock().clone().ok_or("the store is shutting down")?;
+        while store
+            .snapshots
+            .newest()
+            .is_none_or(|newest| newest.index < at.index)
+        {
+            let log = store
+                .log
+                .lock()
+                .clone()
+                .ok_or("the store is shutting down")?;
             log.sync().await.map_err(|e| e.to_string())?;
             if log.holds(at) {
                 break;
@@ -340,8 +490,12 @@ async fn kept(store: &Arc<RaftStore>, at: Mark) -> Result<(), Status> {
         }
         Ok::<_, String>(())
     };
-    let late = |_| Status::deadline_exceeded(format!("the log of this node does not have {at} yet"));
-    tokio::time::timeout(ANSWER_DEADLINE, waiting).await.map_err(late)?.map_err(stopped)
+    let late =
+        |_| Status::deadline_exceeded(format!("the log of this node does not have {at} yet"));
+    tokio::time::timeout(ANSWER_DEADLINE, waiting)
+        .await
+        .map_err(late)?
+        .map_err(stopped)
 }
 
 fn unacceptable(e: std::io::Error) -> Status {

@@ -1,5 +1,6 @@
-//! Snapshots between nodes, as records: the receiver writes them into its own snapshot store under its own identity, and has read every
-//! one before it counts. Both sides hold one batch of records at a time.
+//! Snapshots between nodes, as records: the receiver writes them into its own snapshot store under
+//! its own identity, and has read every one before it counts. Both sides hold one batch of records
+//! at a time.
 
 use super::{
     convert::{self, Malformed},
@@ -78,18 +79,25 @@ impl Records {
                     let batch = read_batch(&mut reader);
                     (Records::File(reader, blocking), batch)
                 };
-                if blocking { tokio::task::spawn_blocking(read).await.ok() } else { Some(read()) }
+                if blocking {
+                    tokio::task::spawn_blocking(read).await.ok()
+                } else {
+                    Some(read())
+                }
             }
             Records::Memory(mut queue) => {
                 let batch = queue.recv().await.transpose();
-                let batch = batch.map(|batch| batch.map_or_else(|| (Vec::new(), true), |records| (records, false)));
+                let batch = batch.map(|batch| {
+                    batch.map_or_else(|| (Vec::new(), true), |records| (records, false))
+                });
                 Some((Records::Memory(queue), batch))
             }
         }
     }
 }
 
-/// The messages of a snapshot. It ends early when its records cannot be read; the reason is left in `failed`.
+/// The messages of a snapshot. It ends early when its records cannot be read; the reason is left in
+/// `failed`.
 pub(crate) fn parts(
     header: proto::SnapshotHeader,
     records: Records,
@@ -109,7 +117,11 @@ pub(crate) fn parts(
                 Next::Records(records, sent) => match records.next().await? {
                     (rest, Ok((records, last))) => {
                         let sent = sent + records.len() as u64;
-                        let next = if last { Next::End(sent) } else { Next::Records(rest, sent) };
+                        let next = if last {
+                            Next::End(sent)
+                        } else {
+                            Next::Records(rest, sent)
+                        };
                         (Part::Records(proto::SnapshotRecords { records }), next)
                     }
                     (_, Err(e)) => {
@@ -136,9 +148,18 @@ pub(crate) struct Announced {
 pub(crate) fn announced(header: proto::SnapshotHeader) -> Result<Announced, Malformed> {
     let last_log = convert::from_log_id(header.last_log)?.ok_or("the snapshot has no position")?;
     if mark(&last_log).term > header.term {
-        return Err(format!("the snapshot at {} is of a later term than its leader's, {}", mark(&last_log), header.term));
+        return Err(format!(
+            "the snapshot at {} is of a later term than its leader's, {}",
+            mark(&last_log),
+            header.term
+        ));
     }
-    Ok(Announced { term: header.term, leader: header.leader, last_log, meta: header.meta })
+    Ok(Announced {
+        term: header.term,
+        leader: header.leader,
+        last_log,
+        meta: header.meta,
+    })
 }
 
 /// What the receiver of a snapshot is told.
@@ -155,7 +176,11 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    pub(crate) fn start(snapshots: Arc<SnapshotStore>, meta: SnapshotMeta, blocking: bool) -> Incoming {
+    pub(crate) fn start(
+        snapshots: Arc<SnapshotStore>,
+        meta: SnapshotMeta,
+        blocking: bool,
+    ) -> Incoming {
         let (parts, queue) = mpsc::channel(QUEUE);
         let work = receive(snapshots, meta, queue);
         let done = if blocking {
@@ -169,7 +194,10 @@ impl Incoming {
 
     pub(crate) async fn push(&mut self, records: Vec<Bytes>) -> io::Result<()> {
         // When the writer is gone, `finish` says why.
-        self.parts.send(Arrived::Records(records)).await.map_err(|_| io::Error::other("the snapshot cannot be written"))
+        self.parts
+            .send(Arrived::Records(records))
+            .await
+            .map_err(|_| io::Error::other("the snapshot cannot be written"))
     }
 
     /// Makes it the newest snapshot, if it is whole.
@@ -189,7 +217,11 @@ impl Incoming {
     }
 }
 
-async fn receive(snapshots: Arc<SnapshotStore>, meta: SnapshotMeta, mut queue: mpsc::Receiver<Arrived>) -> io::Result<Position> {
+async fn receive(
+    snapshots: Arc<SnapshotStore>,
+    meta: SnapshotMeta,
+    mut queue: mpsc::Receiver<Arrived>,
+) -> io::Result<Position> {
     let (revision, status_revision, membership) = record::decode_meta(&meta.meta)?;
     let Mark { index, .. } = meta.mark;
     let mut builder = WorldBuilder::default();
@@ -206,12 +238,18 @@ async fn receive(snapshots: Arc<SnapshotStore>, meta: SnapshotMeta, mut queue: m
                 received += records.len() as u64;
             }
             Arrived::End(expected) if expected != received => {
-                return Err(cut(format!("{received} records arrived, {expected} were sent")));
+                return Err(cut(format!(
+                    "{received} records arrived, {expected} were sent"
+                )));
             }
             Arrived::End(_) => {
                 let world = Arc::new(builder.build(index, revision, status_revision));
                 writer.finish()?;
-                return Ok(Position { world, last: Some(log_id(meta.mark)), membership });
+                return Ok(Position {
+                    world,
+                    last: Some(log_id(meta.mark)),
+                    membership,
+                });
             }
         }
     }

@@ -21,11 +21,18 @@ fn key(name: &str) -> Key {
 }
 
 fn put(name: &str, value: u64) -> Put {
-    Put::new(key(name), Labels::new(), Json::from_text(&format!("{{\"x\":{value}}}")).unwrap())
+    Put::new(
+        key(name),
+        Labels::new(),
+        Json::from_text(&format!("{{\"x\":{value}}}")).unwrap(),
+    )
 }
 
 fn command(store: &RaftStore, put: Put) -> Command {
-    Command { id: store.new_id(), ops: vec![Op::Put(put)] }
+    Command {
+        id: store.new_id(),
+        ops: vec![Op::Put(put)],
+    }
 }
 
 async fn write(store: &RaftStore, name: &str, value: u64) -> Result<Applied, ProposeError> {
@@ -33,14 +40,21 @@ async fn write(store: &RaftStore, name: &str, value: u64) -> Result<Applied, Pro
 }
 
 fn value(world: &World, name: &str) -> Option<u64> {
-    world.get(&key(name)).and_then(|r| r.spec.value()["x"].as_u64())
+    world
+        .get(&key(name))
+        .and_then(|r| r.spec.value()["x"].as_u64())
 }
 
 /// Everything that must be the same on every node.
 fn facts(world: &World) -> String {
     let resources: Vec<_> = world.resource_records().collect();
     let outcomes: Vec<_> = world.outcome_records().collect();
-    format!("{} {} {:x} {resources:?} {outcomes:?}", world.revision(), world.status_revision(), world.digest())
+    format!(
+        "{} {} {:x} {resources:?} {outcomes:?}",
+        world.revision(),
+        world.status_revision(),
+        world.digest()
+    )
 }
 
 async fn all_the_same(cluster: &Cluster) {
@@ -50,10 +64,18 @@ async fn all_the_same(cluster: &Cluster) {
     for id in cluster.ids() {
         cluster.applied(id, index).await;
         for (index, digest) in cluster.store(id).digests() {
-            assert_eq!(*digests.entry(index).or_insert(digest), digest, "node {id} after entry {index}");
+            assert_eq!(
+                *digests.entry(index).or_insert(digest),
+                digest,
+                "node {id} after entry {index}"
+            );
         }
         let facts = facts(&cluster.store(id).world());
-        assert_eq!(*seen.get_or_insert_with(|| facts.clone()), facts, "node {id}");
+        assert_eq!(
+            *seen.get_or_insert_with(|| facts.clone()),
+            facts,
+            "node {id}"
+        );
     }
 }
 
@@ -71,20 +93,44 @@ async fn every_node_takes_writes_and_sees_those_of_others() {
             assert_eq!(value(&store.world(), "a"), Some(value_now));
             for other in cluster.ids() {
                 let world = cluster.store(other).linearizable().await.unwrap();
-                assert_eq!(value(&world, "a"), Some(value_now), "written on {id}, read on {other}");
+                assert_eq!(
+                    value(&world, "a"),
+                    Some(value_now),
+                    "written on {id}, read on {other}"
+                );
             }
         }
     }
     // A rejection is the same everywhere.
     for id in cluster.ids() {
         let store = cluster.store(id);
-        let refused = Put { expect: Expect::Absent, ..put("a", 1) };
-        assert!(matches!(store.propose(command(&store, refused)).await, Err(ProposeError::Rejected(_))), "node {id}");
+        let refused = Put {
+            expect: Expect::Absent,
+            ..put("a", 1)
+        };
+        assert!(
+            matches!(
+                store.propose(command(&store, refused)).await,
+                Err(ProposeError::Rejected(_))
+            ),
+            "node {id}"
+        );
     }
     // Few bytes and many words.
-    let labels = (0..200_000).map(|n| (format!("{n:x}"), String::new())).collect();
+    let labels = (0..200_000)
+        .map(|n| (format!("{n:x}"), String::new()))
+        .collect();
     let follower = cluster.follower().await;
-    follower.propose(command(&follower, Put { labels, ..put("a", value_now) })).await.unwrap();
+    follower
+        .propose(command(
+            &follower,
+            Put {
+                labels,
+                ..put("a", value_now)
+            },
+        ))
+        .await
+        .unwrap();
     // Many at a time, from everywhere.
     let mut tasks = Vec::new();
     for id in cluster.ids() {
@@ -104,7 +150,10 @@ async fn every_node_takes_writes_and_sees_those_of_others() {
     assert_eq!(value(&world, "a"), Some(value_now));
     for id in cluster.ids() {
         let mut ready = cluster.store(id).ready();
-        tokio::time::timeout(LONG, ready.wait_for(|r| *r)).await.unwrap().unwrap();
+        tokio::time::timeout(LONG, ready.wait_for(|r| *r))
+            .await
+            .unwrap()
+            .unwrap();
     }
     all_the_same(&cluster).await;
     cluster.shutdown().await;
@@ -112,7 +161,12 @@ async fn every_node_takes_writes_and_sees_those_of_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_was_away_too_long_gets_a_snapshot() {
-    let short = Settings { snapshot_every: 100, keep_entries: 20, segment_bytes: 64 << 10, ..settings() };
+    let short = Settings {
+        snapshot_every: 100,
+        keep_entries: 20,
+        segment_bytes: 64 << 10,
+        ..settings()
+    };
     let mut cluster = Cluster::of_three(short).await;
     let away = cluster.follower().await.node_id();
     write(&cluster.store(away), "before", 1).await.unwrap();
@@ -133,7 +187,10 @@ async fn who_was_away_too_long_gets_a_snapshot() {
     assert_eq!(value(&world, "n-49"), Some(399));
     assert!(cluster.store(away).status().snapshot.is_some());
     // Whoever follows the node hears what the snapshot changed.
-    let heard = tokio::time::timeout(LONG, changes.recv()).await.unwrap().unwrap();
+    let heard = tokio::time::timeout(LONG, changes.recv())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(heard.from_snapshot && !heard.policy.is_empty());
     // Entries behind the snapshot, and a restart on it.
     for n in 0..30 {
@@ -142,7 +199,14 @@ async fn who_was_away_too_long_gets_a_snapshot() {
     cluster.stop(away).await;
     cluster.restart(away).await;
     let world = cluster.store(away).linearizable().await.unwrap();
-    assert_eq!((value(&world, "after"), value(&world, "n-49"), value(&world, "before")), (Some(29), Some(399), Some(1)));
+    assert_eq!(
+        (
+            value(&world, "after"),
+            value(&world, "n-49"),
+            value(&world, "before")
+        ),
+        (Some(29), Some(399), Some(1))
+    );
     // A new node too.
     let fourth = cluster.add().await;
     let world = cluster.store(fourth).linearizable().await.unwrap();
@@ -184,7 +248,13 @@ async fn who_is_behind_a_narrow_link_catches_up() {
     let leader = cluster.leader().await;
     let spec = Json::from_text(&format!("{{\"x\":\"{}\"}}", "y".repeat(50_000))).unwrap();
     for n in 0..50 {
-        leader.propose(command(&leader, Put::new(key(&format!("n-{n}")), Labels::new(), spec.clone()))).await.unwrap();
+        leader
+            .propose(command(
+                &leader,
+                Put::new(key(&format!("n-{n}")), Labels::new(), spec.clone()),
+            ))
+            .await
+            .unwrap();
     }
     *cluster.mesh.narrow.lock() = Some((away, 1_000_000));
     cluster.restart(away).await;
@@ -195,18 +265,41 @@ async fn who_is_behind_a_narrow_link_catches_up() {
 /// A write whose answer never came is done once, however often it is tried and whoever leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_is_tried_again_after_a_failover_is_done_once() {
-    let cluster = Cluster::of_three(Settings { proposal_deadline: Duration::from_secs(3), ..settings() }).await;
+    let cluster = Cluster::of_three(Settings {
+        proposal_deadline: Duration::from_secs(3),
+        ..settings()
+    })
+    .await;
     let leader = cluster.leader().await;
-    let first = Command { id: leader.new_id(), ops: vec![Op::Put(Put { expect: Expect::Absent, ..put("once", 1) })] };
+    let first = Command {
+        id: leader.new_id(),
+        ops: vec![Op::Put(Put {
+            expect: Expect::Absent,
+            ..put("once", 1)
+        })],
+    };
     let done = leader.propose(first.clone()).await.unwrap();
     // The answer got lost; the client goes elsewhere, to a new leader.
     cluster.mesh.isolate(leader.node_id());
-    let other = cluster.ids().into_iter().find(|id| *id != leader.node_id()).unwrap();
+    let other = cluster
+        .ids()
+        .into_iter()
+        .find(|id| *id != leader.node_id())
+        .unwrap();
     let again = cluster.store(other).propose(first.clone()).await.unwrap();
     assert_eq!(again, done);
     // One that only the old leader had in its log, and that is tried on the new one.
-    let second = Command { id: leader.new_id(), ops: vec![Op::Put(Put { expect: Expect::Absent, ..put("twice", 1) })] };
-    assert!(matches!(leader.propose(second.clone()).await, Err(ProposeError::Unknown | ProposeError::Unavailable(_))));
+    let second = Command {
+        id: leader.new_id(),
+        ops: vec![Op::Put(Put {
+            expect: Expect::Absent,
+            ..put("twice", 1)
+        })],
+    };
+    assert!(matches!(
+        leader.propose(second.clone()).await,
+        Err(ProposeError::Unknown | ProposeError::Unavailable(_))
+    ));
     let done = cluster.store(other).propose(second.clone()).await.unwrap();
     cluster.mesh.heal();
     cluster.applied(leader.node_id(), done.index).await;
@@ -216,14 +309,18 @@ async fn a_write_that_is_tried_again_after_a_failover_is_done_once() {
     cluster.shutdown().await;
 }
 
-/// Heartbeats alone keep every node in contact, so nothing needs to be written for local reads to be answered; without them contact ends.
+/// Heartbeats alone keep every node in contact, so nothing needs to be written for local reads to
+/// be answered; without them contact ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_loses_contact_while_nothing_happens() {
     let cluster = Cluster::of_three(settings()).await;
     let leader = cluster.leader().await.node_id();
     for id in cluster.ids() {
         let mut ready = cluster.store(id).ready();
-        tokio::time::timeout(LONG, ready.wait_for(|r| *r)).await.unwrap().unwrap();
+        tokio::time::timeout(LONG, ready.wait_for(|r| *r))
+            .await
+            .unwrap()
+            .unwrap();
     }
     // Time for it to end, if nothing kept it.
     for _ in 0..100 {
@@ -236,7 +333,12 @@ async fn nobody_loses_contact_while_nothing_happens() {
     cluster.mesh.isolate(leader);
     let lost = async {
         let others = |c: ikada_world::Contact| c.is_recent() && c.leader != Some(leader);
-        while cluster.store(leader).contact().is_recent() || !cluster.ids().iter().all(|id| *id == leader || others(cluster.store(*id).contact())) {
+        while cluster.store(leader).contact().is_recent()
+            || !cluster
+                .ids()
+                .iter()
+                .all(|id| *id == leader || others(cluster.store(*id).contact()))
+        {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -16,15 +16,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Set in the child: directory, first number, writers, size of a log segment, entries between snapshots.
+/// Set in the child: directory, first number, writers, size of a log segment, entries between
+/// snapshots.
 const CHILD: &str = "IKADA_CRASH_CHILD";
 
 fn command(n: u64) -> Command {
     let spec = Json::from_text(&format!("{{\"number\":{n},\"padding\":\"{n:0>200}\"}}")).unwrap();
-    let put = Put { expect: Expect::Absent, ..Put::new(key(n), Labels::new(), spec) };
+    let put = Put {
+        expect: Expect::Absent,
+        ..Put::new(key(n), Labels::new(), spec)
+    };
     let mut id = [0; 16];
     id[..8].copy_from_slice(&n.to_le_bytes());
-    Command { id, ops: vec![Op::Put(put)] }
+    Command {
+        id,
+        ops: vec![Op::Put(put)],
+    }
 }
 
 fn key(n: u64) -> Key {
@@ -32,21 +39,35 @@ fn key(n: u64) -> Key {
 }
 
 fn options(dir: &Path, segment_bytes: u64, snapshot_every: u64) -> Options {
-    let settings = Settings { segment_bytes, snapshot_every, keep_entries: snapshot_every / 2, ..Settings::lan() };
-    Options { profile: Profile::Custom(settings), ..Options::new(dir) }
+    let settings = Settings {
+        segment_bytes,
+        snapshot_every,
+        keep_entries: snapshot_every / 2,
+        ..Settings::lan()
+    };
+    Options {
+        profile: Profile::Custom(settings),
+        ..Options::new(dir)
+    }
 }
 
-/// The child: this test's own program, started again. Creates resources until it is killed, and prints `ack N` after each
-/// acknowledged write.
+/// The child: this test's own program, started again. Creates resources until it is killed, and
+/// prints `ack N` after each acknowledged write.
 #[test]
 #[ignore = "child process"]
 fn child() {
     let args = std::env::var(CHILD).expect("another test starts this one");
     let args: Vec<&str> = args.split(' ').collect();
     let numbers: Vec<u64> = args[1..].iter().map(|a| a.parse().unwrap()).collect();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async move {
-        let store = RaftStore::open(options(Path::new(args[0]), numbers[2], numbers[3])).await.unwrap();
+        let store = RaftStore::open(options(Path::new(args[0]), numbers[2], numbers[3]))
+            .await
+            .unwrap();
         let next = Arc::new(AtomicU64::new(numbers[0]));
         let mut tasks = Vec::new();
         for _ in 0..numbers[1] {
@@ -55,8 +76,11 @@ fn child() {
                 loop {
                     let n = next.fetch_add(1, Ordering::Relaxed);
                     store.propose(command(n)).await.unwrap();
-                    // One write call per line, so that a kill cannot leave half a line of an acknowledgement.
-                    std::io::stdout().write_all(format!("ack {n}\n").as_bytes()).unwrap();
+                    // One write call per line, so that a kill cannot leave half a line of an
+                    // acknowledgement.
+                    std::io::stdout()
+                        .write_all(format!("ack {n}\n").as_bytes())
+                        .unwrap();
                 }
             }));
         }
@@ -73,21 +97,37 @@ impl Drop for Killed {
     }
 }
 
-/// Runs the child until it acknowledged so many writes, kills it, and gives everything it acknowledged.
+/// Runs the child until it acknowledged so many writes, kills it, and gives everything it
+/// acknowledged.
 fn run(dir: &Path, first: u64, enough: usize, sizes: (u64, u64)) -> BTreeSet<u64> {
     let args = format!("{} {first} 16 {} {}", dir.display(), sizes.0, sizes.1);
     let program = std::env::current_exe().unwrap();
-    let spawned = Process::new(program).args(["--exact", "crash::child", "--ignored", "--nocapture"]).env(CHILD, args).stdout(Stdio::piped()).spawn();
+    let spawned = Process::new(program)
+        .args(["--exact", "crash::child", "--ignored", "--nocapture"])
+        .env(CHILD, args)
+        .stdout(Stdio::piped())
+        .spawn();
     let mut child = Killed(spawned.unwrap());
     let out = child.0.stdout.take().unwrap();
     let (lines, read) = mpsc::channel();
-    let reader = std::thread::spawn(move || BufReader::new(out).lines().map_while(Result::ok).try_for_each(|l| lines.send(l)));
+    let reader = std::thread::spawn(move || {
+        BufReader::new(out)
+            .lines()
+            .map_while(Result::ok)
+            .try_for_each(|l| lines.send(l))
+    });
     let mut acknowledged = BTreeSet::new();
-    let mut take = |line: String| line.strip_prefix("ack ").map(|n| acknowledged.insert(n.parse().unwrap())).is_some();
+    let mut take = |line: String| {
+        line.strip_prefix("ack ")
+            .map(|n| acknowledged.insert(n.parse().unwrap()))
+            .is_some()
+    };
     let until = Instant::now() + Duration::from_secs(60);
     let mut seen = 0;
     while seen < enough {
-        let line = read.recv_timeout(until.saturating_duration_since(Instant::now())).expect("the child writes");
+        let line = read
+            .recv_timeout(until.saturating_duration_since(Instant::now()))
+            .expect("the child writes");
         seen += usize::from(take(line));
     }
     // SIGKILL, with sixteen writes on their way.
@@ -105,21 +145,48 @@ async fn kill_five_times(sizes: (u64, u64)) {
     let tmp = tempfile::tempdir().unwrap();
     let mut acknowledged = BTreeSet::new();
     for round in 0..5u64 {
-        acknowledged.extend(run(tmp.path(), round * 100_000, 150 + round as usize * 70, sizes));
+        acknowledged.extend(run(
+            tmp.path(),
+            round * 100_000,
+            150 + round as usize * 70,
+            sizes,
+        ));
     }
     assert!(acknowledged.len() >= 1000, "{}", acknowledged.len());
-    let store = RaftStore::open(options(tmp.path(), sizes.0, sizes.1)).await.unwrap();
+    let store = RaftStore::open(options(tmp.path(), sizes.0, sizes.1))
+        .await
+        .unwrap();
     let world = store.world();
-    let found: BTreeSet<u64> = world.list(Kind::MeshTimeout).map(|r| r.name().trim_start_matches("w-").parse().unwrap()).collect();
+    let found: BTreeSet<u64> = world
+        .list(Kind::MeshTimeout)
+        .map(|r| r.name().trim_start_matches("w-").parse().unwrap())
+        .collect();
     let missing: Vec<_> = acknowledged.difference(&found).collect();
-    assert!(missing.is_empty(), "{} of {} acknowledged writes are missing: {missing:?}", missing.len(), acknowledged.len());
+    assert!(
+        missing.is_empty(),
+        "{} of {} acknowledged writes are missing: {missing:?}",
+        missing.len(),
+        acknowledged.len()
+    );
     // Not acknowledged ones may have happened, at most those that were on their way at each kill.
-    assert!(found.len() <= acknowledged.len() + 5 * 16, "{} found, {} acknowledged", found.len(), acknowledged.len());
+    assert!(
+        found.len() <= acknowledged.len() + 5 * 16,
+        "{} found, {} acknowledged",
+        found.len(),
+        acknowledged.len()
+    );
     for n in &found {
-        let Op::Put(put) = &command(*n).ops[0] else { unreachable!() };
-        assert_eq!(world.get(&key(*n)).unwrap().spec, put.spec, "whole, or not at all");
+        let Op::Put(put) = &command(*n).ops[0] else {
+            unreachable!()
+        };
+        assert_eq!(
+            world.get(&key(*n)).unwrap().spec,
+            put.spec,
+            "whole, or not at all"
+        );
     }
-    // A retry of any of them, with its idempotency key, is done once: "absent" would refuse a second create.
+    // A retry of any of them, with its idempotency key, is done once: "absent" would refuse a
+    // second create.
     for n in acknowledged.iter().step_by(97) {
         let again = store.propose(command(*n)).await.unwrap();
         assert_eq!(again.index, world.get(&key(*n)).unwrap().version);

@@ -1,4 +1,5 @@
-//! The store as a whole, with real files or scripted disks. One program: each would compile openraft anew. Whole clusters in simulation: `sim`.
+//! The store as a whole, with real files or scripted disks. One program: each would compile
+//! openraft anew. Whole clusters in simulation: `sim`.
 
 mod cluster;
 mod crash;

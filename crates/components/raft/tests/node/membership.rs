@@ -29,8 +29,18 @@ fn key(n: u64) -> Key {
 }
 
 async fn write(store: &Arc<RaftStore>, n: u64) -> Result<u64, ProposeError> {
-    let put = Put::new(key(n), Labels::new(), Json::from_text(&format!("{{\"x\":{n}}}")).unwrap());
-    Ok(store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await?.index)
+    let put = Put::new(
+        key(n),
+        Labels::new(),
+        Json::from_text(&format!("{{\"x\":{n}}}")).unwrap(),
+    );
+    Ok(store
+        .propose(Command {
+            id: store.new_id(),
+            ops: vec![Op::Put(put)],
+        })
+        .await?
+        .index)
 }
 
 fn has(world: &World, n: u64) -> bool {
@@ -42,7 +52,13 @@ fn set(ids: &[u64]) -> BTreeSet<u64> {
 }
 
 fn voters(store: &Arc<RaftStore>) -> BTreeSet<u64> {
-    store.status().members.iter().filter(|m| m.voter).map(|m| m.member.id).collect()
+    store
+        .status()
+        .members
+        .iter()
+        .filter(|m| m.voter)
+        .map(|m| m.member.id)
+        .collect()
 }
 
 fn members(store: &Arc<RaftStore>) -> BTreeSet<u64> {
@@ -56,7 +72,9 @@ async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> 
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(LONG, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(LONG, wait)
+        .await
+        .unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 /// Removes a member as an operator's tool does: on whoever leads, again where it says.
@@ -65,13 +83,20 @@ async fn remove(cluster: &Cluster, id: u64) {
         loop {
             match cluster.leader().await.remove_member(id).await {
                 Ok(()) | Err(MembershipError::UnknownMember(_)) => return,
-                Err(MembershipError::NotLeader(_) | MembershipError::Busy | MembershipError::Unknown | MembershipError::Silent { .. }) => {}
+                Err(
+                    MembershipError::NotLeader(_)
+                    | MembershipError::Busy
+                    | MembershipError::Unknown
+                    | MembershipError::Silent { .. },
+                ) => {}
                 Err(e) => panic!("{e}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(LONG, removed).await.expect("it is removed");
+    tokio::time::timeout(LONG, removed)
+        .await
+        .expect("it is removed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +106,12 @@ async fn learners_follow_and_only_odd_numbers_vote() {
     let three = voters(&leader);
     until("round trips to both others are measured", || async {
         let timings = leader.timings();
-        timings.fsync.count > 0 && timings.peers.len() == 2 && timings.peers.iter().all(|(_, p)| p.count > 0 && p.max >= p.p50)
+        timings.fsync.count > 0
+            && timings.peers.len() == 2
+            && timings
+                .peers
+                .iter()
+                .all(|(_, p)| p.count > 0 && p.max >= p.p50)
     })
     .await;
     let index = write(&leader, 1).await.unwrap();
@@ -96,12 +126,21 @@ async fn learners_follow_and_only_odd_numbers_vote() {
 
     let leader = cluster.leader().await;
     let four: BTreeSet<u64> = three.iter().copied().chain([fourth]).collect();
-    assert_eq!(leader.set_voters(four.clone(), false).await, Err(MembershipError::EvenVoters { count: 4 }));
+    assert_eq!(
+        leader.set_voters(four.clone(), false).await,
+        Err(MembershipError::EvenVoters { count: 4 })
+    );
     assert_eq!(voters(&leader), three);
     until("the learner has caught up", || async {
         let status = cluster.leader().await.status();
-        let learner = status.members.iter().find(|m| m.member.id == fourth).unwrap();
-        learner.progress.is_some_and(|p| p.lag(status.last_log) == 0 && p.last_ack.is_some())
+        let learner = status
+            .members
+            .iter()
+            .find(|m| m.member.id == fourth)
+            .unwrap();
+        learner
+            .progress
+            .is_some_and(|p| p.lag(status.last_log) == 0 && p.last_ack.is_some())
     })
     .await;
     leader.set_voters(four.clone(), true).await.unwrap();
@@ -109,8 +148,19 @@ async fn learners_follow_and_only_odd_numbers_vote() {
     leader.set_voters(three.clone(), false).await.unwrap();
     assert_eq!((voters(&leader), members(&leader)), (three, four));
     let follower = cluster.follower().await;
-    assert!(follower.status().members.iter().all(|m| m.progress.is_none()));
-    assert_eq!(follower.add_learner(follower.status().members[0].member.clone()).await, Err(MembershipError::NotLeader(Some(leader.node_id()))));
+    assert!(
+        follower
+            .status()
+            .members
+            .iter()
+            .all(|m| m.progress.is_none())
+    );
+    assert_eq!(
+        follower
+            .add_learner(follower.status().members[0].member.clone())
+            .await,
+        Err(MembershipError::NotLeader(Some(leader.node_id())))
+    );
     cluster.shutdown().await;
 }
 
@@ -124,10 +174,24 @@ async fn a_voter_that_does_not_answer_or_lacks_entries_is_refused() {
     // Within the lease it counts as one that answers.
     tokio::time::sleep(settings().derived().lease * 2).await;
     let refusal = leader.set_voters(all, false).await.unwrap_err();
-    assert!(matches!(refusal, MembershipError::Silent { node, since: Some(ago) } if node == fourth && ago > settings().derived().lease));
+    assert!(matches!(
+        refusal,
+        MembershipError::Silent {
+            node,
+            since: Some(ago)
+        } if node == fourth && ago > settings().derived().lease
+    ));
     assert_eq!(voters(&leader).len(), 3);
     remove(&cluster, fourth).await;
-    assert!(cluster.leader().await.status().members.iter().any(|m| m.member.id == fifth && !m.voter));
+    assert!(
+        cluster
+            .leader()
+            .await
+            .status()
+            .members
+            .iter()
+            .any(|m| m.member.id == fifth && !m.voter)
+    );
     cluster.shutdown().await;
 }
 
@@ -139,7 +203,10 @@ async fn the_lead_is_handed_over_without_losing_a_write() {
     for to in ids.iter().chain(&ids) {
         let before = cluster.leader().await;
         let new = before.transfer_leader(Some(*to)).await.unwrap();
-        until("the new one leads", || async { cluster.leader().await.node_id() == new }).await;
+        until("the new one leads", || async {
+            cluster.leader().await.node_id() == new
+        })
+        .await;
         assert_eq!(new, *to);
         for id in &ids {
             n += 1;
@@ -160,7 +227,9 @@ async fn a_leader_that_is_removed_hands_over_and_stays_quiet() {
     let old = cluster.leader().await;
     let gone = old.node_id();
     write(&old, 1).await.unwrap();
-    let Err(MembershipError::NotLeader(Some(new))) = old.remove_member(gone).await else { panic!("it did not hand over") };
+    let Err(MembershipError::NotLeader(Some(new))) = old.remove_member(gone).await else {
+        panic!("it did not hand over")
+    };
     assert_ne!(new, gone);
     remove(&cluster, gone).await;
     let leader = cluster.leader().await;
@@ -172,7 +241,11 @@ async fn a_leader_that_is_removed_hands_over_and_stays_quiet() {
     assert_ne!(old.status().role, Role::Leader);
     assert!(!*old.leadership().borrow());
     let status = cluster.leader().await.status();
-    assert_eq!((status.term, status.leader), (term, Some(leader.node_id())), "nobody disturbed");
+    assert_eq!(
+        (status.term, status.leader),
+        (term, Some(leader.node_id())),
+        "nobody disturbed"
+    );
     write(&leader, 3).await.unwrap();
     assert!(!has(&old.world(), 3));
     cluster.shutdown().await;
@@ -196,7 +269,10 @@ async fn a_node_that_was_removed_while_it_was_away_does_not_disturb() {
     tokio::time::sleep(settings().derived().worst_failover * 2).await;
     write(&cluster.store(third), 1).await.unwrap();
     let now = cluster.leader().await;
-    assert_eq!((now.node_id(), now.status().term, voters(&now)), (leader.node_id(), term, three));
+    assert_eq!(
+        (now.node_id(), now.status().term, voters(&now)),
+        (leader.node_id(), term, three)
+    );
     assert!(!has(&cluster.store(away).world(), 1));
     cluster.shutdown().await;
 }
@@ -235,11 +311,19 @@ async fn a_wiped_disk_comes_back_as_another_node() {
 async fn all_nodes_are_replaced_and_no_acknowledged_write_is_lost() {
     let mut cluster = Cluster::of_three(settings()).await;
     let target = Arc::new(parking_lot::Mutex::new(cluster.leader().await));
-    let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(parking_lot::Mutex::new(Vec::new())));
+    let (stop, acknowledged) = (
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(parking_lot::Mutex::new(Vec::new())),
+    );
     let tried = Arc::new(AtomicU64::new(0));
     let writers: Vec<_> = (0..4)
         .map(|_| {
-            let (target, stop, acknowledged, tried) = (target.clone(), stop.clone(), acknowledged.clone(), tried.clone());
+            let (target, stop, acknowledged, tried) = (
+                target.clone(),
+                stop.clone(),
+                acknowledged.clone(),
+                tried.clone(),
+            );
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let store = target.lock().clone();
@@ -258,7 +342,14 @@ async fn all_nodes_are_replaced_and_no_acknowledged_write_is_lost() {
         let voting: BTreeSet<u64> = cluster.ids().into_iter().filter(|id| *id != old).collect();
         until("the new one votes for the old one", || {
             let (cluster, voting) = (&cluster, voting.clone());
-            async move { cluster.leader().await.set_voters(voting, false).await.is_ok() }
+            async move {
+                cluster
+                    .leader()
+                    .await
+                    .set_voters(voting, false)
+                    .await
+                    .is_ok()
+            }
         })
         .await;
         remove(&cluster, old).await;
@@ -286,19 +377,41 @@ async fn one_node_of_three_becomes_a_cluster_of_its_own() {
     for n in 0..30 {
         last = write(&cluster.leader().await, n).await.unwrap();
     }
-    let (former, survivor) = (cluster.leader().await.cluster_id(), cluster.follower().await.node_id());
+    let (former, survivor) = (
+        cluster.leader().await.cluster_id(),
+        cluster.follower().await.node_id(),
+    );
     cluster.applied(survivor, last).await;
     for id in cluster.ids() {
         cluster.stop(id).await;
     }
-    let start = Start::Create { address: "node-1:5690".to_owned(), name: "one".to_owned() };
-    let options = Options { start, ..Options::new(cluster.path(survivor)) };
+    let start = Start::Create {
+        address: "node-1:5690".to_owned(),
+        name: "one".to_owned(),
+    };
+    let options = Options {
+        start,
+        ..Options::new(cluster.path(survivor))
+    };
     let found = options.clone();
-    let recovered = tokio::task::spawn_blocking(move || recover(&found)).await.unwrap().unwrap();
-    assert_eq!((recovered.former.node, recovered.former.cluster, recovered.resources), (survivor, former, 30));
+    let recovered = tokio::task::spawn_blocking(move || recover(&found))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        (
+            recovered.former.node,
+            recovered.former.cluster,
+            recovered.resources
+        ),
+        (survivor, former, 30)
+    );
     assert!(recovered.index > last && recovered.cluster != former);
     let store = RaftStore::open(options).await.unwrap();
-    assert_eq!((store.cluster_id(), store.node_id(), voters(&store)), (recovered.cluster, 1, set(&[1])));
+    assert_eq!(
+        (store.cluster_id(), store.node_id(), voters(&store)),
+        (recovered.cluster, 1, set(&[1]))
+    );
     assert!((0..30).all(|n| has(&store.world(), n)));
     assert!(write(&store, 30).await.unwrap() > last);
     store.shutdown().await.unwrap();
@@ -319,9 +432,18 @@ async fn a_restored_cluster_grows_and_moves() {
         cluster.stop(id).await;
         std::fs::remove_dir_all(cluster.path(id)).unwrap();
     }
-    let start = Start::Create { address: "node-1:5690".to_owned(), name: "one".to_owned() };
-    let options = Options { start, ..Options::new(cluster.path(1)) };
-    let restored = tokio::task::spawn_blocking(move || restore(&mut archive.as_slice(), &options)).await.unwrap().unwrap();
+    let start = Start::Create {
+        address: "node-1:5690".to_owned(),
+        name: "one".to_owned(),
+    };
+    let options = Options {
+        start,
+        ..Options::new(cluster.path(1))
+    };
+    let restored = tokio::task::spawn_blocking(move || restore(&mut archive.as_slice(), &options))
+        .await
+        .unwrap()
+        .unwrap();
     cluster.restart(1).await;
     assert!(restored.cluster == cluster.leader().await.cluster_id() && restored.cluster != former);
     // The log begins after the archive: whoever joins gets a snapshot.
@@ -334,13 +456,27 @@ async fn a_restored_cluster_grows_and_moves() {
         assert!((0..=30).all(|n| has(&world, n)), "node {id}");
     }
     // The only voter gives its vote to another one, and everything moves there.
-    until("the second votes alone", || async { cluster.leader().await.set_voters(set(&[second]), false).await.is_ok() }).await;
-    until("the second leads", || async { cluster.leader().await.node_id() == second }).await;
+    until("the second votes alone", || async {
+        cluster
+            .leader()
+            .await
+            .set_voters(set(&[second]), false)
+            .await
+            .is_ok()
+    })
+    .await;
+    until("the second leads", || async {
+        cluster.leader().await.node_id() == second
+    })
+    .await;
     remove(&cluster, 1).await;
     cluster.stop(1).await;
     write(&cluster.store(third), 31).await.unwrap();
     let leader = cluster.leader().await;
-    assert_eq!((voters(&leader), members(&leader)), (set(&[second]), set(&[second, third])));
+    assert_eq!(
+        (voters(&leader), members(&leader)),
+        (set(&[second]), set(&[second, third]))
+    );
     assert!((0..=31).all(|n| has(&leader.world(), n)));
     cluster.shutdown().await;
 }

@@ -2,7 +2,9 @@
 
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_raft::{Clock, OpenError, Options, Profile, RaftStore, Settings};
-use ikada_world::{Applied, Command, Expect, Op, OpResult, ProposeError, Put, Reason, Replicator, World};
+use ikada_world::{
+    Applied, Command, Expect, Op, OpResult, ProposeError, Put, Reason, Replicator, World,
+};
 use std::{
     collections::BTreeMap,
     fs,
@@ -19,22 +21,37 @@ fn key(name: &str) -> Key {
     Key::new(Kind::MeshTimeout, "default", name)
 }
 fn put(name: &str, size: usize) -> Put {
-    Put::new(key(name), Labels::new(), Json::from_text(&format!("{{\"x\":\"{}\"}}", "y".repeat(size))).unwrap())
+    Put::new(
+        key(name),
+        Labels::new(),
+        Json::from_text(&format!("{{\"x\":\"{}\"}}", "y".repeat(size))).unwrap(),
+    )
 }
 fn command(store: &RaftStore, put: Put) -> Command {
-    Command { id: store.new_id(), ops: vec![Op::Put(put)] }
+    Command {
+        id: store.new_id(),
+        ops: vec![Op::Put(put)],
+    }
 }
 async fn write(store: &RaftStore, name: &str) -> Result<Applied, ProposeError> {
     store.propose(command(store, put(name, 10))).await
 }
 fn names(world: &World) -> Vec<String> {
-    world.list(Kind::MeshTimeout).map(|r| r.name().to_owned()).collect()
+    world
+        .list(Kind::MeshTimeout)
+        .map(|r| r.name().to_owned())
+        .collect()
 }
 /// Everything that must be the same after a restart.
 fn facts(world: &World) -> (u64, u64, String, String) {
     let resources: Vec<_> = world.resource_records().collect();
     let outcomes: Vec<_> = world.outcome_records().collect();
-    (world.revision(), world.status_revision(), format!("{resources:?}"), format!("{outcomes:?}"))
+    (
+        world.revision(),
+        world.status_revision(),
+        format!("{resources:?}"),
+        format!("{outcomes:?}"),
+    )
 }
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
@@ -45,7 +62,10 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
             // The cache is nobody's truth, the lock file holds a pid, temporary files are scratch.
             if path.is_dir() && !path.ends_with("state") {
                 todo.push(path);
-            } else if path.is_file() && !path.ends_with("LOCK") && path.extension().is_none_or(|e| e != "tmp") {
+            } else if path.is_file()
+                && !path.ends_with("LOCK")
+                && path.extension().is_none_or(|e| e != "tmp")
+            {
                 found.insert(path.clone(), fs::read(path).unwrap());
             }
         }
@@ -65,22 +85,50 @@ impl Clock for TestClock {
 async fn reopen_finds_everything() {
     let tmp = tempfile::tempdir().unwrap();
     let start = Instant::now();
-    let store = RaftStore::open(Options { clock: Arc::new(TestClock(AtomicI64::new(1000))), ..Options::new(tmp.path()) }).await.unwrap();
+    let store = RaftStore::open(Options {
+        clock: Arc::new(TestClock(AtomicI64::new(1000))),
+        ..Options::new(tmp.path())
+    })
+    .await
+    .unwrap();
     assert!(*store.leadership().borrow());
     let opened = start.elapsed();
-    assert!(opened < Duration::from_secs(2), "a node alone does not wait for an election timeout: {opened:?}");
+    assert!(
+        opened < Duration::from_secs(2),
+        "a node alone does not wait for an election timeout: {opened:?}"
+    );
     let cluster = store.cluster_id();
     for i in 0..20 {
         let applied = write(&store, &format!("t-{i:02}")).await.unwrap();
         assert_eq!(applied.results, [OpResult::Created]);
-        assert_eq!(store.world().get(&key(&format!("t-{i:02}"))).unwrap().version, applied.index);
+        assert_eq!(
+            store
+                .world()
+                .get(&key(&format!("t-{i:02}")))
+                .unwrap()
+                .version,
+            applied.index
+        );
     }
-    assert_eq!(store.world().get(&key("t-00")).unwrap().creation_time, Timestamp(1000), "the clock of the leader");
-    let delete = Command { id: store.new_id(), ops: vec![Op::Delete { key: key("t-05"), expect: Expect::Exists }] };
+    assert_eq!(
+        store.world().get(&key("t-00")).unwrap().creation_time,
+        Timestamp(1000),
+        "the clock of the leader"
+    );
+    let delete = Command {
+        id: store.new_id(),
+        ops: vec![Op::Delete {
+            key: key("t-05"),
+            expect: Expect::Exists,
+        }],
+    };
     store.propose(delete).await.unwrap();
     let before = facts(&store.world());
     store.shutdown().await.unwrap();
-    assert!(matches!(write(&store, "late").await, Err(ProposeError::Unavailable(_))));
+    assert!(matches!(
+        write(&store, "late").await,
+        Err(ProposeError::Unavailable(_))
+    ));
     assert!(!*store.leadership().borrow());
     drop(store);
 
@@ -98,17 +146,38 @@ async fn reopen_finds_everything() {
     }
 }
 
-/// What takes few bytes and many words: a resource with 250 000 labels, and 50 000 operations at once.
+/// What takes few bytes and many words: a resource with 250 000 labels, and 50 000 operations at
+/// once.
 #[tokio::test]
 async fn a_write_of_many_short_texts_is_read_again() {
     let tmp = tempfile::tempdir().unwrap();
-    let options = || Options { profile: Profile::Custom(Settings { snapshot_bytes: 1 << 20, ..Settings::lan() }), ..Options::new(tmp.path()) };
+    let options = || Options {
+        profile: Profile::Custom(Settings {
+            snapshot_bytes: 1 << 20,
+            ..Settings::lan()
+        }),
+        ..Options::new(tmp.path())
+    };
     let store = RaftStore::open(options()).await.unwrap();
-    let labels = (0..250_000).map(|n| (format!("{n:x}"), String::new())).collect();
-    let wide = Put { labels, ..put("wide", 1) };
+    let labels = (0..250_000)
+        .map(|n| (format!("{n:x}"), String::new()))
+        .collect();
+    let wide = Put {
+        labels,
+        ..put("wide", 1)
+    };
     store.propose(command(&store, wide)).await.unwrap();
-    let mesh = |n| Put::new(Key::new(Kind::Mesh, "", &format!("{n:x}")), Labels::new(), Json::default());
-    let many = Command { id: store.new_id(), ops: (0..50_000).map(|n| Op::Put(mesh(n))).collect() };
+    let mesh = |n| {
+        Put::new(
+            Key::new(Kind::Mesh, "", &format!("{n:x}")),
+            Labels::new(),
+            Json::default(),
+        )
+    };
+    let many = Command {
+        id: store.new_id(),
+        ops: (0..50_000).map(|n| Op::Put(mesh(n))).collect(),
+    };
     store.propose(many).await.unwrap();
     let before = facts(&store.world());
     store.shutdown().await.unwrap();
@@ -127,8 +196,16 @@ async fn a_write_of_many_short_texts_is_read_again() {
 #[tokio::test]
 async fn a_large_state_is_written_again_when_the_log_has_half_its_size() {
     let tmp = tempfile::tempdir().unwrap();
-    let profile = Profile::Custom(Settings { snapshot_bytes: 64 << 10, ..Settings::lan() });
-    let store = RaftStore::open(Options { profile, ..Options::new(tmp.path()) }).await.unwrap();
+    let profile = Profile::Custom(Settings {
+        snapshot_bytes: 64 << 10,
+        ..Settings::lan()
+    });
+    let store = RaftStore::open(Options {
+        profile,
+        ..Options::new(tmp.path())
+    })
+    .await
+    .unwrap();
     let snapshot_since = async |index: u64| {
         let end = Instant::now() + Duration::from_secs(60);
         loop {
@@ -139,14 +216,23 @@ async fn a_large_state_is_written_again_when_the_log_has_half_its_size() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    store.propose(command(&store, put("large", 1 << 20))).await.unwrap();
+    store
+        .propose(command(&store, put("large", 1 << 20)))
+        .await
+        .unwrap();
     let first = snapshot_since(store.world().index()).await;
     for n in 0..5 {
-        store.propose(command(&store, put(&format!("small-{n}"), 70 << 10))).await.unwrap();
+        store
+            .propose(command(&store, put(&format!("small-{n}"), 70 << 10)))
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(store.status().snapshot, Some(first));
-    store.propose(command(&store, put("last", 1 << 20))).await.unwrap();
+    store
+        .propose(command(&store, put("last", 1 << 20)))
+        .await
+        .unwrap();
     snapshot_since(store.world().index()).await;
     store.shutdown().await.unwrap();
 }
@@ -155,19 +241,45 @@ async fn a_large_state_is_written_again_when_the_log_has_half_its_size() {
 async fn idempotency_and_rejection_survive_a_restart() {
     let tmp = tempfile::tempdir().unwrap();
     let store = RaftStore::open(Options::new(tmp.path())).await.unwrap();
-    let create = command(&store, Put { expect: Expect::Absent, ..put("a", 1) });
-    let again = command(&store, Put { expect: Expect::Absent, ..put("a", 1) });
+    let create = command(
+        &store,
+        Put {
+            expect: Expect::Absent,
+            ..put("a", 1)
+        },
+    );
+    let again = command(
+        &store,
+        Put {
+            expect: Expect::Absent,
+            ..put("a", 1)
+        },
+    );
     let first = store.propose(create.clone()).await.unwrap();
     assert_eq!(store.propose(create.clone()).await.unwrap(), first);
-    let Err(ProposeError::Rejected(rejection)) = store.propose(again.clone()).await else { panic!("a second create was accepted") };
+    let Err(ProposeError::Rejected(rejection)) = store.propose(again.clone()).await else {
+        panic!("a second create was accepted")
+    };
     assert_eq!(rejection.reason, Reason::AlreadyExists);
     tokio::time::sleep(Duration::from_millis(600)).await;
     store.shutdown().await.unwrap();
     drop(store);
     let store = RaftStore::open(Options::new(tmp.path())).await.unwrap();
     assert_eq!(store.propose(create).await.unwrap(), first);
-    store.propose(Command { id: store.new_id(), ops: vec![Op::Delete { key: key("a"), expect: Expect::Any }] }).await.unwrap();
-    assert!(matches!(store.propose(again).await, Err(ProposeError::Rejected(_))), "the first answer stays the answer");
+    store
+        .propose(Command {
+            id: store.new_id(),
+            ops: vec![Op::Delete {
+                key: key("a"),
+                expect: Expect::Any,
+            }],
+        })
+        .await
+        .unwrap();
+    assert!(
+        matches!(store.propose(again).await, Err(ProposeError::Rejected(_))),
+        "the first answer stays the answer"
+    );
     store.shutdown().await.unwrap();
 }
 
@@ -183,8 +295,19 @@ async fn concurrent_writers_share_syncs_and_see_what_they_wrote() {
             for i in 0..20 {
                 let name = format!("w{w:02}-{i:02}");
                 let applied = write(&store, &name).await.unwrap();
-                assert_eq!(store.world().get(&key(&name)).unwrap().version, applied.index, "visible before it is answered");
-                assert!(store.linearizable().await.unwrap().get(&key(&name)).is_some());
+                assert_eq!(
+                    store.world().get(&key(&name)).unwrap().version,
+                    applied.index,
+                    "visible before it is answered"
+                );
+                assert!(
+                    store
+                        .linearizable()
+                        .await
+                        .unwrap()
+                        .get(&key(&name))
+                        .is_some()
+                );
             }
         }));
     }
@@ -224,11 +347,23 @@ async fn a_slow_subscriber_is_told_that_it_lagged() {
 async fn only_one_process_opens_a_directory() {
     let tmp = tempfile::tempdir().unwrap();
     let store = RaftStore::open(Options::new(tmp.path())).await.unwrap();
-    let err = RaftStore::open(Options::new(tmp.path())).await.err().unwrap().to_string();
-    assert!(err.contains("in use by another process") && !err.contains('\n'), "{err}");
+    let err = RaftStore::open(Options::new(tmp.path()))
+        .await
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        err.contains("in use by another process") && !err.contains('\n'),
+        "{err}"
+    );
     store.shutdown().await.unwrap();
     drop(store);
-    RaftStore::open(Options::new(tmp.path())).await.unwrap().shutdown().await.unwrap();
+    RaftStore::open(Options::new(tmp.path()))
+        .await
+        .unwrap()
+        .shutdown()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -237,11 +372,17 @@ async fn too_large_a_command_is_refused_before_the_log() {
     let store = RaftStore::open(Options::new(tmp.path())).await.unwrap();
     let index = store.world().index();
     for size in [3 << 20, 10 << 20] {
-        let err = store.propose(command(&store, put("big", size))).await.unwrap_err();
+        let err = store
+            .propose(command(&store, put("big", size)))
+            .await
+            .unwrap_err();
         assert!(matches!(err, ProposeError::TooLarge { .. }), "{err}");
     }
     assert_eq!(store.world().index(), index);
-    store.propose(command(&store, put("fits", 1_900_000))).await.unwrap();
+    store
+        .propose(command(&store, put("fits", 1_900_000)))
+        .await
+        .unwrap();
     store.shutdown().await.unwrap();
     drop(store);
     let store = RaftStore::open(Options::new(tmp.path())).await.unwrap();
@@ -252,13 +393,28 @@ async fn too_large_a_command_is_refused_before_the_log() {
 #[tokio::test]
 async fn large_entries_do_not_stay_for_their_number() {
     let tmp = tempfile::tempdir().unwrap();
-    let settings = Settings { snapshot_every: 50, keep_entries: 100_000, keep_bytes: 20 << 10, segment_bytes: 16 << 10, ..Settings::lan() };
-    let store = RaftStore::open(Options { profile: Profile::Custom(settings), ..Options::new(tmp.path()) }).await.unwrap();
+    let settings = Settings {
+        snapshot_every: 50,
+        keep_entries: 100_000,
+        keep_bytes: 20 << 10,
+        segment_bytes: 16 << 10,
+        ..Settings::lan()
+    };
+    let store = RaftStore::open(Options {
+        profile: Profile::Custom(settings),
+        ..Options::new(tmp.path())
+    })
+    .await
+    .unwrap();
     let segments = || fs::read_dir(tmp.path().join("log")).unwrap().count();
     for i in 0..300 {
-        store.propose(command(&store, put(&format!("t-{:02}", i % 10), 2000))).await.unwrap();
+        store
+            .propose(command(&store, put(&format!("t-{:02}", i % 10), 2000)))
+            .await
+            .unwrap();
     }
-    // Purging goes on behind the writes: what is kept, what came since the snapshot before the newest, and a spare.
+    // Purging goes on behind the writes: what is kept, what came since the snapshot before the
+    // newest, and a spare.
     for _ in 0..50 {
         if segments() < 20 {
             break;
@@ -266,7 +422,11 @@ async fn large_entries_do_not_stay_for_their_number() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         write(&store, "t-00").await.unwrap();
     }
-    assert!(segments() < 20, "{} segments of 16 KiB for 300 writes of 2 KB", segments());
+    assert!(
+        segments() < 20,
+        "{} segments of 16 KiB for 300 writes of 2 KB",
+        segments()
+    );
     store.shutdown().await.unwrap();
 }
 
@@ -274,12 +434,23 @@ async fn large_entries_do_not_stay_for_their_number() {
 async fn snapshots_purge_the_log_and_damage_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     let options = || {
-        let settings = Settings { snapshot_every: 50, keep_entries: 10, segment_bytes: 16 << 10, ..Settings::lan() };
-        Options { profile: Profile::Custom(settings), ..Options::new(tmp.path()) }
+        let settings = Settings {
+            snapshot_every: 50,
+            keep_entries: 10,
+            segment_bytes: 16 << 10,
+            ..Settings::lan()
+        };
+        Options {
+            profile: Profile::Custom(settings),
+            ..Options::new(tmp.path())
+        }
     };
     let store = RaftStore::open(options()).await.unwrap();
     for i in 0..400 {
-        store.propose(command(&store, put(&format!("t-{:02}", i % 40), 200 + i))).await.unwrap();
+        store
+            .propose(command(&store, put(&format!("t-{:02}", i % 40), 200 + i)))
+            .await
+            .unwrap();
     }
     let count = |name: &str| fs::read_dir(tmp.path().join(name)).unwrap().count();
     // Building and purging go on behind the writes.
@@ -291,7 +462,11 @@ async fn snapshots_purge_the_log_and_damage_is_refused() {
         write(&store, "t-00").await.unwrap();
     }
     assert_eq!(count("snapshots"), 2);
-    assert!(count("log") < 12, "{} segments of 16 KiB for 400 writes", count("log"));
+    assert!(
+        count("log") < 12,
+        "{} segments of 16 KiB for 400 writes",
+        count("log")
+    );
     let before = facts(&store.world());
     store.shutdown().await.unwrap();
     drop(store);
@@ -301,13 +476,23 @@ async fn snapshots_purge_the_log_and_damage_is_refused() {
     store.shutdown().await.unwrap();
     drop(store);
 
-    let mut snapshots: Vec<_> = fs::read_dir(tmp.path().join("snapshots")).unwrap().map(|e| e.unwrap().path()).collect();
+    let mut snapshots: Vec<_> = fs::read_dir(tmp.path().join("snapshots"))
+        .unwrap()
+        .map(|e| e.unwrap().path())
+        .collect();
     snapshots.sort();
-    let mut segments: Vec<_> =
-        fs::read_dir(tmp.path().join("log")).unwrap().map(|e| e.unwrap().path()).filter(|p| p.extension().is_some_and(|e| e == "log")).collect();
+    let mut segments: Vec<_> = fs::read_dir(tmp.path().join("log"))
+        .unwrap()
+        .map(|e| e.unwrap().path())
+        .filter(|p| p.extension().is_some_and(|e| e == "log"))
+        .collect();
     segments.sort();
     // One of the two snapshots can be done without.
-    for (paths, at) in [(snapshots, 300), (vec![segments.remove(0)], 300), (vec![tmp.path().join("IDENTITY")], 30)] {
+    for (paths, at) in [
+        (snapshots, 300),
+        (vec![segments.remove(0)], 300),
+        (vec![tmp.path().join("IDENTITY")], 30),
+    ] {
         fs::remove_dir_all(tmp.path().join("state")).ok();
         let good: Vec<_> = paths.iter().map(|path| fs::read(path).unwrap()).collect();
         for (path, good) in paths.iter().zip(&good) {
@@ -316,11 +501,20 @@ async fn snapshots_purge_the_log_and_damage_is_refused() {
             fs::write(path, &bad).unwrap();
         }
         let before = files(tmp.path());
-        let err = RaftStore::open(options()).await.err().unwrap_or_else(|| panic!("{paths:?}: damaged and opened"));
+        let err = RaftStore::open(options())
+            .await
+            .err()
+            .unwrap_or_else(|| panic!("{paths:?}: damaged and opened"));
         assert!(matches!(err, OpenError::Store(_)), "{err}");
-        assert!(err.to_string().contains("the store is damaged") && !err.to_string().contains('\n'), "{err}");
+        assert!(
+            err.to_string().contains("the store is damaged") && !err.to_string().contains('\n'),
+            "{err}"
+        );
         assert!(files(tmp.path()) == before, "something was overwritten");
-        paths.iter().zip(&good).for_each(|(path, good)| fs::write(path, good).unwrap());
+        paths
+            .iter()
+            .zip(&good)
+            .for_each(|(path, good)| fs::write(path, good).unwrap());
     }
     fs::create_dir_all(tmp.path().join("state")).unwrap();
     let store = RaftStore::open(options()).await.unwrap();

@@ -67,7 +67,14 @@ fn hex(id: &[u8; 16]) -> String {
 }
 
 fn put(name: &str, spec: &str, expect: Expect) -> Put {
-    Put { expect, ..Put::new(key(name), Labels::new(), Json::from_text(spec).unwrap_or_default()) }
+    Put {
+        expect,
+        ..Put::new(
+            key(name),
+            Labels::new(),
+            Json::from_text(spec).unwrap_or_default(),
+        )
+    }
 }
 
 pub struct Client {
@@ -83,7 +90,15 @@ pub struct Client {
 
 impl Client {
     pub fn new(shared: &Rc<Shared>, number: u64, seed: u64, pause_ms: u64, large: bool) -> Client {
-        Client { shared: shared.clone(), number, random: Random::new(seed), old: Vec::new(), writes: 0, pause_ms, large }
+        Client {
+            shared: shared.clone(),
+            number,
+            random: Random::new(seed),
+            old: Vec::new(),
+            writes: 0,
+            pause_ms,
+            large,
+        }
     }
 
     pub async fn run(mut self) {
@@ -104,7 +119,13 @@ impl Client {
     }
 
     fn some_host(&mut self) -> Option<Rc<Host>> {
-        let open: Vec<_> = self.shared.hosts.iter().filter(|h| h.store.borrow().is_some()).cloned().collect();
+        let open: Vec<_> = self
+            .shared
+            .hosts
+            .iter()
+            .filter(|h| h.store.borrow().is_some())
+            .cloned()
+            .collect();
         self.random.pick(&open)
     }
 
@@ -120,25 +141,47 @@ impl Client {
                 for _ in 0..many {
                     let name = format!("c-{}", random.below(3));
                     let (value, expect) = match world.get(&key(&name)) {
-                        Some(r) => (r.spec.value()["n"].as_u64().unwrap_or(0), Expect::Version(r.version)),
+                        Some(r) => (
+                            r.spec.value()["n"].as_u64().unwrap_or(0),
+                            Expect::Version(r.version),
+                        ),
                         None => (0, Expect::Absent),
                     };
-                    ops.push(Op::Put(put(&name, &format!("{{\"n\":{}}}", value + 1), expect)));
+                    ops.push(Op::Put(put(
+                        &name,
+                        &format!("{{\"n\":{}}}", value + 1),
+                        expect,
+                    )));
                 }
             }
             4..6 => {
-                let size = if self.large && random.chance(20) { random.below(9000) } else { random.below(120) };
+                let size = if self.large && random.chance(20) {
+                    random.below(9000)
+                } else {
+                    random.below(120)
+                };
                 let spec = format!("{{\"x\":\"{}\"}}", "y".repeat(size as usize));
-                ops.push(Op::Put(put(&format!("s-{n}-{}", self.writes % 24), &spec, Expect::Any)));
+                ops.push(Op::Put(put(
+                    &format!("s-{n}-{}", self.writes % 24),
+                    &spec,
+                    Expect::Any,
+                )));
             }
             // Owners and what they own.
             6 => {
                 let owner = format!("o-{}", random.below(3));
-                let expect = if random.chance(50) { Expect::Any } else { Expect::Absent };
+                let expect = if random.chance(50) {
+                    Expect::Any
+                } else {
+                    Expect::Absent
+                };
                 ops.push(Op::Put(put(&owner, "{}", expect)));
                 if random.chance(50) {
                     let key = key(&format!("o-{}", random.below(3)));
-                    ops.push(Op::Require { key, expect: Expect::Exists });
+                    ops.push(Op::Require {
+                        key,
+                        expect: Expect::Exists,
+                    });
                 }
             }
             7 => {
@@ -151,23 +194,44 @@ impl Client {
                 ops.push(Op::Put(grandchild));
             }
             8 => {
-                let expect = if random.chance(50) { Expect::Any } else { Expect::Exists };
-                ops.push(Op::Delete { key: key(&format!("o-{}", random.below(3))), expect });
+                let expect = if random.chance(50) {
+                    Expect::Any
+                } else {
+                    Expect::Exists
+                };
+                ops.push(Op::Delete {
+                    key: key(&format!("o-{}", random.below(3))),
+                    expect,
+                });
             }
             _ => {
-                let status = Json::from_text(&format!("{{\"s\":{}}}", random.below(3))).unwrap_or_default();
-                ops.push(Op::Status { key: key(&format!("c-{}", random.below(3))), status });
-                let insight = Key::new(Kind::DataplaneInsight, "default", &format!("i-{}", random.below(4)));
+                let status =
+                    Json::from_text(&format!("{{\"s\":{}}}", random.below(3))).unwrap_or_default();
+                ops.push(Op::Status {
+                    key: key(&format!("c-{}", random.below(3))),
+                    status,
+                });
+                let insight = Key::new(
+                    Kind::DataplaneInsight,
+                    "default",
+                    &format!("i-{}", random.below(4)),
+                );
                 ops.push(Op::Put(Put::new(insight, Labels::new(), Json::default())));
             }
         }
-        ops.push(Op::Put(put(&format!("m-{n}"), &format!("{{\"id\":\"{}\"}}", hex(&id)), Expect::Any)));
+        ops.push(Op::Put(put(
+            &format!("m-{n}"),
+            &format!("{{\"id\":\"{}\"}}", hex(&id)),
+            Expect::Any,
+        )));
         Command { id, ops }
     }
 
     async fn write(&mut self) {
         let Some(host) = self.some_host() else { return };
-        let Some(world) = host.open_store().map(|s| s.world()) else { return };
+        let Some(world) = host.open_store().map(|s| s.world()) else {
+            return;
+        };
         let command = self.command(&world);
         if self.propose_until_known(&command).await {
             if self.old.len() < 30 {
@@ -196,11 +260,18 @@ impl Client {
                 }
                 continue;
             };
-            let twice = if self.random.chance(8) { self.some_host() } else { None };
+            let twice = if self.random.chance(8) {
+                self.some_host()
+            } else {
+                None
+            };
             let known = match twice {
                 // The same command by two nodes at a time.
                 Some(other) => {
-                    let (a, b) = tokio::join!(propose(&self.shared, &host, command), propose(&self.shared, &other, command));
+                    let (a, b) = tokio::join!(
+                        propose(&self.shared, &host, command),
+                        propose(&self.shared, &other, command)
+                    );
                     a || b
                 }
                 None => propose(&self.shared, &host, command).await,
@@ -234,7 +305,10 @@ impl Client {
     async fn read_local(&mut self) {
         let Some(host) = self.some_host() else { return };
         if let Some(store) = host.open_store() {
-            self.shared.judge.borrow_mut().read_local(&host, store.world());
+            self.shared
+                .judge
+                .borrow_mut()
+                .read_local(&host, store.world());
         }
     }
 }
@@ -251,7 +325,11 @@ pub async fn propose(shared: &Rc<Shared>, host: &Rc<Host>, command: &Command) ->
             let mut judge = s.judge.borrow_mut();
             match done {
                 Ok(applied) => {
-                    s.trace.line(format_args!("{name} applied {} at {}", short(&id), applied.index));
+                    s.trace.line(format_args!(
+                        "{name} applied {} at {}",
+                        short(&id),
+                        applied.index
+                    ));
                     judge.answered(id, Answer::Applied(applied), shown);
                     true
                 }
@@ -295,11 +373,22 @@ fn short(id: &[u8; 16]) -> String {
 /// A write that shows that a node takes writes.
 pub fn probe(number: u64, random: &mut Random) -> Command {
     let id = random.bytes16();
-    let marker = put(&format!("m-probe-{number}"), &format!("{{\"id\":\"{}\"}}", hex(&id)), Expect::Any);
-    Command { id, ops: vec![Op::Put(marker)] }
+    let marker = put(
+        &format!("m-probe-{number}"),
+        &format!("{{\"id\":\"{}\"}}", hex(&id)),
+        Expect::Any,
+    );
+    Command {
+        id,
+        ops: vec![Op::Put(marker)],
+    }
 }
 
 /// The worlds of the hosts that have one.
 pub fn worlds(hosts: &[Rc<Host>]) -> Vec<Arc<World>> {
-    hosts.iter().filter_map(|h| h.open_store()).map(|s| s.world()).collect()
+    hosts
+        .iter()
+        .filter_map(|h| h.open_store())
+        .map(|s| s.world())
+        .collect()
 }

@@ -128,8 +128,12 @@ impl Host {
         self.store.borrow().clone()
     }
 
-    /// Has something done by the node. The answer fails when the node is not there, or dies before it is done.
-    pub fn ask<T: 'static>(&self, work: impl FnOnce(Arc<RaftStore>) -> LocalBoxFuture<'static, T> + 'static) -> oneshot::Receiver<T> {
+    /// Has something done by the node. The answer fails when the node is not there, or dies before
+    /// it is done.
+    pub fn ask<T: 'static>(
+        &self,
+        work: impl FnOnce(Arc<RaftStore>) -> LocalBoxFuture<'static, T> + 'static,
+    ) -> oneshot::Receiver<T> {
         let (answer, answered) = oneshot::channel();
         if let Some(jobs) = &*self.jobs.borrow() {
             let job: Job = Box::new(move |store| {
@@ -179,7 +183,9 @@ impl Host {
 /// The software of a host.
 pub async fn run(host: Rc<Host>, trace: Rc<Trace>) -> turmoil::Result {
     // A host begins with its program; the node begins when the machine is turned on.
-    let Some(start) = host.start.borrow().clone().filter(|_| host.is_on()) else { return Ok(()) };
+    let Some(start) = host.start.borrow().clone().filter(|_| host.is_on()) else {
+        return Ok(());
+    };
     host.life.set(host.life.get() + 1);
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     let node = match &start {
@@ -205,9 +211,15 @@ pub async fn run(host: Rc<Host>, trace: Rc<Trace>) -> turmoil::Result {
     };
     // Nothing is awaited between the two, so the watcher starts at this world.
     let watcher = Watcher::new(store.as_ref());
-    trace.line(format_args!("{} node {} opened at {}", host.name, store.node_id(), watcher.index()));
+    trace.line(format_args!(
+        "{} node {} opened at {}",
+        host.name,
+        store.node_id(),
+        watcher.index()
+    ));
     host.watcher.replace(Some(watcher));
-    host.identity.set(Some((store.cluster_id(), store.node_id())));
+    host.identity
+        .set(Some((store.cluster_id(), store.node_id())));
     host.store.replace(Some(store.clone()));
     let (jobs, mut queue) = mpsc::unbounded_channel::<Job>();
     host.jobs.replace(Some(jobs));

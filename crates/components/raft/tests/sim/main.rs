@@ -1,7 +1,9 @@
-//! Whole nodes of the replicated store, simulated: the real store, log, snapshots, recovery, forwarding and membership on a simulated
-//! network, disk and clock, in one thread, so that a run is repeated by its seed. See docs/contribute/testing.md.
+//! Whole nodes of the replicated store, simulated: the real store, log, snapshots, recovery,
+//! forwarding and membership on a simulated network, disk and clock, in one thread, so that a run
+//! is repeated by its seed. See docs/contribute/testing.md.
 //!
-//! Each run is its own process, because tokio keeps counters in statics. Simulated TCP never retransmits, so every call needs a deadline.
+//! Each run is its own process, because tokio keeps counters in statics. Simulated TCP never
+//! retransmits, so every call needs a deadline.
 
 mod admin;
 mod clients;
@@ -40,27 +42,34 @@ const FAILURES: &str = "IKADA_SIM_FAILURES";
 const RESULT: &str = "sim-result ";
 /// From this many seeds on, every fault of [`EXERCISED`] must have occurred. `make soak` runs more.
 const ENOUGH_SEEDS: u64 = 200;
-/// The short and the full runs of `make test`. Their seeds start at [`ikada_testkit::seed`], so each commit tries others in CI.
+/// The short and the full runs of `make test`. Their seeds start at [`ikada_testkit::seed`], so
+/// each commit tries others in CI.
 const SHORT_SEEDS: u64 = 100;
 const FEW_SEEDS: u64 = 4;
 
-/// Assertions of openraft that exist in debug builds only and do not hold, where what follows them handles the case.
+/// Assertions of openraft that exist in debug builds only and do not hold, where what follows them
+/// handles the case.
 ///
-/// The replication stream of a leader that was deposed looks at the log once more, finds an entry of the new leader in it, whose index may
-/// be lower than what it was to send next, and then notices that it was deposed (`StreamState::next_request` of 0.10.0-alpha.37).
+/// The replication stream of a leader that was deposed looks at the log once more, finds an entry
+/// of the new leader in it, whose index may be lower than what it was to send next, and then
+/// notices that it was deposed (`StreamState::next_request` of 0.10.0-alpha.37).
 const KNOWN_ASSERTIONS: &[&str] = &["read_log_entries received reversed range"];
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
 }
 
-/// One run in a process of its own: several libraries count in statics, and their counts decide about order.
+/// One run in a process of its own: several libraries count in statics, and their counts decide
+/// about order.
 #[test]
 fn one() {
     let seed = number(SEED).unwrap_or_else(ikada_testkit::seed);
     let verbose = std::env::var_os(VERBOSE).is_some();
     if std::env::var_os("RUST_LOG").is_some() {
-        tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env()).without_time().init();
+        tracing_subscriber::fmt()
+            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+            .without_time()
+            .init();
     }
     std::panic::set_hook(Box::new(|info| {
         let text = format!("panic: {info}").replace('\n', " ");
@@ -76,8 +85,15 @@ fn one() {
         }
     }));
     seeded::seed_the_system(seed);
-    let plan = if std::env::var_os(SHORT).is_some() { run::Plan::short(seed) } else { run::Plan::of(seed) };
-    let outcome = std::thread::Builder::new().stack_size(16 << 20).spawn(move || run::run(seed, &plan, verbose)).map(|run| run.join());
+    let plan = if std::env::var_os(SHORT).is_some() {
+        run::Plan::short(seed)
+    } else {
+        run::Plan::of(seed)
+    };
+    let outcome = std::thread::Builder::new()
+        .stack_size(16 << 20)
+        .spawn(move || run::run(seed, &plan, verbose))
+        .map(|run| run.join());
     let Ok(Ok(outcome)) = outcome else {
         panic!("seed {seed}: the run itself panicked");
     };
@@ -88,14 +104,20 @@ fn one() {
     writeln!(out, "{RESULT}hash {:016x}", outcome.hash).unwrap();
     if let Some(failure) = outcome.failure {
         if !verbose {
-            outcome.lines.iter().for_each(|line| writeln!(out, "{line}").unwrap());
+            outcome
+                .lines
+                .iter()
+                .for_each(|line| writeln!(out, "{line}").unwrap());
         }
         writeln!(out, "{RESULT}failed {failure}").unwrap();
         std::process::exit(1);
     }
     writeln!(out, "{RESULT}well").unwrap();
     if verbose {
-        println!("seed {seed}: {:.1} s simulated, nothing wrong", outcome.simulated.as_secs_f64());
+        println!(
+            "seed {seed}: {:.1} s simulated, nothing wrong",
+            outcome.simulated.as_secs_f64()
+        );
     }
 }
 
@@ -110,13 +132,29 @@ struct Said {
 fn run_apart(seed: u64, is_short: bool) -> Said {
     let program = std::env::current_exe().unwrap();
     let mut command = Command::new(program);
-    command.args(["--exact", "one", "--nocapture", "--test-threads=1"]).env(SEED, seed.to_string()).env_remove(VERBOSE).env_remove("RUST_LOG");
-    command.env_remove(SHORT).envs(is_short.then_some((SHORT, "1")));
+    command
+        .args(["--exact", "one", "--nocapture", "--test-threads=1"])
+        .env(SEED, seed.to_string())
+        .env_remove(VERBOSE)
+        .env_remove("RUST_LOG");
+    command
+        .env_remove(SHORT)
+        .envs(is_short.then_some((SHORT, "1")));
     let done = command.stdin(Stdio::null()).output().unwrap();
-    let output = String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr);
-    let mut said = Said { hash: String::new(), failure: None, counts: BTreeMap::new(), output };
+    let output =
+        String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr);
+    let mut said = Said {
+        hash: String::new(),
+        failure: None,
+        counts: BTreeMap::new(),
+        output,
+    };
     let mut well = false;
-    for line in said.output.lines().filter_map(|l| l.split_once(RESULT).map(|(_, rest)| rest)) {
+    for line in said
+        .output
+        .lines()
+        .filter_map(|l| l.split_once(RESULT).map(|(_, rest)| rest))
+    {
         match line.split_once(' ') {
             Some(("hash", hash)) => said.hash = hash.to_owned(),
             Some(("failed", what)) => said.failure = Some(what.to_owned()),
@@ -152,29 +190,50 @@ fn many() {
     let counts = run_seeds(seeds, false);
     if seeds >= ENOUGH_SEEDS {
         for what in EXERCISED {
-            assert!(counts.get(*what).is_some_and(|n| *n >= 5), "{what}: {:?} in {seeds} runs, so that is not tested", counts.get(*what));
+            assert!(
+                counts.get(*what).is_some_and(|n| *n >= 5),
+                "{what}: {:?} in {seeds} runs, so that is not tested",
+                counts.get(*what)
+            );
         }
     }
 }
 
-/// Each short run has faults, and is validated like a full one. Together they have every kind of fault.
+/// Each short run has faults, and is validated like a full one. Together they have every kind of
+/// fault.
 #[test]
 fn short_runs() {
     let counts = run_seeds(number(SEEDS).unwrap_or(SHORT_SEEDS).max(SHORT_SEEDS), true);
-    for what in nemesis::KINDS.map(nemesis::Kind::text).into_iter().chain(["commands that took effect", "linearizable reads", "snapshots installed"])
-    {
+    for what in nemesis::KINDS.map(nemesis::Kind::text).into_iter().chain([
+        "commands that took effect",
+        "linearizable reads",
+        "snapshots installed",
+    ]) {
         assert!(counts.contains_key(what), "no run had {what}");
     }
 }
 
-/// Runs seeds on all cores, and returns the sums of their counts. A failing seed is named with the command that repeats it.
+/// Runs seeds on all cores, and returns the sums of their counts. A failing seed is named with the
+/// command that repeats it.
 fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
-    let (from, repeat) = (number(FROM).unwrap_or(ikada_testkit::seed() + 1), if is_short { "make sim SHORT=1" } else { "make sim" });
+    let (from, repeat) = (
+        number(FROM).unwrap_or(ikada_testkit::seed() + 1),
+        if is_short {
+            "make sim SHORT=1"
+        } else {
+            "make sim"
+        },
+    );
     let next = AtomicU64::new(from);
-    let done = Mutex::new((0u64, BTreeMap::<String, u64>::new(), Vec::<(u64, Said)>::new()));
+    let done = Mutex::new((
+        0u64,
+        BTreeMap::<String, u64>::new(),
+        Vec::<(u64, Said)>::new(),
+    ));
     let began = Instant::now();
     let workers = std::thread::available_parallelism().map_or(2, |n| n.get());
-    let most_failures = number(FAILURES).unwrap_or(if number(SEEDS).is_some() { 20 } else { 1 }) as usize;
+    let most_failures =
+        number(FAILURES).unwrap_or(if number(SEEDS).is_some() { 20 } else { 1 }) as usize;
     std::thread::scope(|scope| {
         for _ in 0..workers {
             scope.spawn(|| {
@@ -185,7 +244,8 @@ fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
                     }
                     let mut said = run_apart(seed, is_short);
                     if is_short && !said.counts.contains_key(nemesis::FAULTS) {
-                        said.failure.get_or_insert_with(|| "the run had no fault".to_owned());
+                        said.failure
+                            .get_or_insert_with(|| "the run had no fault".to_owned());
                     }
                     let mut done = done.lock().unwrap();
                     done.0 += 1;
@@ -197,14 +257,23 @@ fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
                         done.2.push((seed, said));
                     }
                     if done.0.is_multiple_of(20) {
-                        println!("{} of {seeds} seeds, {} failed, {:.0} s", done.0, done.2.len(), began.elapsed().as_secs_f64());
+                        println!(
+                            "{} of {seeds} seeds, {} failed, {:.0} s",
+                            done.0,
+                            done.2.len(),
+                            began.elapsed().as_secs_f64()
+                        );
                     }
                 }
             });
         }
     });
     let (runs, counts, mut failed) = done.into_inner().unwrap();
-    println!("{runs} runs in {:.0} s, {} failed; in them:", began.elapsed().as_secs_f64(), failed.len());
+    println!(
+        "{runs} runs in {:.0} s, {} failed; in them:",
+        began.elapsed().as_secs_f64(),
+        failed.len()
+    );
     for (what, count) in &counts {
         println!("{count:>9} {what}");
     }
@@ -212,7 +281,10 @@ fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
     if let Some((seed, said)) = failed.first() {
         let seeds: Vec<String> = failed.iter().map(|(s, _)| s.to_string()).collect();
         println!("{}", said.output);
-        panic!("failed seeds: {}; the first one is repeated with: {repeat} SEED={seed}", seeds.join(" "));
+        panic!(
+            "failed seeds: {}; the first one is repeated with: {repeat} SEED={seed}",
+            seeds.join(" ")
+        );
     }
     counts
 }

@@ -1,4 +1,5 @@
-//! What a command does, written a second time: on plain maps, without indices, from the documentation of [`ikada_world::Op`].
+//! What a command does, written a second time: on plain maps, without indices, from the
+//! documentation of [`ikada_world::Op`].
 
 use ikada_model::Key;
 use ikada_world::{Command, Expect, Op, OpResult, Reason, Rejection};
@@ -40,7 +41,12 @@ impl Model {
 
     fn check(&self, key: &Key, expect: Expect) -> Result<Option<u64>, Rejection> {
         let found = self.version(key);
-        let reject = |reason| Err(Rejection { key: key.clone(), reason });
+        let reject = |reason| {
+            Err(Rejection {
+                key: key.clone(),
+                reason,
+            })
+        };
         match (expect, found) {
             (Expect::Absent, Some(_)) => reject(Reason::AlreadyExists),
             (Expect::Exists, None) => reject(Reason::NotFound),
@@ -56,13 +62,18 @@ impl Model {
         let mut touched = BTreeSet::new();
         for op in &command.ops {
             results.push(match op {
-                Op::Require { key, expect } => m.check(key, *expect).map(|_| OpResult::Unchanged)?,
+                Op::Require { key, expect } => {
+                    m.check(key, *expect).map(|_| OpResult::Unchanged)?
+                }
                 Op::Put(put) => {
                     let existed = m.check(&put.key, put.expect)?.is_some();
                     if let Some(owner) = &put.owner
                         && m.version(owner).is_none()
                     {
-                        return Err(Rejection { key: owner.clone(), reason: Reason::OwnerNotFound });
+                        return Err(Rejection {
+                            key: owner.clone(),
+                            reason: Reason::OwnerNotFound,
+                        });
                     }
                     let slot = (false, put.key.clone());
                     let before = m.items.get(&slot).cloned();
@@ -74,21 +85,34 @@ impl Model {
                             (None, Some(before)) => before.status.clone(),
                             (None, None) => ikada_model::Json::default().text().to_owned(),
                         },
-                        owner: put.owner.clone().or_else(|| before.and_then(|b| b.owner.clone())),
+                        owner: put
+                            .owner
+                            .clone()
+                            .or_else(|| before.and_then(|b| b.owner.clone())),
                     };
                     m.items.insert(slot.clone(), Rc::new(item));
                     touched.insert(slot);
-                    if existed { OpResult::Updated } else { OpResult::Created }
+                    if existed {
+                        OpResult::Updated
+                    } else {
+                        OpResult::Created
+                    }
                 }
                 Op::Delete { key, expect } => {
                     let existed = m.check(key, *expect)?.is_some();
                     m.delete(key, &mut touched);
-                    if existed { OpResult::Deleted } else { OpResult::Unchanged }
+                    if existed {
+                        OpResult::Deleted
+                    } else {
+                        OpResult::Unchanged
+                    }
                 }
                 Op::Status { key, status } => {
                     let slot = (true, key.clone());
                     let before = m.items.get(&slot).cloned();
-                    if m.version(key).is_none() || before.as_ref().is_some_and(|b| b.status == status.text()) {
+                    if m.version(key).is_none()
+                        || before.as_ref().is_some_and(|b| b.status == status.text())
+                    {
                         OpResult::Unchanged
                     } else {
                         let item = Item {
@@ -99,12 +123,20 @@ impl Model {
                         };
                         m.items.insert(slot.clone(), Rc::new(item));
                         touched.insert(slot);
-                        if before.is_some() { OpResult::Updated } else { OpResult::Created }
+                        if before.is_some() {
+                            OpResult::Updated
+                        } else {
+                            OpResult::Created
+                        }
                     }
                 }
             });
         }
-        Ok(Effect { after: m, results, touched })
+        Ok(Effect {
+            after: m,
+            results,
+            touched,
+        })
     }
 
     fn delete(&mut self, key: &Key, touched: &mut BTreeSet<Slot>) {
@@ -113,7 +145,12 @@ impl Model {
                 touched.insert(slot);
             }
         }
-        let owned: Vec<Key> = self.items.iter().filter(|(_, i)| i.owner.as_ref() == Some(key)).map(|((_, k), _)| k.clone()).collect();
+        let owned: Vec<Key> = self
+            .items
+            .iter()
+            .filter(|(_, i)| i.owner.as_ref() == Some(key))
+            .map(|((_, k), _)| k.clone())
+            .collect();
         for key in owned {
             self.delete(&key, touched);
         }

@@ -104,7 +104,14 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    pub fn new(shared: &Rc<Shared>, seed: u64, kinds: Vec<Kind>, pace: u64, latency: Duration, sync_ms: u64) -> Nemesis {
+    pub fn new(
+        shared: &Rc<Shared>,
+        seed: u64,
+        kinds: Vec<Kind>,
+        pace: u64,
+        latency: Duration,
+        sync_ms: u64,
+    ) -> Nemesis {
         Nemesis {
             shared: shared.clone(),
             random: Random::new(seed),
@@ -147,8 +154,15 @@ impl Nemesis {
                     let host = self.host(index);
                     self.stop(sim, index, None);
                     host.wipe(self.random.next());
-                    host.disk.borrow().set_sync_delay(Duration::from_millis(self.sync_ms));
-                    self.ends.retain(|(_, end)| !matches!(end, End::Delay(i) | End::Capacity(i) | End::Syncs(i) if *i == index));
+                    host.disk
+                        .borrow()
+                        .set_sync_delay(Duration::from_millis(self.sync_ms));
+                    self.ends.retain(|(_, end)| {
+                        !matches!(
+                            end,
+                            End::Delay(i) | End::Capacity(i) | End::Syncs(i) if *i == index
+                        )
+                    });
                 }
             }
         }
@@ -156,7 +170,9 @@ impl Nemesis {
             self.watch(sim, index);
         }
         let now = self.now();
-        let (over, going): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ends).into_iter().partition(|(until, _)| *until <= now);
+        let (over, going): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ends)
+            .into_iter()
+            .partition(|(until, _)| *until <= now);
         self.ends = going;
         for (_, end) in over {
             self.end(sim, end);
@@ -192,8 +208,12 @@ impl Nemesis {
                 }
                 let refused = host.refused.take();
                 if let Some(e) = refused {
-                    self.shared.trace.check(host.may_refuse(&e), || format!("{} does not start: {e}", host.name));
-                    self.shared.trace.line(format_args!("{} does not start: {e}", host.name));
+                    self.shared.trace.check(host.may_refuse(&e), || {
+                        format!("{} does not start: {e}", host.name)
+                    });
+                    self.shared
+                        .trace
+                        .line(format_args!("{} does not start: {e}", host.name));
                     self.shared.trace.count("starts refused");
                     let down = self.ms(200, 1000);
                     return self.stop(sim, index, Some(down));
@@ -201,8 +221,12 @@ impl Nemesis {
                 let fatal = host.open_store().and_then(|s| s.fatal().borrow().clone());
                 if let Some(fatal) = fatal {
                     let disk = host.disk.borrow().fails_syncs();
-                    self.shared.trace.check(disk, || format!("{} left service: {fatal}", host.name));
-                    self.shared.trace.line(format_args!("{} left service: {fatal}", host.name));
+                    self.shared
+                        .trace
+                        .check(disk, || format!("{} left service: {fatal}", host.name));
+                    self.shared
+                        .trace
+                        .line(format_args!("{} left service: {fatal}", host.name));
                     self.shared.trace.count("nodes that left service");
                     // A sync that failed once: the pages may be gone, so the machine is restarted.
                     let down = self.ms(50, 1000);
@@ -218,7 +242,9 @@ impl Nemesis {
         host.disk.borrow().process_exit();
         host.forget_process();
         sim.crash(host.name.as_str());
-        host.power.set(down.map_or(Power::Spare, |d| Power::Off { until: self.now() + d }));
+        host.power.set(down.map_or(Power::Spare, |d| Power::Off {
+            until: self.now() + d,
+        }));
     }
 
     fn lose_power(&mut self, sim: &mut Sim<'_>, index: usize, down: Duration) {
@@ -228,21 +254,34 @@ impl Nemesis {
         host.disk.borrow().power_cycle();
         host.forget_process();
         sim.crash(host.name.as_str());
-        host.power.set(Power::Off { until: self.now() + down });
+        host.power.set(Power::Off {
+            until: self.now() + down,
+        });
         self.shared.judge.borrow_mut().read_log_after(&host, true);
     }
 
     /// Tells the network what does not reach what.
     fn wire(&mut self, sim: &Sim<'_>) {
         let count = self.shared.hosts.len();
-        for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))).filter(|(a, b)| a != b) {
-            if self.held.is_some_and(|(x, y)| (x, y) == (a, b) || (y, x) == (a, b)) {
+        for (a, b) in (0..count)
+            .flat_map(|a| (0..count).map(move |b| (a, b)))
+            .filter(|(a, b)| a != b)
+        {
+            if self
+                .held
+                .is_some_and(|(x, y)| (x, y) == (a, b) || (y, x) == (a, b))
+            {
                 continue;
             }
-            let block = self.blocked.contains(&(a, b)) || self.dark.contains(&a) || self.dark.contains(&b);
+            let block =
+                self.blocked.contains(&(a, b)) || self.dark.contains(&a) || self.dark.contains(&b);
             if self.told.insert((a, b), block).unwrap_or(false) != block {
                 let (from, to) = (self.name(a), self.name(b));
-                if block { sim.partition_oneway(from, to) } else { sim.repair_oneway(from, to) }
+                if block {
+                    sim.partition_oneway(from, to)
+                } else {
+                    sim.repair_oneway(from, to)
+                }
             }
         }
     }
@@ -261,8 +300,14 @@ impl Nemesis {
                 self.told.insert((b, a), false);
                 self.wire(sim);
             }
-            End::Link(a, b) => sim.set_link_max_message_latency(self.name(a), self.name(b), self.latency),
-            End::Delay(i) => self.host(i).disk.borrow().set_sync_delay(Duration::from_millis(self.sync_ms)),
+            End::Link(a, b) => {
+                sim.set_link_max_message_latency(self.name(a), self.name(b), self.latency)
+            }
+            End::Delay(i) => self
+                .host(i)
+                .disk
+                .borrow()
+                .set_sync_delay(Duration::from_millis(self.sync_ms)),
             End::Capacity(i) => self.host(i).disk.borrow().set_capacity(None),
             End::Syncs(i) => self.host(i).disk.borrow().fail_syncs(false),
         }
@@ -275,13 +320,17 @@ impl Nemesis {
         {
             return self.shared.hosts.iter().position(|h| Rc::ptr_eq(h, &host));
         }
-        let on: Vec<usize> = (0..self.shared.hosts.len()).filter(|i| self.shared.hosts[*i].is_on()).collect();
+        let on: Vec<usize> = (0..self.shared.hosts.len())
+            .filter(|i| self.shared.hosts[*i].is_on())
+            .collect();
         self.random.pick(&on)
     }
 
     fn pair(&mut self) -> Option<(usize, usize)> {
         let a = self.victim()?;
-        let others: Vec<usize> = (0..self.shared.hosts.len()).filter(|i| *i != a && self.shared.hosts[*i].is_on()).collect();
+        let others: Vec<usize> = (0..self.shared.hosts.len())
+            .filter(|i| *i != a && self.shared.hosts[*i].is_on())
+            .collect();
         Some((a, self.random.pick(&others)?))
     }
 
@@ -305,7 +354,11 @@ impl Nemesis {
                     Kind::OneWay => {
                         let (a, b) = self.pair()?;
                         let all = self.random.chance(40);
-                        self.blocked.extend((0..count).filter(|o| *o != a && (all || *o == b)).map(|o| (a, o)));
+                        self.blocked.extend(
+                            (0..count)
+                                .filter(|o| *o != a && (all || *o == b))
+                                .map(|o| (a, o)),
+                        );
                     }
                     _ => {
                         let side: Vec<usize> = match kind {
@@ -313,7 +366,11 @@ impl Nemesis {
                             _ => (0..count).filter(|_| self.random.chance(50)).collect(),
                         };
                         let apart = |a: &usize, b: &usize| side.contains(a) != side.contains(b);
-                        self.blocked.extend((0..count).flat_map(|a| (0..count).map(move |b| (a, b))).filter(|(a, b)| apart(a, b)));
+                        self.blocked.extend(
+                            (0..count)
+                                .flat_map(|a| (0..count).map(move |b| (a, b)))
+                                .filter(|(a, b)| apart(a, b)),
+                        );
                     }
                 }
                 trace.line(format_args!("{kind:?}: {:?} blocked", self.blocked));
@@ -323,7 +380,11 @@ impl Nemesis {
             }
             Kind::Hold => {
                 let (a, b) = self.pair()?;
-                if !self.blocked.is_empty() || self.held.is_some() || self.dark.contains(&a) || self.dark.contains(&b) {
+                if !self.blocked.is_empty()
+                    || self.held.is_some()
+                    || self.dark.contains(&a)
+                    || self.dark.contains(&b)
+                {
                     return None;
                 }
                 trace.line(format_args!("hold {} {}", self.name(a), self.name(b)));
@@ -335,7 +396,11 @@ impl Nemesis {
             Kind::SlowLink => {
                 let (a, b) = self.pair()?;
                 let most = self.ms(20, 400).max(self.latency);
-                trace.line(format_args!("slow link {} {}: {most:?}", self.name(a), self.name(b)));
+                trace.line(format_args!(
+                    "slow link {} {}: {most:?}",
+                    self.name(a),
+                    self.name(b)
+                ));
                 sim.set_link_max_message_latency(self.name(a), self.name(b), most);
                 let until = now + self.ms(500, 5000);
                 self.ends.push((until, End::Link(a, b)));
@@ -358,7 +423,9 @@ impl Nemesis {
                         // Whatever it answers, the process then ends.
                         let life = h.life.get();
                         let stopped = store.shutdown().await;
-                        wishes.trace.line(format_args!("{} stopped: {stopped:?}", h.name));
+                        wishes
+                            .trace
+                            .line(format_args!("{} stopped: {stopped:?}", h.name));
                         if h.life.get() == life {
                             h.leaving.set(Some(now + down));
                         }
@@ -374,7 +441,10 @@ impl Nemesis {
             Kind::PowerLossInWrite => {
                 let i = self.victim()?;
                 let operations = self.random.below(12);
-                trace.line(format_args!("power loss {} in {operations} operations", self.name(i)));
+                trace.line(format_args!(
+                    "power loss {} in {operations} operations",
+                    self.name(i)
+                ));
                 self.host(i).disk.borrow().lose_power_after(operations);
             }
             Kind::Blackout => {
@@ -416,7 +486,8 @@ impl Nemesis {
                 let seconds = self.random.below(20_000_000) as i64 - 10_000_000;
                 trace.line(format_args!("clock {} jumps by {seconds} s", self.name(i)));
                 let host = self.host(i);
-                host.clock_offset.set(host.clock_offset.get() + seconds * 1_000_000_000);
+                host.clock_offset
+                    .set(host.clock_offset.get() + seconds * 1_000_000_000);
             }
         }
         Some(())
@@ -434,7 +505,9 @@ impl Nemesis {
                 host.disk.borrow().lose_power_after(1 << 60);
             }
             if let Power::Off { until } = host.power.get() {
-                host.power.set(Power::Off { until: until.min(self.now()) });
+                host.power.set(Power::Off {
+                    until: until.min(self.now()),
+                });
             }
         }
         self.shared.trace.line("all is repaired");

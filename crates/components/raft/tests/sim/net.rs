@@ -23,7 +23,10 @@ impl Net for SimNet {
         hello[8..].copy_from_slice(&node.to_le_bytes());
         stream.write_all(&hello).await?;
         if stream.read_u8().await? != 1 {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "another node answers"));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "another node answers",
+            ));
         }
         Ok(Box::new(stream))
     }
@@ -35,7 +38,10 @@ pub async fn accepted(stream: &mut TcpStream, me: u64) -> io::Result<u64> {
     stream.read_exact(&mut hello).await?;
     let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| hello[at + i]));
     if word(8) != me {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it wants another node"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "it wants another node",
+        ));
     }
     stream.write_u8(1).await?;
     Ok(word(0))

@@ -60,7 +60,11 @@ impl Plan {
             snapshot_every: one_of(&[6, 15, 40, 150]),
             keep_entries: one_of(&[1, 5, 20]),
             // In every third cluster it is the bytes that shorten the log.
-            keep_bytes: if seed.is_multiple_of(3) { 1 << 10 } else { 1 << 30 },
+            keep_bytes: if seed.is_multiple_of(3) {
+                1 << 10
+            } else {
+                1 << 30
+            },
             segment_bytes: one_of(&[4 << 10, 16 << 10, 64 << 10]),
             ..Settings::lan()
         };
@@ -86,15 +90,20 @@ impl Plan {
         }
     }
 
-    /// A fraction of the work, with faults that follow each other faster. Consecutive seeds take turns with the kind that they are sure to have.
+    /// A fraction of the work, with faults that follow each other faster. Consecutive seeds take
+    /// turns with the kind that they are sure to have.
     pub fn short(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
-        plan.faults.push(KINDS[(seed % KINDS.len() as u64) as usize]);
+        plan.faults
+            .push(KINDS[(seed % KINDS.len() as u64) as usize]);
         Plan {
             voters: 3,
             spares: 1,
             tick: Duration::from_millis(5),
-            settings: Settings { snapshot_every: plan.settings.snapshot_every.div_ceil(3), ..plan.settings },
+            settings: Settings {
+                snapshot_every: plan.settings.snapshot_every.div_ceil(3),
+                ..plan.settings
+            },
             clients: 2,
             pause_ms: plan.pause_ms.max(80),
             pace: plan.pace / 4 + 200,
@@ -130,9 +139,13 @@ pub fn run(seed: u64, plan: &Plan, verbose: bool) -> Outcome {
     trace.line(format_args!("seed {seed}: {plan:?}"));
     let mut r = Random::new(seed ^ 0x5EED);
     let count = plan.voters + plan.spares;
-    let hosts: Vec<Rc<Host>> = (0..count).map(|i| Rc::new(Host::new(i, r.next(), plan.settings.clone()))).collect();
+    let hosts: Vec<Rc<Host>> = (0..count)
+        .map(|i| Rc::new(Host::new(i, r.next(), plan.settings.clone())))
+        .collect();
     for host in &hosts {
-        host.disk.borrow().set_sync_delay(Duration::from_millis(plan.sync_ms));
+        host.disk
+            .borrow()
+            .set_sync_delay(Duration::from_millis(plan.sync_ms));
     }
     let judge = RefCell::new(Judge::new(trace.clone()));
     let shared = Rc::new(Shared {
@@ -156,10 +169,20 @@ pub fn run(seed: u64, plan: &Plan, verbose: bool) -> Outcome {
         .build();
     for host in &shared.hosts {
         let (host, trace) = (host.clone(), trace.clone());
-        sim.host(host.name.clone(), move || host_software(host.clone(), trace.clone()));
+        sim.host(host.name.clone(), move || {
+            host_software(host.clone(), trace.clone())
+        });
     }
-    let admin = Admin::new(&shared, r.next(), plan.voters, plan.busy_with_members, plan.admin_pause_ms);
-    let clients: Vec<Client> = (0..plan.clients).map(|n| Client::new(&shared, n, r.next(), plan.pause_ms, plan.large)).collect();
+    let admin = Admin::new(
+        &shared,
+        r.next(),
+        plan.voters,
+        plan.busy_with_members,
+        plan.admin_pause_ms,
+    );
+    let clients: Vec<Client> = (0..plan.clients)
+        .map(|n| Client::new(&shared, n, r.next(), plan.pause_ms, plan.large))
+        .collect();
     sim.client("people", async move {
         tokio::task::spawn_local(admin.run());
         for client in clients {
@@ -167,21 +190,47 @@ pub fn run(seed: u64, plan: &Plan, verbose: bool) -> Outcome {
         }
         std::future::pending().await
     });
-    let nemesis = Nemesis::new(&shared, r.next(), plan.faults.clone(), plan.pace, plan.latency, plan.sync_ms);
-    let mut run = Run { sim, shared, nemesis, steps: 0, tick: plan.tick };
+    let nemesis = Nemesis::new(
+        &shared,
+        r.next(),
+        plan.faults.clone(),
+        plan.pace,
+        plan.latency,
+        plan.sync_ms,
+    );
+    let mut run = Run {
+        sim,
+        shared,
+        nemesis,
+        steps: 0,
+        tick: plan.tick,
+    };
     run.all(plan, r.next());
-    Outcome { failure: trace.failure(), hash: trace.hash(), simulated: trace.now.get(), counts: trace.counts(), lines: trace.last_lines() }
+    Outcome {
+        failure: trace.failure(),
+        hash: trace.hash(),
+        simulated: trace.now.get(),
+        counts: trace.counts(),
+        lines: trace.last_lines(),
+    }
 }
 
 impl Run {
     /// One tick of everything, and a look at everything. False when the run has failed.
     fn step(&mut self) -> bool {
-        let Run { sim, shared, nemesis, steps, tick } = self;
+        let Run {
+            sim,
+            shared,
+            nemesis,
+            steps,
+            tick,
+        } = self;
         let trace = &shared.trace;
         let now = *tick * u32::try_from(*steps).unwrap_or(u32::MAX);
         trace.now.set(now);
         for host in &shared.hosts {
-            let wall = i64::try_from(now.as_nanos()).unwrap_or(i64::MAX) + 1_700_000_000_000_000_000;
+            let wall =
+                i64::try_from(now.as_nanos()).unwrap_or(i64::MAX) + 1_700_000_000_000_000_000;
             host.clock.set(wall + host.clock_offset.get());
         }
         if let Err(e) = sim.step() {
@@ -193,14 +242,20 @@ impl Run {
         {
             let mut judge = shared.judge.borrow_mut();
             for host in &shared.hosts {
-                let Some(store) = host.open_store() else { continue };
+                let Some(store) = host.open_store() else {
+                    continue;
+                };
                 judge.look(host, &store);
                 judge.status(host, &store.status());
                 judge.ready(host, &store);
             }
             judge.end_step();
             if *steps % LOGS_EVERY == LOGS_EVERY - 1 {
-                shared.hosts.iter().filter(|h| h.is_on()).for_each(|h| judge.read_log(h));
+                shared
+                    .hosts
+                    .iter()
+                    .filter(|h| h.is_on())
+                    .for_each(|h| judge.read_log(h));
             }
         }
         nemesis.step(sim);
@@ -235,14 +290,23 @@ impl Run {
         self.nemesis.heal(&mut self.sim);
         self.shared.stop.set(true);
         if !self.until(SETTLED_WITHIN, |s| s.busy.get() == 0) {
-            return self.shared.trace.fail(format!("{} pieces of work do not end after everything was repaired", self.shared.busy.get()));
+            return self.shared.trace.fail(format!(
+                "{} pieces of work do not end after everything was repaired",
+                self.shared.busy.get()
+            ));
         }
         if !self.until(SETTLED_WITHIN, settled) {
-            return self.shared.trace.fail(format!("the nodes do not agree after everything was repaired: {}", self.positions()));
+            return self.shared.trace.fail(format!(
+                "the nodes do not agree after everything was repaired: {}",
+                self.positions()
+            ));
         }
         self.probe(seed);
         if !self.until(SETTLED_WITHIN, |s| s.busy.get() == 0 && settled(s)) {
-            return self.shared.trace.fail(format!("not every node takes writes after everything was repaired: {}", self.positions()));
+            return self.shared.trace.fail(format!(
+                "not every node takes writes after everything was repaired: {}",
+                self.positions()
+            ));
         }
         let members = members(&self.shared);
         let mut judge = self.shared.judge.borrow_mut();
@@ -251,8 +315,13 @@ impl Run {
         drop(judge);
         let trace = &self.shared.trace;
         trace.count_more("simulated seconds", (trace.now.get() - made_at).as_secs());
-        let (_, status) = leader(&self.shared.hosts).map_or_else(|| (None, None), |(h, s)| (Some(h), Some(s)));
-        trace.line(format_args!("end: term {:?}, entry {:?}", status.as_ref().map(|s| s.term), status.as_ref().map(|s| s.applied)));
+        let (_, status) =
+            leader(&self.shared.hosts).map_or_else(|| (None, None), |(h, s)| (Some(h), Some(s)));
+        trace.line(format_args!(
+            "end: term {:?}, entry {:?}",
+            status.as_ref().map(|s| s.term),
+            status.as_ref().map(|s| s.applied)
+        ));
         trace.count("runs that ended well");
     }
 
@@ -275,33 +344,68 @@ impl Run {
         let at = |h: &Rc<Host>| {
             let status = h.open_store().map(|s| s.status());
             let text = status.map(|s| {
-                let voters: Vec<u64> = s.members.iter().filter(|m| m.voter).map(|m| m.member.id).collect();
-                format!("node {} {} term {} log {} applied {} voters {voters:?} {:?}", s.node, s.role, s.term, s.last_log, s.applied, s.alarms)
+                let voters: Vec<u64> = s
+                    .members
+                    .iter()
+                    .filter(|m| m.voter)
+                    .map(|m| m.member.id)
+                    .collect();
+                format!(
+                    "node {} {} term {} log {} applied {} voters {voters:?} {:?}",
+                    s.node, s.role, s.term, s.last_log, s.applied, s.alarms
+                )
             });
-            format!("{} {:?}: {}", h.name, h.power.get(), text.unwrap_or_else(|| "not open".to_owned()))
+            format!(
+                "{} {:?}: {}",
+                h.name,
+                h.power.get(),
+                text.unwrap_or_else(|| "not open".to_owned())
+            )
         };
-        self.shared.hosts.iter().map(at).collect::<Vec<_>>().join("; ")
+        self.shared
+            .hosts
+            .iter()
+            .map(at)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 
 /// Hosts of members, as the leader has them.
 fn members(shared: &Shared) -> Vec<Rc<Host>> {
-    let Some((_, status)) = leader(&shared.hosts) else { return Vec::new() };
-    let is_member = |h: &&Rc<Host>| h.node().is_some_and(|id| status.members.iter().any(|m| m.member.id == id));
+    let Some((_, status)) = leader(&shared.hosts) else {
+        return Vec::new();
+    };
+    let is_member = |h: &&Rc<Host>| {
+        h.node()
+            .is_some_and(|id| status.members.iter().any(|m| m.member.id == id))
+    };
     shared.hosts.iter().filter(is_member).cloned().collect()
 }
 
 /// Everybody runs, follows the same leader, is ready and has applied the same.
 fn settled(shared: &Shared) -> bool {
-    let Some((_, status)) = leader(&shared.hosts) else { return false };
+    let Some((_, status)) = leader(&shared.hosts) else {
+        return false;
+    };
     let members = members(shared);
     let here = |h: &Rc<Host>| {
         h.open_store().is_some_and(|s| {
             let now = s.status();
-            now.leader == Some(status.node) && now.term == status.term && now.applied == status.applied && *s.ready().borrow()
+            now.leader == Some(status.node)
+                && now.term == status.term
+                && now.applied == status.applied
+                && *s.ready().borrow()
         })
     };
     let voters = status.members.iter().filter(|m| m.voter).count();
-    let off = shared.hosts.iter().any(|h| matches!(h.power.get(), Power::Off { .. }));
-    !off && members.len() >= voters && members.iter().all(here) && worlds(&members).iter().all(|w| w.index() == status.last_log)
+    let off = shared
+        .hosts
+        .iter()
+        .any(|h| matches!(h.power.get(), Power::Off { .. }));
+    !off && members.len() >= voters
+        && members.iter().all(here)
+        && worlds(&members)
+            .iter()
+            .all(|w| w.index() == status.last_log)
 }

@@ -46,7 +46,11 @@ impl Random {
     }
 
     pub fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
-        if from.is_empty() { None } else { from.get(self.below(from.len() as u64) as usize).cloned() }
+        if from.is_empty() {
+            None
+        } else {
+            from.get(self.below(from.len() as u64) as usize).cloned()
+        }
     }
 
     pub fn bytes16(&mut self) -> [u8; 16] {
@@ -73,12 +77,14 @@ impl Randomness for SeededIds {
     }
 }
 
-/// What the operating system answers to those that ask it for random numbers: keys of hash maps, the order in which `select!` looks at its
-/// branches, election timeouts. All of them ask `getrandom` of the C library, which this program brings along.
+/// What the operating system answers to those that ask it for random numbers: keys of hash maps,
+/// the order in which `select!` looks at its branches, election timeouts. All of them ask
+/// `getrandom` of the C library, which this program brings along.
 static SYSTEM: AtomicU64 = AtomicU64::new(0);
 
-/// Starts the operating system's random numbers anew. A thread takes the keys of its hash maps at its first map, so this is to be called
-/// before the thread of the run begins, and one process makes one run.
+/// Starts the operating system's random numbers anew. A thread takes the keys of its hash maps at
+/// its first map, so this is to be called before the thread of the run begins, and one process
+/// makes one run.
 pub fn seed_the_system(seed: u64) {
     SYSTEM.store(mix(seed ^ GAMMA), Ordering::SeqCst);
 }
@@ -90,7 +96,11 @@ pub fn seed_the_system(seed: u64) {
 #[allow(unsafe_code)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, _flags: u32) -> isize {
     for at in 0..len {
-        let word = if at % 8 == 0 { SYSTEM.fetch_add(GAMMA, Ordering::SeqCst) } else { SYSTEM.load(Ordering::SeqCst).wrapping_sub(GAMMA) };
+        let word = if at % 8 == 0 {
+            SYSTEM.fetch_add(GAMMA, Ordering::SeqCst)
+        } else {
+            SYSTEM.load(Ordering::SeqCst).wrapping_sub(GAMMA)
+        };
         // SAFETY: `at` is below `len`.
         unsafe { buffer.add(at).write(mix(word).to_le_bytes()[at % 8]) };
     }

@@ -1,4 +1,5 @@
-//! What happened in a run: its last lines, its hash, its counts, and the first thing that must not be.
+//! What happened in a run: its last lines, its hash, its counts, and the first thing that must not
+//! be.
 
 use std::{
     cell::{Cell, RefCell},
@@ -22,12 +23,18 @@ pub struct Trace {
 
 impl Trace {
     pub fn new(verbose: bool) -> Trace {
-        Trace { verbose, hash: Cell::new(0xCBF2_9CE4_8422_2325), ..Trace::default() }
+        Trace {
+            verbose,
+            hash: Cell::new(0xCBF2_9CE4_8422_2325),
+            ..Trace::default()
+        }
     }
 
     /// Mixes something into the hash of the run without a line.
     pub fn mix(&self, bytes: &[u8]) {
-        let hash = bytes.iter().fold(self.hash.get(), |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0000_0100_0000_01B3));
+        let hash = bytes.iter().fold(self.hash.get(), |h, b| {
+            (h ^ u64::from(*b)).wrapping_mul(0x0000_0100_0000_01B3)
+        });
         self.hash.set(hash);
     }
 
@@ -55,7 +62,9 @@ impl Trace {
     /// An invariant does not hold. The first one counts.
     pub fn fail(&self, what: impl Display) {
         self.line(format_args!("VIOLATION {what}"));
-        self.failure.borrow_mut().get_or_insert_with(|| format!("at {:.3} s: {what}", self.now.get().as_secs_f64()));
+        self.failure
+            .borrow_mut()
+            .get_or_insert_with(|| format!("at {:.3} s: {what}", self.now.get().as_secs_f64()));
     }
 
     /// Fails unless `holds`.

@@ -15,7 +15,11 @@ pub struct Usage {
     pub total: usize,
 }
 
-const NOTHING: Usage = Usage { held: 0, peak: 0, total: 0 };
+const NOTHING: Usage = Usage {
+    held: 0,
+    peak: 0,
+    total: 0,
+};
 
 thread_local! {
     static USAGE: Cell<Usage> = const { Cell::new(NOTHING) };
@@ -32,13 +36,20 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Usage { held, peak, total } = USAGE.get();
         let held = held + layout.size() as isize;
-        USAGE.set(Usage { held, peak: peak.max(held.max(0) as usize), total: total + layout.size() });
+        USAGE.set(Usage {
+            held,
+            peak: peak.max(held.max(0) as usize),
+            total: total + layout.size(),
+        });
         // SAFETY: the caller keeps the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         let usage = USAGE.get();
-        USAGE.set(Usage { held: usage.held - layout.size() as isize, ..usage });
+        USAGE.set(Usage {
+            held: usage.held - layout.size() as isize,
+            ..usage
+        });
         // SAFETY: the caller keeps the contract of `dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }

@@ -1,4 +1,5 @@
-//! Resources that are generated from one set of examples: whatever is accepted fits the budget, is accepted by Envoy, and is accepted by KDS.
+//! Resources that are generated from one set of examples: whatever is accepted fits the budget, is
+//! accepted by Envoy, and is accepted by KDS.
 
 mod allocator;
 mod budget;

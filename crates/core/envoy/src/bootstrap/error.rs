@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 
-/// Why a bootstrap request is refused. The text is printed by kuma-dp where Kuma sends one ([`BootstrapError::body`]).
+/// Why a bootstrap request is refused. The text is printed by kuma-dp where Kuma sends one
+/// ([`BootstrapError::body`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
     /// The body is not a request.
@@ -10,8 +11,8 @@ pub enum BootstrapError {
     NotJson(String),
     /// No token, but the proxy kind needs one.
     #[error(
-        "Dataplane Token is required. Generate token using 'kumactl generate dataplane-token > /path/file' and provide it via \
-         --dataplane-token-file=/path/file argument to Kuma DP"
+        "Dataplane Token is required. Generate token using 'kumactl generate dataplane-token > \
+         /path/file' and provide it via --dataplane-token-file=/path/file argument to Kuma DP"
     )]
     DpTokenRequired,
     /// Envoy would not accept the server's certificate for the address that the proxy uses.
@@ -32,10 +33,10 @@ pub enum BootstrapError {
     },
     /// Envoy would not accept the certificate as an anchor.
     #[error(
-        "A data plane proxy is trying to verify the control plane using the certificate which is not a certificate authority (basic constraint 'CA' \
-         is set to 'false').\n\
-         Provide CA that was used to sign a certificate used in the control plane by using 'kuma-dp run --ca-cert-file=file' or via \
-         KUMA_CONTROL_PLANE_CA_CERT_FILE"
+        "A data plane proxy is trying to verify the control plane using the certificate which is \
+         not a certificate authority (basic constraint 'CA' is set to 'false').\nProvide CA that \
+         was used to sign a certificate used in the control plane by using 'kuma-dp run \
+         --ca-cert-file=file' or via KUMA_CONTROL_PLANE_CA_CERT_FILE"
     )]
     NotCa,
     /// The resource or the request breaks a rule: `field: message`, several separated by `; `.
@@ -52,12 +53,20 @@ pub enum BootstrapError {
 impl BootstrapError {
     /// From violations, as (field, message).
     pub fn invalid<F: Display, M: Display>(violations: impl IntoIterator<Item = (F, M)>) -> Self {
-        BootstrapError::Invalid(violations.into_iter().map(|(f, m)| format!("{f}: {m}")).collect::<Vec<_>>().join("; "))
+        BootstrapError::Invalid(
+            violations
+                .into_iter()
+                .map(|(f, m)| format!("{f}: {m}"))
+                .collect::<Vec<_>>()
+                .join("; "),
+        )
     }
     /// HTTP status.
     pub fn status(&self) -> u16 {
         match self {
-            BootstrapError::NotJson(_) | BootstrapError::SanMismatch { .. } | BootstrapError::NotCa => 400,
+            BootstrapError::NotJson(_)
+            | BootstrapError::SanMismatch { .. }
+            | BootstrapError::NotCa => 400,
             BootstrapError::DpTokenRequired | BootstrapError::Invalid(_) => 422,
             BootstrapError::NotFound => 404,
             BootstrapError::Internal(_) => 500,
@@ -66,7 +75,9 @@ impl BootstrapError {
     /// Body of the answer (`text/plain; charset=utf-8`): the text, or empty where Kuma sends none.
     pub fn body(&self) -> String {
         match self {
-            BootstrapError::NotJson(_) | BootstrapError::NotFound | BootstrapError::Internal(_) => String::new(),
+            BootstrapError::NotJson(_) | BootstrapError::NotFound | BootstrapError::Internal(_) => {
+                String::new()
+            }
             other => other.to_string(),
         }
     }

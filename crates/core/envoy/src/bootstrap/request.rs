@@ -151,18 +151,24 @@ fn lenient<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(d: D) -> Re
 }
 
 impl BootstrapRequest {
-    /// Reads a body. Errors: [`BootstrapError::NotJson`], also for bodies above 4 MiB; [`BootstrapError::Invalid`] without a name.
+    /// Reads a body. Errors: [`BootstrapError::NotJson`], also for bodies above 4 MiB;
+    /// [`BootstrapError::Invalid`] without a name.
     pub fn parse(body: &[u8]) -> Result<Self, BootstrapError> {
         if body.len() > MAX_BODY_BYTES {
-            return Err(BootstrapError::NotJson(format!("{} bytes, at most {MAX_BODY_BYTES} are read", body.len())));
+            return Err(BootstrapError::NotJson(format!(
+                "{} bytes, at most {MAX_BODY_BYTES} are read",
+                body.len()
+            )));
         }
-        let request: Self = serde_json::from_slice(body).map_err(|e| BootstrapError::NotJson(e.to_string()))?;
+        let request: Self =
+            serde_json::from_slice(body).map_err(|e| BootstrapError::NotJson(e.to_string()))?;
         if request.name.is_empty() {
             return Err(BootstrapError::invalid([("name", "cannot be empty")]));
         }
         Ok(request)
     }
-    /// The resource that the request carries, parsed but not validated; `None` when it carries none. It must have the type of the proxy.
+    /// The resource that the request carries, parsed but not validated; `None` when it carries
+    /// none. It must have the type of the proxy.
     pub fn inline_resource(&self) -> Result<Option<Value>, BootstrapError> {
         if self.dataplane_resource.is_empty() {
             return Ok(None);
@@ -172,12 +178,16 @@ impl BootstrapRequest {
         let value: Value = match serde_json::from_str(&self.dataplane_resource) {
             Ok(v) => v,
             // The caller is not authenticated, so aliases are not expanded.
-            Err(_) => ikada_model::yaml::parse_snippet(&self.dataplane_resource).map_err(|e| invalid(format!("is neither JSON nor YAML: {e}")))?,
+            Err(_) => ikada_model::yaml::parse_snippet(&self.dataplane_resource)
+                .map_err(|e| invalid(format!("is neither JSON nor YAML: {e}")))?,
         };
         let wanted = self.proxy_type.resource().name();
         match value.get("type").and_then(Value::as_str) {
             Some(t) if t == wanted => Ok(Some(value)),
-            Some(t) => Err(invalid(format!("is a {t}, a proxy of type {:?} needs a {wanted}", self.proxy_type.as_str()))),
+            Some(t) => Err(invalid(format!(
+                "is a {t}, a proxy of type {:?} needs a {wanted}",
+                self.proxy_type.as_str()
+            ))),
             None => Err(invalid(format!("has no field type, it must be a {wanted}"))),
         }
     }
@@ -185,12 +195,21 @@ impl BootstrapRequest {
     pub fn has_feature(&self, feature: &str) -> bool {
         self.features.iter().any(|f| f == feature)
     }
-    /// Whether the proxy's machine redirects traffic to it, as far as Kuma takes that from a request: in the mode `ipv4` it also asks for an
-    /// address that requests do not have, so there it never does.
+    /// Whether the proxy's machine redirects traffic to it, as far as Kuma takes that from a
+    /// request: in the mode `ipv4` it also asks for an address that requests do not have, so there
+    /// it never does.
     pub fn redirects_traffic(&self) -> bool {
-        let Some(config) = &self.dataplane_config else { return false };
-        let redirected = |flow: &str| config.get("redirect").and_then(|r| r.get(flow)?.get("enabled")?.as_bool()) == Some(true);
-        (redirected("inbound") || redirected("outbound")) && config.get("ipFamilyMode").and_then(Value::as_str) != Some("ipv4")
+        let Some(config) = &self.dataplane_config else {
+            return false;
+        };
+        let redirected = |flow: &str| {
+            config
+                .get("redirect")
+                .and_then(|r| r.get(flow)?.get("enabled")?.as_bool())
+                == Some(true)
+        };
+        (redirected("inbound") || redirected("outbound"))
+            && config.get("ipFamilyMode").and_then(Value::as_str) != Some("ipv4")
     }
     /// `<mesh>.<name>`; `.<name>` for zone proxies.
     pub fn node_id(&self) -> String {
@@ -205,14 +224,28 @@ mod tests {
     #[test]
     fn tolerant() {
         let r = BootstrapRequest::parse(br#"{"name":"a","proxyType":"","features":null,"new":[1],"ipv6Enabled":true,"version":null}"#).unwrap();
-        assert_eq!((r.proxy_type, r.features.len(), r.ipv6_enabled), (ProxyKind::Dataplane, 0, true));
+        assert_eq!(
+            (r.proxy_type, r.features.len(), r.ipv6_enabled),
+            (ProxyKind::Dataplane, 0, true)
+        );
         assert_eq!(BootstrapRequest::parse(b"{").unwrap_err().status(), 400);
-        assert_eq!(BootstrapRequest::parse(br#"{"mesh":"m"}"#).unwrap_err().status(), 422);
+        assert_eq!(
+            BootstrapRequest::parse(br#"{"mesh":"m"}"#)
+                .unwrap_err()
+                .status(),
+            422
+        );
     }
 
     #[test]
     fn inline_resource_must_fit() {
-        let with = |r: &str| BootstrapRequest { dataplane_resource: r.into(), ..Default::default() }.inline_resource();
+        let with = |r: &str| {
+            BootstrapRequest {
+                dataplane_resource: r.into(),
+                ..Default::default()
+            }
+            .inline_resource()
+        };
         assert_eq!(with("").unwrap(), None);
         assert!(with("type: Dataplane\nname: x\n").unwrap().is_some());
         assert!(with(r#"{"type":"Dataplane"}"#).unwrap().is_some());

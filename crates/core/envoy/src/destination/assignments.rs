@@ -1,7 +1,7 @@
 //! The endpoints of one proxy's clusters, made anew without the rest of its configuration.
 //!
-//! Most changes of a mesh are instances that come and go. For a proxy that reaches them they change one assignment of many, and everybody who
-//! reaches the service gets the same one.
+//! Most changes of a mesh are instances that come and go. For a proxy that reaches them they change
+//! one assignment of many, and everybody who reaches the service gets the same one.
 
 use crate::{
     context::{Generated, Settings, type_urls},
@@ -44,8 +44,17 @@ impl MadeList {
     /// All are right at this tick.
     pub(crate) fn new(tick: u64, mut each: Vec<Made>) -> Self {
         each.sort_by(|a, b| a.destination.cluster.cmp(&b.destination.cluster));
-        let named_meshes = Arc::new(each.iter().filter_map(|made| made.destination.named_mesh()).map(str::to_owned).collect());
-        MadeList { trace: Trace::of_all(tick, each.iter().map(|made| made.trace.clone())), named_meshes, shared: SharedList::new(tick, each.into()) }
+        let named_meshes = Arc::new(
+            each.iter()
+                .filter_map(|made| made.destination.named_mesh())
+                .map(str::to_owned)
+                .collect(),
+        );
+        MadeList {
+            trace: Trace::of_all(tick, each.iter().map(|made| made.trace.clone())),
+            named_meshes,
+            shared: SharedList::new(tick, each.into()),
+        }
     }
     /// These and some more, which are right at this tick too.
     pub(crate) fn and(&self, tick: u64, more: Vec<Made>) -> Self {
@@ -57,8 +66,8 @@ impl MadeList {
     }
 }
 
-/// One proxy's version of a list. All clones renew it together, so those that are renewed in one world have one list again, whichever
-/// worlds each has skipped.
+/// One proxy's version of a list. All clones renew it together, so those that are renewed in one
+/// world have one list again, whichever worlds each has skipped.
 #[derive(Clone)]
 struct SharedList {
     /// In the order of their clusters' names. Versions differ only in their traces.
@@ -75,11 +84,22 @@ struct Latest {
 
 impl SharedList {
     fn new(tick: u64, each: Arc<[Made]>) -> Self {
-        SharedList { latest: Arc::new(Mutex::new(Latest { tick, each: each.clone() })), each }
+        SharedList {
+            latest: Arc::new(Mutex::new(Latest {
+                tick,
+                each: each.clone(),
+            })),
+            each,
+        }
     }
 
-    /// Goes on to the version of this world. The first clone to get there makes those anew that are out of date.
-    fn renew(&mut self, mesh_view: &MeshView<'_>, anew: impl Fn(&Made) -> Option<Arc<Trace>>) -> Option<()> {
+    /// Goes on to the version of this world. The first clone to get there makes those anew that are
+    /// out of date.
+    fn renew(
+        &mut self,
+        mesh_view: &MeshView<'_>,
+        anew: impl Fn(&Made) -> Option<Arc<Trace>>,
+    ) -> Option<()> {
         let lock = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         // The work charges the budget, so it must not hold the lock.
         let Latest { tick, mut each } = lock().clone();
@@ -87,16 +107,27 @@ impl SharedList {
         if tick != mesh_view.tick
             && let Some(first) = each.iter().position(is_stale)
         {
-            for made in Arc::make_mut(&mut each).iter_mut().skip(first).filter(|made| is_stale(made)) {
+            for made in Arc::make_mut(&mut each)
+                .iter_mut()
+                .skip(first)
+                .filter(|made| is_stale(made))
+            {
                 made.trace = anew(made)?;
             }
         }
         let mut latest = lock();
         if latest.tick < mesh_view.tick {
-            *latest = Latest { tick: mesh_view.tick, each: each.clone() };
+            *latest = Latest {
+                tick: mesh_view.tick,
+                each: each.clone(),
+            };
         }
         // Another thread may have been faster, or be in a later world.
-        self.each = if latest.tick == mesh_view.tick { latest.each.clone() } else { each };
+        self.each = if latest.tick == mesh_view.tick {
+            latest.each.clone()
+        } else {
+            each
+        };
         Some(())
     }
 }
@@ -113,21 +144,40 @@ pub struct Assignments {
 }
 
 impl Assignments {
-    pub(crate) fn new(proxy: &ProxyView<'_>, protocols: MadeList, endpoints: MadeList, others: Vec<Arc<Trace>>) -> Self {
+    pub(crate) fn new(
+        proxy: &ProxyView<'_>,
+        protocols: MadeList,
+        endpoints: MadeList,
+        others: Vec<Arc<Trace>>,
+    ) -> Self {
         let (naming, membership, ipv6) = (proxy.naming, proxy.membership.clone(), proxy.ipv6);
-        Assignments { naming, membership, ipv6, protocols: protocols.shared, endpoints: endpoints.shared, others: others.into() }
+        Assignments {
+            naming,
+            membership,
+            ipv6,
+            protocols: protocols.shared,
+            endpoints: endpoints.shared,
+            others: others.into(),
+        }
     }
 
-    /// The Dataplanes on which these assignments depend, or anything of the proxy that is no assignment. `None` if that takes more than `most`
-    /// lookups to say.
-    pub fn instances<'n>(&self, assignments: impl Iterator<Item = &'n str>, most: usize) -> Option<BTreeSet<Instances>> {
+    /// The Dataplanes on which these assignments depend, or anything of the proxy that is no
+    /// assignment. `None` if that takes more than `most` lookups to say.
+    pub fn instances<'n>(
+        &self,
+        assignments: impl Iterator<Item = &'n str>,
+        most: usize,
+    ) -> Option<BTreeSet<Instances>> {
         if self.others.len() > most {
             return None;
         }
         let each = &self.endpoints.each;
         let named = assignments.flat_map(|name| {
             let first = each.partition_point(|made| made.destination.cluster.as_str() < name);
-            each.iter().skip(first).take_while(move |made| made.destination.cluster == name).map(|made| &made.trace)
+            each.iter()
+                .skip(first)
+                .take_while(move |made| made.destination.cluster == name)
+                .map(|made| &made.trace)
         });
         let mut all = BTreeSet::new();
         for trace in self.others.iter().chain(named) {
@@ -144,32 +194,66 @@ impl Assignments {
         Arc::ptr_eq(&self.endpoints.each, &other.endpoints.each)
     }
 
-    /// Goes on to a later world, in which nothing that concerns the proxy has changed but other Dataplanes. Gives the assignments that are others
-    /// now; with them the proxy has what a whole generation would give. `None`: more has changed, or it cannot be told; then this is not
-    /// to be used any more.
-    pub fn renew(&mut self, world: &World, settings: &Settings, mesh_name: &str, memo: &Memo) -> Option<Vec<Generated>> {
+    /// Goes on to a later world, in which nothing that concerns the proxy has changed but other
+    /// Dataplanes. Gives the assignments that are others now; with them the proxy has what a whole
+    /// generation would give. `None`: more has changed, or it cannot be told; then this is not to
+    /// be used any more.
+    pub fn renew(
+        &mut self,
+        world: &World,
+        settings: &Settings,
+        mesh_name: &str,
+        memo: &Memo,
+    ) -> Option<Vec<Generated>> {
         // Over budget, the whole generation that follows names the cause.
-        budget::run(settings.budget, || self.renew_all(world, settings, mesh_name, memo)).ok()?
+        budget::run(settings.budget, || {
+            self.renew_all(world, settings, mesh_name, memo)
+        })
+        .ok()?
     }
 
-    fn renew_all(&mut self, world: &World, settings: &Settings, mesh_name: &str, memo: &Memo) -> Option<Vec<Generated>> {
+    fn renew_all(
+        &mut self,
+        world: &World,
+        settings: &Settings,
+        mesh_name: &str,
+        memo: &Memo,
+    ) -> Option<Vec<Generated>> {
         let tick = memo.see(world, settings);
         if !self.others.iter().all(|t| memo.is_right(t, tick)) {
             return None;
         }
         let mesh = world.mesh(mesh_name)?.view::<Mesh>()?;
         let world = Tracked::new(world, settings);
-        let mesh_view = MeshView { world, memo, tick, mesh_name, mesh, naming: self.naming, membership: &self.membership, ipv6: self.ipv6 };
+        let mesh_view = MeshView {
+            world,
+            memo,
+            tick,
+            mesh_name,
+            mesh,
+            naming: self.naming,
+            membership: &self.membership,
+            ipv6: self.ipv6,
+        };
         self.protocols.renew(&mesh_view, |made| {
             let (protocol, trace) = made.destination.legacy_protocol(&mesh_view)?;
             (protocol == made.destination.protocol).then_some(trace)
         })?;
-        let current = |made: &Made| endpoints(&mesh_view, &made.destination, made.spread.clone()).ok();
+        let current =
+            |made: &Made| endpoints(&mesh_view, &made.destination, made.spread.clone()).ok();
         let before = self.endpoints.each.clone();
         // Should they ever leave traces of their own, the planner has to know the new ones.
-        self.endpoints.renew(&mesh_view, |made| current(made).map(|(_, trace)| trace).filter(|trace| trace.print == made.trace.print))?;
+        self.endpoints.renew(&mesh_view, |made| {
+            current(made)
+                .map(|(_, trace)| trace)
+                .filter(|trace| trace.print == made.trace.print)
+        })?;
         let mut changed = Vec::new();
-        for (_, made) in before.iter().zip(self.endpoints.each.iter()).filter(|(old, new)| !Arc::ptr_eq(&old.trace, &new.trace)) {
+        for (_, made) in before
+            .iter()
+            .zip(self.endpoints.each.iter())
+            .filter(|(old, new)| !Arc::ptr_eq(&old.trace, &new.trace))
+        {
             let (endpoints, _) = current(made)?;
             crate::budget::keep(&endpoints);
             changed.push(endpoints);
@@ -200,10 +284,16 @@ pub(crate) fn endpoints(
     let make = |mesh_view: &MeshView<'_>| {
         let all = destination.endpoints(mesh_view);
         let arranged = match &spread {
-            Some(spread) => budget::for_kind(Kind::MeshLoadBalancingStrategy, || spread.arrange(all)),
+            Some(spread) => {
+                budget::for_kind(Kind::MeshLoadBalancingStrategy, || spread.arrange(all))
+            }
             None => all,
         };
-        Ok(encoded(type_urls::ENDPOINT, &destination.cluster, &arranged))
+        Ok(encoded(
+            type_urls::ENDPOINT,
+            &destination.cluster,
+            &arranged,
+        ))
     };
     mesh_view.traced(key, |mesh_view| budget::temporary(|| make(mesh_view)))
 }

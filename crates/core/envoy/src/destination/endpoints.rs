@@ -1,4 +1,5 @@
-//! Endpoints of destinations. Functions of the world and the destination alone: they are the same for all proxies.
+//! Endpoints of destinations. Functions of the world and the destination alone: they are the same
+//! for all proxies.
 
 use crate::{
     destination::{
@@ -14,7 +15,10 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::{
     core::v3::{Locality, Metadata},
-    endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint::HostIdentifier},
+    endpoint::v3::{
+        ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
+        lb_endpoint::HostIdentifier,
+    },
 };
 use ikada_model::{
     Dataplane, Kind, MeshService, Resource,
@@ -31,25 +35,33 @@ use std::{
 /// Port of inbounds that only stand for a workload without ports.
 pub(crate) const PLACEHOLDER_PORT: u32 = 49151;
 
-/// Another zone says how many instances it has. Envoy refuses weights whose sum has more than 32 bits.
+/// Another zone says how many instances it has. Envoy refuses weights whose sum has more than 32
+/// bits.
 const MAX_WEIGHT: u32 = 65_535;
 
 /// (zone, priority) → endpoints.
 pub(crate) type Localities = BTreeMap<(String, u32), Vec<LbEndpoint>>;
 
 impl Destination {
-    /// Its endpoints in all zones, under the name of its cluster. Those whose address cannot be resolved are left out.
+    /// Its endpoints in all zones, under the name of its cluster. Those whose address cannot be
+    /// resolved are left out.
     pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         let mut out = Localities::new();
         match &self.target {
             Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => {
-                let ingresses = gates::zone_ingresses(mesh_view, resource.zone()).into_iter().filter(|_| mesh_view.mtls().is_some());
+                let ingresses = gates::zone_ingresses(mesh_view, resource.zone())
+                    .into_iter()
+                    .filter(|_| mesh_view.mtls().is_some());
                 ingresses.for_each(|gate| add_gate(&mut out, mesh_view, gate, &resource.labels, 1));
             }
-            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => match self.mesh_egresses(mesh_view) {
-                Some(own) => own.listeners.iter().for_each(|(ip, port)| add_gate(&mut out, mesh_view, (ip, *port), &resource.labels, 1)),
-                None => add_egresses(&mut out, mesh_view, &resource.labels),
-            },
+            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => {
+                match self.mesh_egresses(mesh_view) {
+                    Some(own) => own.listeners.iter().for_each(|(ip, port)| {
+                        add_gate(&mut out, mesh_view, (ip, *port), &resource.labels, 1)
+                    }),
+                    None => add_egresses(&mut out, mesh_view, &resource.labels),
+                }
+            }
             Target::Resource { resource, port } => {
                 add_local_members(&mut out, mesh_view, resource, port);
                 add_remote_members(&mut out, mesh_view, resource, port);
@@ -64,16 +76,26 @@ impl Destination {
 
     /// Whether it is a MeshMultiZoneService that selects no MeshService of this zone.
     pub(crate) fn is_only_in_other_zones(&self, mesh_view: &MeshView<'_>) -> bool {
-        let Target::Resource { resource, .. } = &self.target else { return false };
-        resource.kind() == Kind::MeshMultiZoneService && members(mesh_view, resource).iter().all(|(member, _)| is_remote(member))
+        let Target::Resource { resource, .. } = &self.target else {
+            return false;
+        };
+        resource.kind() == Kind::MeshMultiZoneService
+            && members(mesh_view, resource)
+                .iter()
+                .all(|(member, _)| is_remote(member))
     }
 
-    /// Its instances in this zone, as an ingress has them. For a MeshExternalService these are the ZoneEgresses.
+    /// Its instances in this zone, as an ingress has them. For a MeshExternalService these are the
+    /// ZoneEgresses.
     pub(crate) fn local_endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         let mut out = Localities::new();
         match &self.target {
-            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => add_egresses(&mut out, mesh_view, &resource.labels),
-            Target::Resource { resource, port } => add_local_members(&mut out, mesh_view, resource, port),
+            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => {
+                add_egresses(&mut out, mesh_view, &resource.labels)
+            }
+            Target::Resource { resource, port } => {
+                add_local_members(&mut out, mesh_view, resource, port)
+            }
             Target::Legacy { tags } => add_inbounds(&mut out, mesh_view, tags, 1),
         }
         assignment(&self.cluster, out)
@@ -81,29 +103,61 @@ impl Destination {
 }
 
 /// A port of a MeshMultiZoneService leads to the port with the same number.
-fn add_local_members(out: &mut Localities, mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port) {
-    for (service, spec) in members(mesh_view, resource).into_iter().filter(|(r, _)| !is_remote(r)) {
-        let port = if resource.kind() == Kind::MeshService { Some(port) } else { spec.ports.iter().find(|p| p.port == port.port) };
-        port.into_iter().for_each(|port| add_instances(out, mesh_view, service, spec, port));
+fn add_local_members(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    resource: &Arc<Resource>,
+    port: &Port,
+) {
+    for (service, spec) in members(mesh_view, resource)
+        .into_iter()
+        .filter(|(r, _)| !is_remote(r))
+    {
+        let port = if resource.kind() == Kind::MeshService {
+            Some(port)
+        } else {
+            spec.ports.iter().find(|p| p.port == port.port)
+        };
+        port.into_iter()
+            .for_each(|port| add_instances(out, mesh_view, service, spec, port));
     }
 }
 
-/// The ingresses of other zones come after the own instances. A MeshMultiZoneService leaves out zones without a healthy instance.
-fn add_remote_members(out: &mut Localities, mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port) {
-    let serves =
-        |spec: &MeshService| resource.kind() == Kind::MeshService || spec.state == "Available" && spec.ports.iter().any(|p| p.port == port.port);
-    let zones: BTreeSet<&str> =
-        members(mesh_view, resource).into_iter().filter(|(r, spec)| is_remote(r) && serves(spec)).map(|(r, _)| r.zone()).collect();
+/// The ingresses of other zones come after the own instances. A MeshMultiZoneService leaves out
+/// zones without a healthy instance.
+fn add_remote_members(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    resource: &Arc<Resource>,
+    port: &Port,
+) {
+    let serves = |spec: &MeshService| {
+        resource.kind() == Kind::MeshService
+            || spec.state == "Available" && spec.ports.iter().any(|p| p.port == port.port)
+    };
+    let zones: BTreeSet<&str> = members(mesh_view, resource)
+        .into_iter()
+        .filter(|(r, spec)| is_remote(r) && serves(spec))
+        .map(|(r, _)| r.zone())
+        .collect();
     for zone in zones {
         let tags = Tags::from([(labels::ZONE.to_owned(), zone.to_owned())]);
         for gate in gates::ingresses(mesh_view, zone) {
-            out.entry((zone.to_owned(), 1)).or_default().push(lb_endpoint(gate, &tags, &Tags::new(), 1));
+            out.entry((zone.to_owned(), 1))
+                .or_default()
+                .push(lb_endpoint(gate, &tags, &Tags::new(), 1));
         }
     }
 }
 
 /// Healthy instances of one port of a local MeshService.
-fn add_instances(out: &mut Localities, mesh_view: &MeshView<'_>, service: &Resource, spec: &MeshService, port: &Port) {
+fn add_instances(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    service: &Resource,
+    spec: &MeshService,
+    port: &Port,
+) {
     let leads_here = |inbound: &Inbound| match &port.target_port {
         Some(TargetPort::Number(n)) => inbound.port == *n,
         Some(TargetPort::Name(name)) => inbound.name == *name,
@@ -117,37 +171,74 @@ fn add_instances(out: &mut Localities, mesh_view: &MeshView<'_>, service: &Resou
 }
 
 /// Local inbounds that a MeshService selects.
-fn inbounds<'a>(mesh_view: &MeshView<'a>, service: &Resource, spec: &MeshService) -> Vec<(&'a Arc<Resource>, &'a Dataplane, &'a Inbound)> {
+fn inbounds<'a>(
+    mesh_view: &MeshView<'a>,
+    service: &Resource,
+    spec: &MeshService,
+) -> Vec<(&'a Arc<Resource>, &'a Dataplane, &'a Inbound)> {
     let (mesh_name, selector) = (service.mesh(), &spec.selector);
     let selected: Vec<&Arc<Resource>> = if let Some(wanted) = &selector.dataplane_tags {
         mesh_view.world.dataplanes_for_tags(mesh_name, wanted)
     } else if let Some(named) = &selector.dataplane_ref {
         // A VM can take the name of a Pod before the Pod has its Dataplane.
-        let may_serve = |dataplane: &&Arc<Resource>| dataplane.kubernetes_uid().is_some() || !service.is_derived_from_kubernetes();
-        mesh_view.world.find(Kind::Dataplane, mesh_name, &named.name).filter(may_serve).into_iter().collect()
+        let may_serve = |dataplane: &&Arc<Resource>| {
+            dataplane.kubernetes_uid().is_some() || !service.is_derived_from_kubernetes()
+        };
+        mesh_view
+            .world
+            .find(Kind::Dataplane, mesh_name, &named.name)
+            .filter(may_serve)
+            .into_iter()
+            .collect()
     } else if let Some(wanted) = &selector.dataplane_labels {
-        mesh_view.world.dataplanes_with_labels(mesh_name, &wanted.match_labels).collect()
+        mesh_view
+            .world
+            .dataplanes_with_labels(mesh_name, &wanted.match_labels)
+            .collect()
     } else {
         Vec::new()
     };
-    let wanted = |i: &Inbound| selector.dataplane_tags.iter().flatten().all(|(k, v)| i.tags.get(k) == Some(v));
+    let wanted = |i: &Inbound| {
+        selector
+            .dataplane_tags
+            .iter()
+            .flatten()
+            .all(|(k, v)| i.tags.get(k) == Some(v))
+    };
     let mut found = Vec::new();
     for r in selected {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
+        let Some(dp) = r.view::<Dataplane>() else {
+            continue;
+        };
         budget::steps(1 + dp.networking.inbound.len() / 4);
-        found.extend(dp.networking.inbound.iter().filter(|i| wanted(i)).map(|i| (r, dp, i)));
+        found.extend(
+            dp.networking
+                .inbound
+                .iter()
+                .filter(|i| wanted(i))
+                .map(|i| (r, dp, i)),
+        );
     }
     found
 }
 
 /// Names in the certificates of a MeshService's instances.
-pub(crate) fn identities(mesh_view: &MeshView<'_>, service: &Resource, spec: &MeshService) -> BTreeSet<String> {
-    inbounds(mesh_view, service, spec).into_iter().flat_map(|(r, dp, _)| dp.identities(&r.labels)).collect()
+pub(crate) fn identities(
+    mesh_view: &MeshView<'_>,
+    service: &Resource,
+    spec: &MeshService,
+) -> BTreeSet<String> {
+    inbounds(mesh_view, service, spec)
+        .into_iter()
+        .flat_map(|(r, dp, _)| dp.identities(&r.labels))
+        .collect()
 }
 
 /// `*` stands for any value.
 fn has_tags(tags: &Tags, wanted: &Tags) -> bool {
-    wanted.iter().all(|(k, v)| tags.get(k).is_some_and(|has| v == "*" || has == v))
+    wanted
+        .iter()
+        .all(|(k, v)| tags.get(k).is_some_and(|has| v == "*" || has == v))
 }
 
 /// Everything of a legacy service that has these tags.
@@ -160,8 +251,15 @@ fn add_legacy(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wan
     add_offers(out, mesh_view, service, wanted);
 }
 
-/// The cross-mesh listeners of a mesh in all zones. In the client's own mesh, the service need not be a gateway.
-fn add_of_named_mesh(out: &mut Localities, client: &MeshView<'_>, mesh: &str, service: &str, wanted: &Tags) {
+/// The cross-mesh listeners of a mesh in all zones. In the client's own mesh, the service need not
+/// be a gateway.
+fn add_of_named_mesh(
+    out: &mut Localities,
+    client: &MeshView<'_>,
+    mesh: &str,
+    service: &str,
+    wanted: &Tags,
+) {
     let (own_tags, is_own) = (cross_mesh::without_mesh(wanted), mesh == client.mesh_name);
     if is_own {
         add_legacy(out, client, service, &own_tags);
@@ -175,15 +273,24 @@ fn add_of_named_mesh(out: &mut Localities, client: &MeshView<'_>, mesh: &str, se
     });
 }
 
-/// Every ingress weighs as much as all instances behind it, so each local instance counts once per ingress.
+/// Every ingress weighs as much as all instances behind it, so each local instance counts once per
+/// ingress.
 fn local_share(mesh_view: &MeshView<'_>) -> u32 {
-    let ingresses: BTreeSet<Gate<'_>> = mesh_view.mtls().into_iter().flat_map(|_| gates::remote_ingresses(mesh_view)).map(|(gate, _)| gate).collect();
+    let ingresses: BTreeSet<Gate<'_>> = mesh_view
+        .mtls()
+        .into_iter()
+        .flat_map(|_| gates::remote_ingresses(mesh_view))
+        .map(|(gate, _)| gate)
+        .collect();
     u32::try_from(ingresses.len()).unwrap_or(MAX_WEIGHT)
 }
 
 /// The ways to what other zones have of a legacy service with these tags.
 fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
-    for (gate, offer) in gates::offers(mesh_view, service).into_iter().filter(|(_, offer)| has_tags(&offer.tags, wanted)) {
+    for (gate, offer) in gates::offers(mesh_view, service)
+        .into_iter()
+        .filter(|(_, offer)| has_tags(&offer.tags, wanted))
+    {
         if gates::by_egress(mesh_view) {
             add_egresses(out, mesh_view, &offer.tags);
         } else {
@@ -193,63 +300,133 @@ fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wan
 }
 
 /// The egresses, for the ExternalServices with these tags that they call.
-pub(crate) fn add_external_services(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
-    for (_, spec) in gates::external_services(mesh_view, service).into_iter().filter(|(_, spec)| has_tags(&spec.tags, wanted)) {
+pub(crate) fn add_external_services(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    service: &str,
+    wanted: &Tags,
+) {
+    for (_, spec) in gates::external_services(mesh_view, service)
+        .into_iter()
+        .filter(|(_, spec)| has_tags(&spec.tags, wanted))
+    {
         add_egresses(out, mesh_view, &spec.tags);
     }
 }
 
 fn add_egresses(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags) {
-    gates::egresses(mesh_view).into_iter().for_each(|gate| add_gate(out, mesh_view, gate, tags, 1));
+    gates::egresses(mesh_view)
+        .into_iter()
+        .for_each(|gate| add_gate(out, mesh_view, gate, tags, 1));
 }
 
 /// A zone proxy, with the tags of what is behind it.
-pub(crate) fn add_gate(out: &mut Localities, mesh_view: &MeshView<'_>, gate: Gate<'_>, tags: &Tags, share: u32) {
+pub(crate) fn add_gate(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    gate: Gate<'_>,
+    tags: &Tags,
+    share: u32,
+) {
     let zone = tags.get(labels::ZONE).map_or("", String::as_str);
-    out.entry(place(mesh_view, zone)).or_default().push(lb_endpoint(gate, tags, &Tags::new(), share));
+    out.entry(place(mesh_view, zone))
+        .or_default()
+        .push(lb_endpoint(gate, tags, &Tags::new(), share));
 }
 
 /// Local healthy inbounds that have all these tags.
-pub(crate) fn add_inbounds(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags, share: u32) {
-    let Some(service) = tags.get(TAG_SERVICE) else { return };
-    for r in mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
-        for inbound in dp.networking.inbound.iter().filter(|i| has_tags(&i.tags, tags) && i.is_healthy()) {
+pub(crate) fn add_inbounds(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    tags: &Tags,
+    share: u32,
+) {
+    let Some(service) = tags.get(TAG_SERVICE) else {
+        return;
+    };
+    for r in mesh_view
+        .world
+        .dataplanes_of_service(mesh_view.mesh_name, service)
+    {
+        let Some(dp) = r.view::<Dataplane>() else {
+            continue;
+        };
+        for inbound in dp
+            .networking
+            .inbound
+            .iter()
+            .filter(|i| has_tags(&i.tags, tags) && i.is_healthy())
+        {
             push(out, mesh_view, r, dp, inbound, share);
         }
     }
 }
 
-fn push(out: &mut Localities, mesh_view: &MeshView<'_>, r: &Resource, dp: &Dataplane, inbound: &Inbound, share: u32) {
+fn push(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    r: &Resource,
+    dp: &Dataplane,
+    inbound: &Inbound,
+    share: u32,
+) {
     if inbound.port == PLACEHOLDER_PORT {
         return;
     }
-    let Some(address) = mesh_view.world.resolve(dp.networking.advertised(inbound)) else { return };
-    let zone = inbound.tags.get(labels::ZONE).map_or_else(|| r.zone(), String::as_str);
-    out.entry(place(mesh_view, zone)).or_default().push(lb_endpoint((address, inbound.port), &inbound.tags, &r.labels, share));
+    let Some(address) = mesh_view.world.resolve(dp.networking.advertised(inbound)) else {
+        return;
+    };
+    let zone = inbound
+        .tags
+        .get(labels::ZONE)
+        .map_or_else(|| r.zone(), String::as_str);
+    out.entry(place(mesh_view, zone))
+        .or_default()
+        .push(lb_endpoint(
+            (address, inbound.port),
+            &inbound.tags,
+            &r.labels,
+            share,
+        ));
 }
 
 /// The locality and priority of the endpoints in a zone.
 pub(crate) fn place(mesh_view: &MeshView<'_>, zone: &str) -> (String, u32) {
-    let far = mesh_view.mesh.routing.locality_aware_load_balancing && !zone.is_empty() && zone != mesh_view.world.settings().zone;
+    let far = mesh_view.mesh.routing.locality_aware_load_balancing
+        && !zone.is_empty()
+        && zone != mesh_view.world.settings().zone;
     (zone.to_owned(), u32::from(far))
 }
 
 /// An endpoint with its weight, and with tags and labels as metadata.
-pub(crate) fn lb_endpoint((address, port): (&str, u32), tags: &Tags, labels: &Tags, share: u32) -> LbEndpoint {
+pub(crate) fn lb_endpoint(
+    (address, port): (&str, u32),
+    tags: &Tags,
+    labels: &Tags,
+    share: u32,
+) -> LbEndpoint {
     budget::bytes(size_of::<LbEndpoint>() + 1024 + address.len());
     let mut tags = Tags::clone(tags);
     tags.remove(TAG_SERVICE);
     let mut metadata = Metadata::default();
     if !tags.is_empty() {
         let fields = string_struct(&tags);
-        metadata.filter_metadata.insert("envoy.lb".to_owned(), fields.clone());
-        metadata.filter_metadata.insert("envoy.transport_socket_match".to_owned(), fields);
+        metadata
+            .filter_metadata
+            .insert("envoy.lb".to_owned(), fields.clone());
+        metadata
+            .filter_metadata
+            .insert("envoy.transport_socket_match".to_owned(), fields);
     }
     if !labels.is_empty() {
-        metadata.filter_metadata.insert("io.kuma.labels".to_owned(), string_struct(labels));
+        metadata
+            .filter_metadata
+            .insert("io.kuma.labels".to_owned(), string_struct(labels));
     }
-    let endpoint = Endpoint { address: socket(address, port), ..Default::default() };
+    let endpoint = Endpoint {
+        address: socket(address, port),
+        ..Default::default()
+    };
     LbEndpoint {
         metadata: (!metadata.filter_metadata.is_empty()).then_some(metadata),
         load_balancing_weight: weight(share.clamp(1, MAX_WEIGHT)),
@@ -260,12 +437,22 @@ pub(crate) fn lb_endpoint((address, port): (&str, u32), tags: &Tags, labels: &Ta
 
 /// The endpoints resource of a cluster.
 pub(crate) fn assignment(cluster: &str, localities: Localities) -> ClusterLoadAssignment {
-    let locality = |zone: String| (!zone.is_empty()).then(|| Locality { zone, ..Default::default() });
+    let locality = |zone: String| {
+        (!zone.is_empty()).then(|| Locality {
+            zone,
+            ..Default::default()
+        })
+    };
     ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
         endpoints: localities
             .into_iter()
-            .map(|((zone, priority), lb_endpoints)| LocalityLbEndpoints { locality: locality(zone), lb_endpoints, priority, ..Default::default() })
+            .map(|((zone, priority), lb_endpoints)| LocalityLbEndpoints {
+                locality: locality(zone),
+                lb_endpoints,
+                priority,
+                ..Default::default()
+            })
             .collect(),
         ..Default::default()
     }

@@ -1,4 +1,5 @@
-//! Clients leave a zone proxy that died without a word. No control plane may be there to tell them: its whole zone may be gone.
+//! Clients leave a zone proxy that died without a word. No control plane may be there to tell them:
+//! its whole zone may be gone.
 //!
 //! They find out by their own traffic, so that clusters which nobody uses cost nothing.
 
@@ -15,7 +16,9 @@ use envoy_types::pb::envoy::{
         cluster::v3::{OutlierDetection, UpstreamConnectionOptions},
         core::v3::{KeepaliveSettings, TcpKeepalive},
     },
-    extensions::upstreams::http::v3::http_protocol_options::{UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
+    extensions::upstreams::http::v3::http_protocol_options::{
+        UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+    },
     r#type::v3::Percent,
 };
 
@@ -25,7 +28,8 @@ use std::collections::BTreeSet;
 const PROBE: u32 = 5;
 /// Failures in a row, without any answer, after which an endpoint is left.
 pub(crate) const FAILURES: u32 = 3;
-/// Seconds for which it is left the first time. Short, since a new instance is called a moment before it listens.
+/// Seconds for which it is left the first time. Short, since a new instance is called a moment
+/// before it listens.
 const FIRST_PAUSE: i64 = 10;
 
 impl Destination {
@@ -35,18 +39,31 @@ impl Destination {
             return gates::zone_ingresses(mesh_view, zone).len() > 1;
         }
         if self.is_external(mesh_view) {
-            return self.mesh_egresses(mesh_view).map_or_else(|| gates::egresses(mesh_view).len(), |own| own.listeners.len()) > 1;
+            return self.mesh_egresses(mesh_view).map_or_else(
+                || gates::egresses(mesh_view).len(),
+                |own| own.listeners.len(),
+            ) > 1;
         }
         match &self.target {
             Target::Resource { resource, .. } => {
-                let (remote, local): (Vec<_>, Vec<_>) = resource::members(mesh_view, resource).into_iter().partition(|(r, _)| resource::is_remote(r));
-                let gates: BTreeSet<_> = remote.iter().flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone())).collect();
+                let (remote, local): (Vec<_>, Vec<_>) = resource::members(mesh_view, resource)
+                    .into_iter()
+                    .partition(|(r, _)| resource::is_remote(r));
+                let gates: BTreeSet<_> = remote
+                    .iter()
+                    .flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone()))
+                    .collect();
                 !gates.is_empty() && gates.len() + local.len() > 1
             }
             Target::Legacy { .. } => {
-                let gates: BTreeSet<_> = gates::offers(mesh_view, self.label()).into_iter().map(|(gate, _)| gate).collect();
-                let egresses = || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
-                !gates.is_empty() && (gates.len() > 1 || egresses() || gates::lives_here(mesh_view, self.label()))
+                let gates: BTreeSet<_> = gates::offers(mesh_view, self.label())
+                    .into_iter()
+                    .map(|(gate, _)| gate)
+                    .collect();
+                let egresses =
+                    || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
+                !gates.is_empty()
+                    && (gates.len() > 1 || egresses() || gates::lives_here(mesh_view, self.label()))
             }
         }
     }
@@ -71,26 +88,52 @@ fn ejection() -> OutlierDetection {
 /// Ejects endpoints that do not answer. What an application answers, errors too, does not count.
 pub(crate) fn eject_unreachable(item: &mut ClusterItem) {
     item.cluster.outlier_detection = Some(ejection());
-    item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(PANIC_THRESHOLD);
+    item.cluster
+        .common_lb_config
+        .get_or_insert_default()
+        .healthy_panic_threshold = Some(PANIC_THRESHOLD);
 }
 
-/// Takes back the panic threshold of [`eject_unreachable`], for a policy that expects Envoy's default.
+/// Takes back the panic threshold of [`eject_unreachable`], for a policy that expects Envoy's
+/// default.
 pub(crate) fn restore_panic_threshold(item: &mut ClusterItem) {
-    if let Some(config) = item.cluster.common_lb_config.as_mut().filter(|_| item.cluster.outlier_detection == Some(ejection())) {
-        config.healthy_panic_threshold.take_if(|threshold| *threshold == PANIC_THRESHOLD);
-        item.cluster.common_lb_config.take_if(|config| *config == Default::default());
+    if let Some(config) = item
+        .cluster
+        .common_lb_config
+        .as_mut()
+        .filter(|_| item.cluster.outlier_detection == Some(ejection()))
+    {
+        config
+            .healthy_panic_threshold
+            .take_if(|threshold| *threshold == PANIC_THRESHOLD);
+        item.cluster
+            .common_lb_config
+            .take_if(|config| *config == Default::default());
     }
 }
 
 /// Has a cluster of zone proxies notice dead connections and leave endpoints that do not answer.
 pub(crate) fn watch(item: &mut ClusterItem) {
     eject_unreachable(item);
-    let tcp_keepalive = Some(TcpKeepalive { keepalive_probes: u32v(FAILURES), keepalive_time: u32v(PROBE), keepalive_interval: u32v(PROBE) });
-    item.cluster.upstream_connection_options = Some(UpstreamConnectionOptions { tcp_keepalive, ..Default::default() });
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item.http.as_mut().and_then(|http| http.upstream_protocol_options.as_mut())
+    let tcp_keepalive = Some(TcpKeepalive {
+        keepalive_probes: u32v(FAILURES),
+        keepalive_time: u32v(PROBE),
+        keepalive_interval: u32v(PROBE),
+    });
+    item.cluster.upstream_connection_options = Some(UpstreamConnectionOptions {
+        tcp_keepalive,
+        ..Default::default()
+    });
+    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item
+        .http
+        .as_mut()
+        .and_then(|http| http.upstream_protocol_options.as_mut())
         && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
     {
-        options.connection_keepalive =
-            Some(KeepaliveSettings { interval: seconds(PROBE.into()), timeout: seconds(PROBE.into()), ..Default::default() });
+        options.connection_keepalive = Some(KeepaliveSettings {
+            interval: seconds(PROBE.into()),
+            timeout: seconds(PROBE.into()),
+            ..Default::default()
+        });
     }
 }

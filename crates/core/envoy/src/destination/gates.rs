@@ -1,4 +1,5 @@
-//! The proxies by which traffic leaves this zone and enters others, and the legacy services behind them.
+//! The proxies by which traffic leaves this zone and enters others, and the legacy services behind
+//! them.
 
 use crate::{
     destination::mesh_gates,
@@ -27,18 +28,30 @@ fn note_gates(mesh_view: &MeshView<'_>) {
 pub(crate) fn remote_ingresses<'a>(mesh_view: &MeshView<'a>) -> Vec<(Gate<'a>, &'a ZoneIngress)> {
     note_gates(mesh_view);
     let world = &mesh_view.world;
-    let all = world.unrecorded().list(Kind::ZoneIngress).filter_map(|r| r.view::<ZoneIngress>());
+    let all = world
+        .unrecorded()
+        .list(Kind::ZoneIngress)
+        .filter_map(|r| r.view::<ZoneIngress>());
     let dialled = |ingress: &'a ZoneIngress| {
         let (_, address, port) = ingress.advertised()?;
         Some(((world.resolve(address)?, port), ingress))
     };
-    all.filter(|ingress| ingress.is_remote(&world.settings().zone)).filter_map(dialled).collect()
+    all.filter(|ingress| ingress.is_remote(&world.settings().zone))
+        .filter_map(dialled)
+        .collect()
 }
 
-/// Where MeshServices of another zone are reached. An ingress finds the way by the SNI, so without certificates there is none.
+/// Where MeshServices of another zone are reached. An ingress finds the way by the SNI, so without
+/// certificates there is none.
 pub(crate) fn ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Gate<'a>> {
     note_gates(mesh_view);
-    if mesh_view.mtls().is_none() && mesh_view.world.list_in(Kind::MeshIdentity, mesh_view.mesh_name).next().is_none() {
+    if mesh_view.mtls().is_none()
+        && mesh_view
+            .world
+            .list_in(Kind::MeshIdentity, mesh_view.mesh_name)
+            .next()
+            .is_none()
+    {
         return BTreeSet::new();
     }
     let of_mesh = mesh_gates::addresses(mesh_view, zone);
@@ -50,16 +63,32 @@ pub(crate) fn ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Ga
 
 /// The ZoneIngresses of another zone.
 pub(crate) fn zone_ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Gate<'a>> {
-    remote_ingresses(mesh_view).into_iter().filter(|(_, ingress)| ingress.zone == zone).map(|(gate, _)| gate).collect()
+    remote_ingresses(mesh_view)
+        .into_iter()
+        .filter(|(_, ingress)| ingress.zone == zone)
+        .map(|(gate, _)| gate)
+        .collect()
 }
 
 /// The egresses of this zone. They serve meshes with mTLS.
 pub(crate) fn egresses<'a>(mesh_view: &MeshView<'a>) -> BTreeSet<Gate<'a>> {
     note_gates(mesh_view);
     let world = &mesh_view.world;
-    let all = world.unrecorded().list(Kind::ZoneEgress).filter_map(|r| r.view::<ZoneEgress>());
-    let own = all.filter(|egress| mesh_view.mtls().is_some() && (egress.zone.is_empty() || egress.zone == world.settings().zone));
-    own.filter_map(|egress| Some((world.resolve(&egress.networking.address)?, egress.networking.port))).collect()
+    let all = world
+        .unrecorded()
+        .list(Kind::ZoneEgress)
+        .filter_map(|r| r.view::<ZoneEgress>());
+    let own = all.filter(|egress| {
+        mesh_view.mtls().is_some()
+            && (egress.zone.is_empty() || egress.zone == world.settings().zone)
+    });
+    own.filter_map(|egress| {
+        Some((
+            world.resolve(&egress.networking.address)?,
+            egress.networking.port,
+        ))
+    })
+    .collect()
 }
 
 /// Legacy services of other zones and outside of the mesh are reached by way of the egress.
@@ -67,20 +96,33 @@ pub(crate) fn by_egress(mesh_view: &MeshView<'_>) -> bool {
     mesh_view.mesh.routing.zone_egress && mesh_view.mtls().is_some()
 }
 
-/// What other zones offer of a legacy service. Of ingresses behind one address the first that has it counts.
-pub(crate) fn offers<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<(Gate<'a>, &'a AvailableService)> {
+/// What other zones offer of a legacy service. Of ingresses behind one address the first that has
+/// it counts.
+pub(crate) fn offers<'a>(
+    mesh_view: &MeshView<'a>,
+    service: &str,
+) -> Vec<(Gate<'a>, &'a AvailableService)> {
     let mut found: Vec<(Gate<'a>, _)> = Vec::new();
     if mesh_view.mtls().is_none() {
         return found;
     }
-    mesh_view.world.note(Input::Offered(mesh_view.mesh_name.into(), service.into()));
+    mesh_view
+        .world
+        .note(Input::Offered(mesh_view.mesh_name.into(), service.into()));
     for (gate, ingress) in remote_ingresses(mesh_view) {
         if found.iter().all(|(known, _)| *known != gate) {
-            found.extend(ingress.offers(mesh_view.mesh_name, service).map(|offer| (gate, offer)));
+            found.extend(
+                ingress
+                    .offers(mesh_view.mesh_name, service)
+                    .map(|offer| (gate, offer)),
+            );
         }
     }
     // No other zone can make an external service of one that lives here.
-    if by_egress(mesh_view) && found.iter().any(|(_, offer)| offer.external_service) && lives_here(mesh_view, service) {
+    if by_egress(mesh_view)
+        && found.iter().any(|(_, offer)| offer.external_service)
+        && lives_here(mesh_view, service)
+    {
         found.retain(|(_, offer)| !offer.external_service);
     }
     found
@@ -88,20 +130,35 @@ pub(crate) fn offers<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<(Gate<'
 
 /// A Dataplane of this zone has an inbound of a legacy service.
 pub(crate) fn lives_here(mesh_view: &MeshView<'_>, service: &str) -> bool {
-    let dataplanes = mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service).filter_map(|r| r.view::<ikada_model::Dataplane>());
-    dataplanes.flat_map(|dp| &dp.networking.inbound).any(|i| i.service() == Some(service))
+    let dataplanes = mesh_view
+        .world
+        .dataplanes_of_service(mesh_view.mesh_name, service)
+        .filter_map(|r| r.view::<ikada_model::Dataplane>());
+    dataplanes
+        .flat_map(|dp| &dp.networking.inbound)
+        .any(|i| i.service() == Some(service))
 }
 
 /// The ExternalServices with this `kuma.io/service` that the egress of this zone calls.
-pub(crate) fn external_services<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<(&'a Resource, &'a ExternalService)> {
+pub(crate) fn external_services<'a>(
+    mesh_view: &MeshView<'a>,
+    service: &str,
+) -> Vec<(&'a Resource, &'a ExternalService)> {
     let world = &mesh_view.world;
     world.note(Input::Offered(mesh_view.mesh_name.into(), service.into()));
-    let all = world.unrecorded().list_in(Kind::ExternalService, mesh_view.mesh_name).filter_map(|r| Some((&**r, r.view::<ExternalService>()?)));
-    all.filter(|(_, spec)| spec.service() == service && spec.is_called_from(&world.settings().zone)).collect()
+    let all = world
+        .unrecorded()
+        .list_in(Kind::ExternalService, mesh_view.mesh_name)
+        .filter_map(|r| Some((&**r, r.view::<ExternalService>()?)));
+    all.filter(|(_, spec)| spec.service() == service && spec.is_called_from(&world.settings().zone))
+        .collect()
 }
 
 /// A legacy service is outside of the mesh: an egress, of this zone or another, answers for it.
 pub(crate) fn is_external(mesh_view: &MeshView<'_>, service: &str) -> bool {
     by_egress(mesh_view)
-        && (!external_services(mesh_view, service).is_empty() || offers(mesh_view, service).iter().any(|(_, offer)| offer.external_service))
+        && (!external_services(mesh_view, service).is_empty()
+            || offers(mesh_view, service)
+                .iter()
+                .any(|(_, offer)| offer.external_service))
 }

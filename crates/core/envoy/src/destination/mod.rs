@@ -1,4 +1,5 @@
-//! Where outbounds lead: real resources and legacy services, their protocol, cluster name, SNI and identities.
+//! Where outbounds lead: real resources and legacy services, their protocol, cluster name, SNI and
+//! identities.
 
 pub(crate) mod assignments;
 pub(crate) mod cross_mesh;
@@ -66,9 +67,18 @@ pub(crate) struct Destination {
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) enum DestinationKey {
     /// A port, and how it was referred to.
-    Resource { resource: ByPtr<Resource>, port: Port, section: String, unified: bool },
+    Resource {
+        resource: ByPtr<Resource>,
+        port: Port,
+        section: String,
+        unified: bool,
+    },
     /// Tags.
-    Legacy { mesh: String, tags: Arc<Tags>, protocol: Protocol },
+    Legacy {
+        mesh: String,
+        tags: Arc<Tags>,
+        protocol: Protocol,
+    },
 }
 
 impl Remembered for DestinationKey {
@@ -94,25 +104,44 @@ impl Remembered for OutboundKey {
 
 impl Destination {
     /// One port of a resource. `section` is how the port was referred to.
-    fn interned(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Arc<Destination> {
+    fn interned(
+        mesh_view: &MeshView<'_>,
+        resource: &Arc<Resource>,
+        port: &Port,
+        section: String,
+    ) -> Arc<Destination> {
         let key = DestinationKey::Resource {
             resource: ByPtr(resource.clone()),
             port: port.clone(),
             section: section.clone(),
             unified: mesh_view.naming.unified,
         };
-        mesh_view.memo.intern(key, || Arc::new(Destination::new(mesh_view, resource, port, section)))
+        mesh_view.memo.intern(key, || {
+            Arc::new(Destination::new(mesh_view, resource, port, section))
+        })
     }
 
-    fn new(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Destination {
+    fn new(
+        mesh_view: &MeshView<'_>,
+        resource: &Arc<Resource>,
+        port: &Port,
+        section: String,
+    ) -> Destination {
         let kri = Kri::of(resource);
         let kri_of_outbound = kri.clone().with_section(section);
         Destination {
-            cluster: if mesh_view.naming.unified { kri.clone().with_section(port.section()).to_string() } else { legacy_name(resource, port) },
+            cluster: if mesh_view.naming.unified {
+                kri.clone().with_section(port.section()).to_string()
+            } else {
+                legacy_name(resource, port)
+            },
             kri: Some(kri_of_outbound),
             section_kri: Some(kri.with_section(port.section())),
             protocol: Protocol::parse(port.protocol()),
-            target: Target::Resource { resource: resource.clone(), port: port.clone() },
+            target: Target::Resource {
+                resource: resource.clone(),
+                port: port.clone(),
+            },
         }
     }
 
@@ -124,25 +153,54 @@ impl Destination {
     }
 
     /// The same with what its protocol was found by, which is left to the caller to note.
-    pub(crate) fn legacy_traced(mesh_view: &MeshView<'_>, tags: Arc<Tags>) -> (Arc<Destination>, Option<Arc<Trace>>) {
+    pub(crate) fn legacy_traced(
+        mesh_view: &MeshView<'_>,
+        tags: Arc<Tags>,
+    ) -> (Arc<Destination>, Option<Arc<Trace>>) {
         let (protocol, trace) = legacy_protocol(mesh_view, &tags);
-        let key = DestinationKey::Legacy { mesh: mesh_view.mesh_name.to_owned(), tags: tags.clone(), protocol };
-        let cluster = || cluster_of_tags(&tags) + &cross_mesh::mesh_of(&tags).map(|mesh| format!("_{mesh}")).unwrap_or_default();
+        let key = DestinationKey::Legacy {
+            mesh: mesh_view.mesh_name.to_owned(),
+            tags: tags.clone(),
+            protocol,
+        };
+        let cluster = || {
+            cluster_of_tags(&tags)
+                + &cross_mesh::mesh_of(&tags)
+                    .map(|mesh| format!("_{mesh}"))
+                    .unwrap_or_default()
+        };
         let destination = mesh_view.memo.intern(key, || {
-            Arc::new(Destination { cluster: cluster(), kri: None, section_kri: None, protocol, target: Target::Legacy { tags: tags.clone() } })
+            Arc::new(Destination {
+                cluster: cluster(),
+                kri: None,
+                section_kri: None,
+                protocol,
+                target: Target::Legacy { tags: tags.clone() },
+            })
         });
         (destination, trace)
     }
 
-    /// The destination with these tags, where a route sends the traffic for this one. A subset of the same service has the same protocol, so
-    /// it reads no Dataplanes, and a change of instances replaces only its endpoints.
-    pub(crate) fn beside(self: &Arc<Self>, mesh_view: &MeshView<'_>, tags: Tags) -> Arc<Destination> {
+    /// The destination with these tags, where a route sends the traffic for this one. A subset of
+    /// the same service has the same protocol, so it reads no Dataplanes, and a change of instances
+    /// replaces only its endpoints.
+    pub(crate) fn beside(
+        self: &Arc<Self>,
+        mesh_view: &MeshView<'_>,
+        tags: Tags,
+    ) -> Arc<Destination> {
         let tags = Arc::new(tags);
         let service = tags.get(TAG_SERVICE).map_or("", String::as_str);
         match &self.target {
             Target::Legacy { tags: own } if *own == tags => self.clone(),
-            Target::Legacy { .. } if service == self.label() && cross_mesh::mesh_of(&tags).is_none() => {
-                let key = DestinationKey::Legacy { mesh: mesh_view.mesh_name.to_owned(), tags: tags.clone(), protocol: self.protocol };
+            Target::Legacy { .. }
+                if service == self.label() && cross_mesh::mesh_of(&tags).is_none() =>
+            {
+                let key = DestinationKey::Legacy {
+                    mesh: mesh_view.mesh_name.to_owned(),
+                    tags: tags.clone(),
+                    protocol: self.protocol,
+                };
                 mesh_view.memo.intern(key, || {
                     Arc::new(Destination {
                         cluster: cluster_of_tags(&tags),
@@ -158,22 +216,40 @@ impl Destination {
         }
     }
 
-    /// The protocol that inbounds with the tags of this legacy destination have in common, and by what it was found.
-    pub(crate) fn legacy_protocol(&self, mesh_view: &MeshView<'_>) -> Option<(Protocol, Arc<Trace>)> {
-        let Target::Legacy { tags } = &self.target else { return None };
+    /// The protocol that inbounds with the tags of this legacy destination have in common, and by
+    /// what it was found.
+    pub(crate) fn legacy_protocol(
+        &self,
+        mesh_view: &MeshView<'_>,
+    ) -> Option<(Protocol, Arc<Trace>)> {
+        let Target::Legacy { tags } = &self.target else {
+            return None;
+        };
         let (protocol, trace) = legacy_protocol(mesh_view, tags);
         Some((protocol, trace?))
     }
 
     /// One port of a real resource, as an outbound with a virtual address leads to it.
-    pub(crate) fn of_port(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port) -> Arc<Destination> {
+    pub(crate) fn of_port(
+        mesh_view: &MeshView<'_>,
+        resource: &Arc<Resource>,
+        port: &Port,
+    ) -> Arc<Destination> {
         Destination::interned(mesh_view, resource, port, port.section())
     }
 
-    /// What `networking.outbound[].backendRef` leads to. `None` when nothing matches: such an outbound is skipped, as its destination may
-    /// come later.
-    pub(crate) fn of_outbound(mesh_view: &MeshView<'_>, r: &OutboundBackendRef) -> Result<Option<Arc<Destination>>, Refusal> {
-        let Some(kind) = service_kind(&r.kind) else { return Err(Refusal::Invalid(format!("outbound refers to unknown kind {:?}", r.kind))) };
+    /// What `networking.outbound[].backendRef` leads to. `None` when nothing matches: such an
+    /// outbound is skipped, as its destination may come later.
+    pub(crate) fn of_outbound(
+        mesh_view: &MeshView<'_>,
+        r: &OutboundBackendRef,
+    ) -> Result<Option<Arc<Destination>>, Refusal> {
+        let Some(kind) = service_kind(&r.kind) else {
+            return Err(Refusal::Invalid(format!(
+                "outbound refers to unknown kind {:?}",
+                r.kind
+            )));
+        };
         let key = OutboundKey {
             mesh: mesh_view.mesh_name.to_owned(),
             kind,
@@ -185,23 +261,49 @@ impl Destination {
         mesh_view.remembered(key, |mesh_view| Destination::referred(mesh_view, kind, r))
     }
 
-    fn referred(mesh_view: &MeshView<'_>, kind: Kind, r: &OutboundBackendRef) -> Result<Option<Arc<Destination>>, Refusal> {
+    fn referred(
+        mesh_view: &MeshView<'_>,
+        kind: Kind,
+        r: &OutboundBackendRef,
+    ) -> Result<Option<Arc<Destination>>, Refusal> {
         mesh_view.world.reader.destination(kind, &r.name, &r.labels);
-        let Some(resource) = find(mesh_view, kind, &r.name, &r.labels) else { return Ok(None) };
+        let Some(resource) = find(mesh_view, kind, &r.name, &r.labels) else {
+            return Ok(None);
+        };
         mesh_view.world.reader.found(resource);
-        if let (0, Kind::MeshExternalService, Some([only])) = (r.port, kind, resource::ports(resource).as_deref()) {
-            return Ok(Some(Destination::interned(mesh_view, resource, only, String::new())));
+        if let (0, Kind::MeshExternalService, Some([only])) =
+            (r.port, kind, resource::ports(resource).as_deref())
+        {
+            return Ok(Some(Destination::interned(
+                mesh_view,
+                resource,
+                only,
+                String::new(),
+            )));
         }
-        Ok(Destination::with_section(mesh_view, resource, &r.port.to_string())?.filter(|d| match &d.target {
-            Target::Resource { port, .. } => port.port == r.port,
-            Target::Legacy { .. } => false,
-        }))
+        Ok(
+            Destination::with_section(mesh_view, resource, &r.port.to_string())?.filter(
+                |d| match &d.target {
+                    Target::Resource { port, .. } => port.port == r.port,
+                    Target::Legacy { .. } => false,
+                },
+            ),
+        )
     }
 
-    /// What a backend reference in a conf of this policy leads to. `None` if the resource or its port does not exist.
-    pub(crate) fn of_backend_ref(mesh_view: &MeshView<'_>, origin: &Resource, r: &BackendRef) -> Result<Option<Arc<Destination>>, Refusal> {
+    /// What a backend reference in a conf of this policy leads to. `None` if the resource or its
+    /// port does not exist.
+    pub(crate) fn of_backend_ref(
+        mesh_view: &MeshView<'_>,
+        origin: &Resource,
+        r: &BackendRef,
+    ) -> Result<Option<Arc<Destination>>, Refusal> {
         Ok(match mesh_view.world.resolve_backend_ref(origin, r) {
-            Some(Backend::Real(kri)) => match mesh_view.world.find_by_kri(&kri).or_else(|| of_global(mesh_view, kri.kind, &kri.name)) {
+            Some(Backend::Real(kri)) => match mesh_view
+                .world
+                .find_by_kri(&kri)
+                .or_else(|| of_global(mesh_view, kri.kind, &kri.name))
+            {
                 Some(resource) => Destination::with_section(mesh_view, resource, &kri.section)?,
                 None => None,
             },
@@ -213,7 +315,8 @@ impl Destination {
         })
     }
 
-    /// What statistics and virtual hosts call it: its `kuma.io/service`, whatever other tags narrow it down, else its cluster.
+    /// What statistics and virtual hosts call it: its `kuma.io/service`, whatever other tags narrow
+    /// it down, else its cluster.
     pub(crate) fn label(&self) -> &str {
         match &self.target {
             Target::Legacy { tags } => tags.get(TAG_SERVICE).map_or("", String::as_str),
@@ -221,16 +324,27 @@ impl Destination {
         }
     }
 
-    fn with_section(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, section: &str) -> Result<Option<Arc<Destination>>, Refusal> {
+    fn with_section(
+        mesh_view: &MeshView<'_>,
+        resource: &Arc<Resource>,
+        section: &str,
+    ) -> Result<Option<Arc<Destination>>, Refusal> {
         let Some(ports) = resource::ports(resource) else {
             let message = "its spec cannot be read".into();
-            return Err(Refusal::Other(GenerateError::Invalid { resource: resource.key.to_string(), message }));
+            return Err(Refusal::Other(GenerateError::Invalid {
+                resource: resource.key.to_string(),
+                message,
+            }));
         };
         // A reference need not name the only port that there can be.
         if let ([only], "", Kind::MeshExternalService) = (&*ports, section, resource.kind()) {
             return Ok(Some(Destination::of_port(mesh_view, resource, only)));
         }
-        let port = resolve_port(resource, section).and_then(|(number, name)| ports.iter().find(|p| p.port == number && p.section() == name));
+        let port = resolve_port(resource, section).and_then(|(number, name)| {
+            ports
+                .iter()
+                .find(|p| p.port == number && p.section() == name)
+        });
         Ok(port.map(|p| Destination::interned(mesh_view, resource, p, section.to_owned())))
     }
 }
@@ -238,7 +352,15 @@ impl Destination {
 /// The name of a port of a destination without unified naming.
 pub(crate) fn legacy_name(resource: &Resource, port: &Port) -> String {
     let kri = Kri::of(resource);
-    format!("{}_{}_{}_{}_{}_{}", kri.mesh, kri.name, kri.namespace, kri.zone, resource.kind().descriptor().short, port.port)
+    format!(
+        "{}_{}_{}_{}_{}_{}",
+        kri.mesh,
+        kri.name,
+        kri.namespace,
+        kri.zone,
+        resource.kind().descriptor().short,
+        port.port
+    )
 }
 
 /// A kind that can be a destination.
@@ -247,20 +369,33 @@ pub(crate) fn service_kind(name: &str) -> Option<Kind> {
 }
 
 /// By display name in the proxy's zone and mesh, or the oldest one with these labels.
-fn find<'a>(mesh_view: &MeshView<'a>, kind: Kind, name: &str, wanted: &Tags) -> Option<&'a Arc<Resource>> {
+fn find<'a>(
+    mesh_view: &MeshView<'a>,
+    kind: Kind,
+    name: &str,
+    wanted: &Tags,
+) -> Option<&'a Arc<Resource>> {
     if wanted.is_empty() {
-        let own = mesh_view.world.find(kind, mesh_view.mesh_name, name).filter(|r| r.display_name() == name);
+        let own = mesh_view
+            .world
+            .find(kind, mesh_view.mesh_name, name)
+            .filter(|r| r.display_name() == name);
         return own.or_else(|| of_global(mesh_view, kind, name));
     }
-    ikada_policy::backend::oldest_with_labels(mesh_view.world.list_in(kind, mesh_view.mesh_name), wanted)
+    ikada_policy::backend::oldest_with_labels(
+        mesh_view.world.list_in(kind, mesh_view.mesh_name),
+        wanted,
+    )
 }
 
-/// What a name means where the zone has no resource with it, see [`ikada_policy::backend::of_global`].
+/// What a name means where the zone has no resource with it, see
+/// [`ikada_policy::backend::of_global`].
 fn of_global<'a>(mesh_view: &MeshView<'a>, kind: Kind, name: &str) -> Option<&'a Arc<Resource>> {
     if kind == Kind::MeshService {
         return None;
     }
-    let found = ikada_policy::backend::of_global(mesh_view.world.list_in(kind, mesh_view.mesh_name), name);
+    let found =
+        ikada_policy::backend::of_global(mesh_view.world.list_in(kind, mesh_view.mesh_name), name);
     found.inspect(|resource| mesh_view.world.reader.found(resource))
 }
 
@@ -278,22 +413,46 @@ impl Remembered for ServiceKey {
 
 /// The protocol that all inbounds of a service can be spoken to in.
 fn legacy_protocol(mesh_view: &MeshView<'_>, tags: &Tags) -> (Protocol, Option<Arc<Trace>>) {
-    let Some(service) = tags.get(TAG_SERVICE) else { return (Protocol::Unknown, None) };
-    let key = ServiceKey { mesh: mesh_view.mesh_name.to_owned(), service: service.clone() };
+    let Some(service) = tags.get(TAG_SERVICE) else {
+        return (Protocol::Unknown, None);
+    };
+    let key = ServiceKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        service: service.clone(),
+    };
     let found = mesh_view.traced(key, |mesh_view| Ok(common_protocol(mesh_view, service)));
-    found.map_or((Protocol::Unknown, None), |(protocol, trace)| (protocol, Some(trace)))
+    found.map_or((Protocol::Unknown, None), |(protocol, trace)| {
+        (protocol, Some(trace))
+    })
 }
 
 fn common_protocol(mesh_view: &MeshView<'_>, service: &str) -> Protocol {
     let direct = external::direct_services(mesh_view, service);
     if !direct.is_empty() {
-        return Protocol::common(direct.iter().filter_map(|r| r.view::<ExternalService>()).map(|spec| spec.tags.get(TAG_PROTOCOL)));
+        return Protocol::common(
+            direct
+                .iter()
+                .filter_map(|r| r.view::<ExternalService>())
+                .map(|spec| spec.tags.get(TAG_PROTOCOL)),
+        );
     }
-    let remote = gates::offers(mesh_view, service).into_iter().map(|(_, offer)| offer.tags.get(TAG_PROTOCOL));
+    let remote = gates::offers(mesh_view, service)
+        .into_iter()
+        .map(|(_, offer)| offer.tags.get(TAG_PROTOCOL));
     if gates::is_external(mesh_view, service) {
-        return Protocol::common(gates::external_services(mesh_view, service).into_iter().map(|(_, spec)| spec.tags.get(TAG_PROTOCOL)).chain(remote));
+        return Protocol::common(
+            gates::external_services(mesh_view, service)
+                .into_iter()
+                .map(|(_, spec)| spec.tags.get(TAG_PROTOCOL))
+                .chain(remote),
+        );
     }
-    let dataplanes = mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service).filter_map(|r| r.view::<Dataplane>());
-    let inbounds = dataplanes.flat_map(|dp| &dp.networking.inbound).filter(|i| i.service() == Some(service) && i.is_healthy());
+    let dataplanes = mesh_view
+        .world
+        .dataplanes_of_service(mesh_view.mesh_name, service)
+        .filter_map(|r| r.view::<Dataplane>());
+    let inbounds = dataplanes
+        .flat_map(|dp| &dp.networking.inbound)
+        .filter(|i| i.service() == Some(service) && i.is_healthy());
     Protocol::common(inbounds.map(|i| i.tags.get(TAG_PROTOCOL)).chain(remote))
 }

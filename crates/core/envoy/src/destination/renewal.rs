@@ -1,7 +1,8 @@
 //! Spreads the HTTP requests of one client over the instances in another zone.
 //!
-//! A zone ingress does not decrypt, so it picks an instance once per connection. Sidecars speak HTTP/2 and would keep one connection per worker.
-//! The client therefore opens a new connection after a number of requests. Requests in flight finish on the old one.
+//! A zone ingress does not decrypt, so it picks an instance once per connection. Sidecars speak
+//! HTTP/2 and would keep one connection per worker. The client therefore opens a new connection
+//! after a number of requests. Requests in flight finish on the old one.
 
 use crate::{
     destination::{Destination, Target, gates, resource},
@@ -11,21 +12,37 @@ use crate::{
 
 /// Each new connection costs a TLS handshake between the zones.
 const REQUESTS_PER_CONNECTION: u32 = 50;
-/// A replaced connection counts against `maxConnections` until its last stream ends. Below this limit, a few long streams would block all requests.
+/// A replaced connection counts against `maxConnections` until its last stream ends. Below this
+/// limit, a few long streams would block all requests.
 pub(crate) const MIN_CONNECTIONS: u32 = 100;
 
-/// Limits the requests per connection if some instances of an HTTP destination are behind a zone ingress.
-pub(crate) fn renew_connections(mesh_view: &MeshView<'_>, destination: &Destination, item: &mut ClusterItem) {
+/// Limits the requests per connection if some instances of an HTTP destination are behind a zone
+/// ingress.
+pub(crate) fn renew_connections(
+    mesh_view: &MeshView<'_>,
+    destination: &Destination,
+    item: &mut ClusterItem,
+) {
     // An egress decrypts and picks an endpoint per request.
     if !destination.protocol.is_http() || destination.is_external(mesh_view) {
         return;
     }
-    let mut thresholds = item.cluster.circuit_breakers.iter().flat_map(|breakers| &breakers.thresholds);
-    if thresholds.any(|limits| limits.max_connections.is_some_and(|max| max.value < MIN_CONNECTIONS)) {
+    let mut thresholds = item
+        .cluster
+        .circuit_breakers
+        .iter()
+        .flat_map(|breakers| &breakers.thresholds);
+    if thresholds.any(|limits| {
+        limits
+            .max_connections
+            .is_some_and(|max| max.value < MIN_CONNECTIONS)
+    }) {
         return;
     }
     let crosses_zones = match &destination.target {
-        Target::Resource { resource, .. } => resource::members(mesh_view, resource).into_iter().any(|(r, _)| resource::is_remote(r)),
+        Target::Resource { resource, .. } => resource::members(mesh_view, resource)
+            .into_iter()
+            .any(|(r, _)| resource::is_remote(r)),
         Target::Legacy { .. } => !gates::offers(mesh_view, destination.label()).is_empty(),
     };
     if crosses_zones {
@@ -35,6 +52,10 @@ pub(crate) fn renew_connections(mesh_view: &MeshView<'_>, destination: &Destinat
 
 /// Makes a cluster replace its connections.
 pub(crate) fn limit_requests(item: &mut ClusterItem) {
-    let options = item.http.get_or_insert_default().common_http_protocol_options.get_or_insert_default();
+    let options = item
+        .http
+        .get_or_insert_default()
+        .common_http_protocol_options
+        .get_or_insert_default();
     options.max_requests_per_connection = u32v(REQUESTS_PER_CONNECTION);
 }

@@ -1,4 +1,5 @@
-//! What MeshServices, MeshMultiZoneServices and MeshExternalServices have in common as destinations.
+//! What MeshServices, MeshMultiZoneServices and MeshExternalServices have in common as
+//! destinations.
 
 use crate::{view::MeshView, wire::naming::resource_sni};
 use ikada_model::{
@@ -13,17 +14,24 @@ use ikada_model::{
 use std::{borrow::Cow, sync::Arc};
 
 /// The kinds.
-pub(crate) const KINDS: [Kind; 3] = [Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService];
+pub(crate) const KINDS: [Kind; 3] = [
+    Kind::MeshService,
+    Kind::MeshExternalService,
+    Kind::MeshMultiZoneService,
+];
 
 /// Came in by way of the global. A MeshService of which this is true lives in another zone.
 pub(crate) fn is_remote(resource: &Resource) -> bool {
     resource.label(labels::ORIGIN) == Some("global")
 }
 
-/// The zone that a MeshExternalService of the global names in its label `kuma.io/zone`. Only the egress of that zone may call the service: in
-/// another zone, its private address may belong to another machine.
+/// The zone that a MeshExternalService of the global names in its label `kuma.io/zone`. Only the
+/// egress of that zone may call the service: in another zone, its private address may belong to
+/// another machine.
 pub(crate) fn bound_zone(resource: &Resource) -> Option<&str> {
-    Some(resource.zone()).filter(|zone| !zone.is_empty() && resource.kind() == Kind::MeshExternalService && is_remote(resource))
+    Some(resource.zone()).filter(|zone| {
+        !zone.is_empty() && resource.kind() == Kind::MeshExternalService && is_remote(resource)
+    })
 }
 
 /// An egress of this zone may call the MeshExternalService.
@@ -40,9 +48,12 @@ pub(crate) fn ports(resource: &Resource) -> Option<Cow<'_, [Port]>> {
         app_protocol: protocol.to_owned(),
     };
     Some(match resource.kind() {
-        Kind::MeshMultiZoneService => {
-            resource.view::<MeshMultiZoneService>()?.ports().iter().map(|p| port(p.name.as_ref(), p.port, &p.app_protocol)).collect()
-        }
+        Kind::MeshMultiZoneService => resource
+            .view::<MeshMultiZoneService>()?
+            .ports()
+            .iter()
+            .map(|p| port(p.name.as_ref(), p.port, &p.app_protocol))
+            .collect(),
         Kind::MeshExternalService => {
             let traffic = &resource.view::<MeshExternalService>()?.traffic;
             let protocol = match traffic.protocol {
@@ -58,35 +69,71 @@ pub(crate) fn ports(resource: &Resource) -> Option<Cow<'_, [Port]>> {
 }
 
 /// The MeshServices behind a destination: itself, or those of all zones that it selects.
-pub(crate) fn members<'a>(mesh_view: &MeshView<'a>, resource: &'a Arc<Resource>) -> Vec<(&'a Arc<Resource>, &'a MeshService)> {
+pub(crate) fn members<'a>(
+    mesh_view: &MeshView<'a>,
+    resource: &'a Arc<Resource>,
+) -> Vec<(&'a Arc<Resource>, &'a MeshService)> {
     let with_spec = |r: &'a Arc<Resource>| Some((r, r.view::<MeshService>()?));
-    let Some(spec) = resource.view::<MeshMultiZoneService>() else { return with_spec(resource).into_iter().collect() };
+    let Some(spec) = resource.view::<MeshMultiZoneService>() else {
+        return with_spec(resource).into_iter().collect();
+    };
     let (selector, world) = (&spec.selector.mesh_service, &mesh_view.world);
-    world.reader.read(crate::Read::Labelled(Kind::MeshService, selector.match_labels.clone()));
-    let selected = world.list_in(Kind::MeshService, resource.mesh()).filter(|r| selector.selects(&r.labels));
-    selected.inspect(|r| world.reader.found(r)).filter_map(with_spec).collect()
+    world.reader.read(crate::Read::Labelled(
+        Kind::MeshService,
+        selector.match_labels.clone(),
+    ));
+    let selected = world
+        .list_in(Kind::MeshService, resource.mesh())
+        .filter(|r| selector.selects(&r.labels));
+    selected
+        .inspect(|r| world.reader.found(r))
+        .filter_map(with_spec)
+        .collect()
 }
 
 fn has_global_namesake(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
-    let synced = ikada_model::kri::synced_name(resource.mesh(), resource.display_name(), None, None);
-    !is_remote(resource) && mesh_view.world.find(resource.kind(), resource.mesh(), &synced).is_some()
+    let synced =
+        ikada_model::kri::synced_name(resource.mesh(), resource.display_name(), None, None);
+    !is_remote(resource)
+        && mesh_view
+            .world
+            .find(resource.kind(), resource.mesh(), &synced)
+            .is_some()
 }
 
 /// The SNI by which Dataplanes know the port with this name or number.
 pub(crate) fn kri_form(resource: &Resource, section: &str) -> String {
-    kri::sni(resource.kind(), resource.mesh(), resource.display_name(), &resource.labels, section)
+    kri::sni(
+        resource.kind(),
+        resource.mesh(),
+        resource.display_name(),
+        &resource.labels,
+        section,
+    )
 }
 
-/// The SNI by which a ZoneIngress or ZoneEgress knows a port. Both zones must compute the same, so between zones a MeshService goes by its display name.
-pub(crate) fn resource_form(mesh_view: &MeshView<'_>, resource: &Resource, port: u32, at_ingress: bool) -> String {
+/// The SNI by which a ZoneIngress or ZoneEgress knows a port. Both zones must compute the same, so
+/// between zones a MeshService goes by its display name.
+pub(crate) fn resource_form(
+    mesh_view: &MeshView<'_>,
+    resource: &Resource,
+    port: u32,
+    at_ingress: bool,
+) -> String {
     let sni = |name: &str, abbreviation| resource_sni(name, port, resource.mesh(), abbreviation);
     match resource.kind() {
         // Client and egress are both of this zone.
-        Kind::MeshExternalService if has_global_namesake(mesh_view, resource) => sni(resource.name(), "zmes"),
+        Kind::MeshExternalService if has_global_namesake(mesh_view, resource) => {
+            sni(resource.name(), "zmes")
+        }
         Kind::MeshExternalService => sni(resource.display_name(), "mes"),
         Kind::MeshMultiZoneService => sni(resource.display_name(), "mzms"),
         _ => {
-            let name = if is_remote(resource) || at_ingress { resource.display_name() } else { resource.name() };
+            let name = if is_remote(resource) || at_ingress {
+                resource.display_name()
+            } else {
+                resource.name()
+            };
             match resource.namespace() {
                 "" => sni(name, "ms"),
                 namespace => sni(&format!("{name}.{namespace}"), "ms"),

@@ -55,18 +55,33 @@ impl Remembered for VirtualServiceKey {
     const LIMIT: usize = MANY;
 }
 
-/// Of the proxy's mesh. The status of one service changes often, so each is remembered by itself too.
+/// Of the proxy's mesh. The status of one service changes often, so each is remembered by itself
+/// too.
 pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
-    let key = VirtualServicesKey { mesh: mesh_view.mesh_name.to_owned(), unified: mesh_view.naming.unified };
+    let key = VirtualServicesKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        unified: mesh_view.naming.unified,
+    };
     let made = mesh_view.remembered(key, |mesh_view| {
         let mut out = VirtualServices::default();
-        for resource in KINDS.into_iter().flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name)) {
-            let key = VirtualServiceKey { resource: ByPtr(resource.clone()), unified: mesh_view.naming.unified };
-            let service = mesh_view.remembered(key, |mesh_view| Ok(Arc::new(addresses(mesh_view, resource))))?;
+        for resource in KINDS
+            .into_iter()
+            .flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name))
+        {
+            let key = VirtualServiceKey {
+                resource: ByPtr(resource.clone()),
+                unified: mesh_view.naming.unified,
+            };
+            let service = mesh_view.remembered(key, |mesh_view| {
+                Ok(Arc::new(addresses(mesh_view, resource)))
+            })?;
             if !service.ports.is_empty() {
                 let stored = Some(resource.name()).filter(|name| *name != resource.display_name());
                 for name in stored.into_iter().chain([resource.display_name()]) {
-                    out.by_name.entry(name.to_owned()).or_default().push(out.all.len());
+                    out.by_name
+                        .entry(name.to_owned())
+                        .or_default()
+                        .push(out.all.len());
                 }
                 out.all.push(service);
             }
@@ -77,16 +92,41 @@ pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
 }
 
 fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualService {
-    let mut out = VirtualService { resource: resource.clone(), names: Vec::new(), ports: Vec::new() };
-    let Some(ports) = ports(resource) else { return out };
+    let mut out = VirtualService {
+        resource: resource.clone(),
+        names: Vec::new(),
+        ports: Vec::new(),
+    };
+    let Some(ports) = ports(resource) else {
+        return out;
+    };
     let status = mesh_view.world.status_of(resource);
-    let addresses = status.get("addresses").and_then(Value::as_array).into_iter().flatten();
-    out.names = addresses.filter_map(|a| a.get("hostname")?.as_str()).map(str::to_owned).collect();
+    let addresses = status
+        .get("addresses")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
+    out.names = addresses
+        .filter_map(|a| a.get("hostname")?.as_str())
+        .map(str::to_owned)
+        .collect();
     // A MeshExternalService has one, the others a list.
-    let vips = status.get("vips").and_then(Value::as_array).into_iter().flatten().chain(status.get("vip"));
+    let vips = status
+        .get("vips")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .chain(status.get("vip"));
     for ip in vips.filter_map(|vip| vip.get("ip")?.as_str()?.parse::<IpAddr>().ok()) {
         ikada_policy::budget::bytes(128 * ports.len());
-        out.ports.extend(ports.iter().map(|p| (ip, ip.to_string(), p.port, Destination::of_port(mesh_view, resource, p))));
+        out.ports.extend(ports.iter().map(|p| {
+            (
+                ip,
+                ip.to_string(),
+                p.port,
+                Destination::of_port(mesh_view, resource, p),
+            )
+        }));
     }
     out
 }
@@ -98,9 +138,21 @@ impl VirtualServices {
     }
 }
 
-/// The items whose positions an index has under these names, in their order. Without names it returns all.
-pub(crate) fn pick<'a, T>(all: &'a [T], index: &HashMap<String, Vec<usize>>, names: Option<Vec<&str>>) -> Vec<&'a T> {
-    let Some(names) = names else { return all.iter().collect() };
-    let at: BTreeSet<usize> = names.into_iter().filter_map(|name| index.get(name)).flatten().copied().collect();
+/// The items whose positions an index has under these names, in their order. Without names it
+/// returns all.
+pub(crate) fn pick<'a, T>(
+    all: &'a [T],
+    index: &HashMap<String, Vec<usize>>,
+    names: Option<Vec<&str>>,
+) -> Vec<&'a T> {
+    let Some(names) = names else {
+        return all.iter().collect();
+    };
+    let at: BTreeSet<usize> = names
+        .into_iter()
+        .filter_map(|name| index.get(name))
+        .flatten()
+        .copied()
+        .collect();
     at.into_iter().filter_map(|i| all.get(i)).collect()
 }

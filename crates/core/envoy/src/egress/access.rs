@@ -8,32 +8,69 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::{
-    config::rbac::v3::{Permission, Policy, Principal, Rbac as Rules, permission, principal::Identifier},
-    extensions::filters::{http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac},
+    config::rbac::v3::{
+        Permission, Policy, Principal, Rbac as Rules, permission, principal::Identifier,
+    },
+    extensions::filters::{
+        http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac,
+    },
 };
 
 /// A MeshExternalService is for all members of its mesh, or for none.
 pub(super) fn by_mesh(proxy: &ProxyView<'_>, chain: &mut Chain) {
-    let closed = proxy.mesh.routing.default_forbid_mesh_external_service_access;
-    let rules = if closed { Rules::default() } else { everybody() };
+    let closed = proxy
+        .mesh
+        .routing
+        .default_forbid_mesh_external_service_access;
+    let rules = if closed {
+        Rules::default()
+    } else {
+        everybody()
+    };
     if let Some(hcm) = chain.hcms_mut().next() {
-        return hcm.manager.http_filters.insert(0, http_filter(HTTP_RBAC, &HttpRbac { rules: Some(rules), ..Default::default() }));
+        return hcm.manager.http_filters.insert(
+            0,
+            http_filter(
+                HTTP_RBAC,
+                &HttpRbac {
+                    rules: Some(rules),
+                    ..Default::default()
+                },
+            ),
+        );
     }
     chain.filters.insert(0, for_connections(&chain.name, rules));
 }
 
 /// An ExternalService is for nobody until a permission opens it.
 pub(super) fn close(chain: &mut Chain, service: &str) {
-    chain.filters.insert(0, for_connections(service, Rules::default()));
+    chain
+        .filters
+        .insert(0, for_connections(service, Rules::default()));
 }
 
 fn everybody() -> Rules {
-    let principals = vec![Principal { identifier: Some(Identifier::Any(true)) }];
-    let policy = Policy { permissions: vec![Permission { rule: Some(permission::Rule::Any(true)) }], principals, ..Default::default() };
-    Rules { policies: [("MeshTrafficPermission".to_owned(), policy)].into(), ..Default::default() }
+    let principals = vec![Principal {
+        identifier: Some(Identifier::Any(true)),
+    }];
+    let policy = Policy {
+        permissions: vec![Permission {
+            rule: Some(permission::Rule::Any(true)),
+        }],
+        principals,
+        ..Default::default()
+    };
+    Rules {
+        policies: [("MeshTrafficPermission".to_owned(), policy)].into(),
+        ..Default::default()
+    }
 }
 
 fn for_connections(name: &str, rules: Rules) -> NetworkFilter {
-    let config = NetworkRbac { rules: Some(rules), stat_prefix: format!("{}.", sanitize(name)), ..Default::default() };
+    let config = NetworkRbac {
+        rules: Some(rules),
+        stat_prefix: format!("{}.", sanitize(name)),
+        ..Default::default()
+    };
     NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &config)))
 }

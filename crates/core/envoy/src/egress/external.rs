@@ -1,4 +1,5 @@
-//! How an egress takes traffic for services outside of the mesh, and the clusters by which it calls them.
+//! How an egress takes traffic for services outside of the mesh, and the clusters by which it calls
+//! them.
 
 use crate::{
     destination::external::{Server, egress_cluster},
@@ -24,15 +25,28 @@ pub(crate) struct Names<'a> {
     pub(crate) cluster: &'a str,
 }
 
-/// Ends the mTLS of members of the mesh that come with this SNI, and sends on to the endpoints with the tags of `subset`. It keeps no member out.
-pub(crate) fn terminate(proxy: &ProxyView<'_>, sni: String, names: &Names<'_>, protocol: Protocol, subset: &Tags) -> Chain {
+/// Ends the mTLS of members of the mesh that come with this SNI, and sends on to the endpoints with
+/// the tags of `subset`. It keeps no member out.
+pub(crate) fn terminate(
+    proxy: &ProxyView<'_>,
+    sni: String,
+    names: &Names<'_>,
+    protocol: Protocol,
+    subset: &Tags,
+) -> Chain {
     let filter = if protocol.is_http() {
         let mut action = to_cluster(names.cluster);
         // The client has the timeout.
         action.timeout = seconds(0);
         action.host_rewrite_specifier = boolv(true).map(HostRewriteSpecifier::AutoHostRewrite);
         action.metadata_match = subset_match(subset);
-        let mut hcm = manager(names.service, &proxy.known_internal(), names.routes, names.service, vec![prefix_route("/", action)]);
+        let mut hcm = manager(
+            names.service,
+            &proxy.known_internal(),
+            names.routes,
+            names.service,
+            vec![prefix_route("/", action)],
+        );
         crate::parts::web_sockets::accept(proxy, &mut hcm);
         http(hcm)
     } else {
@@ -49,7 +63,12 @@ pub(crate) fn terminate(proxy: &ProxyView<'_>, sni: String, names: &Names<'_>, p
 }
 
 /// The cluster of a MeshExternalService. `more`: tags of its endpoints beside its labels.
-pub(crate) fn of_mesh_external_service(proxy: &ProxyView<'_>, name: &str, resource: &Resource, more: &Tags) -> ClusterItem {
+pub(crate) fn of_mesh_external_service(
+    proxy: &ProxyView<'_>,
+    name: &str,
+    resource: &Resource,
+    more: &Tags,
+) -> ClusterItem {
     let mut item = egress_cluster(proxy, name, Server::of_service(resource), more);
     if Standby::of(resource).is_some() {
         Standby::edit_cluster(&mut item);

@@ -1,5 +1,5 @@
-//! A ZoneEgress takes what leaves the zone, in meshes with mTLS. Connections to other zones it hands on unread. For
-//! services outside of the mesh it is the server, and calls them itself.
+//! A ZoneEgress takes what leaves the zone, in meshes with mTLS. Connections to other zones it
+//! hands on unread. For services outside of the mesh it is the server, and calls them itself.
 
 mod access;
 pub(crate) mod external;
@@ -32,7 +32,12 @@ use std::{collections::BTreeSet, sync::Arc};
 /// `None`: the proxy is no egress.
 pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
     let networking = &context.dataplane.view::<ZoneEgress>()?.networking;
-    Some(Role { address: &networking.address, port: networking.port, passages, idle: None })
+    Some(Role {
+        address: &networking.address,
+        port: networking.port,
+        passages,
+        idle: None,
+    })
 }
 
 fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
@@ -40,19 +45,42 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
     if proxy.mtls().is_none() {
         return all;
     }
-    let external = proxy.world.list_in(Kind::ExternalService, mesh).filter_map(|r| r.view::<ExternalService>());
-    let external: BTreeSet<&str> = external.filter(|s| s.is_called_from(&proxy.context.settings.zone)).map(ExternalService::service).collect();
+    let external = proxy
+        .world
+        .list_in(Kind::ExternalService, mesh)
+        .filter_map(|r| r.view::<ExternalService>());
+    let external: BTreeSet<&str> = external
+        .filter(|s| s.is_called_from(&proxy.context.settings.zone))
+        .map(ExternalService::service)
+        .collect();
     if gates::by_egress(proxy) {
-        let remote: BTreeSet<&str> = gates::remote_ingresses(proxy).into_iter().flat_map(|(_, ingress)| ingress.services(mesh)).collect();
-        all.extend(remote.difference(&external).map(|&s| passage(proxy, Goal::Service(s.to_owned()), |proxy| to_other_zones(proxy, s))));
+        let remote: BTreeSet<&str> = gates::remote_ingresses(proxy)
+            .into_iter()
+            .flat_map(|(_, ingress)| ingress.services(mesh))
+            .collect();
+        all.extend(remote.difference(&external).map(|&s| {
+            passage(proxy, Goal::Service(s.to_owned()), |proxy| {
+                to_other_zones(proxy, s)
+            })
+        }));
     }
-    all.extend(external.into_iter().map(|s| passage(proxy, Goal::External(s.to_owned()), |proxy| to_external_service(proxy, s))));
-    for resource in proxy.world.list_in(Kind::MeshExternalService, mesh).filter(|r| is_called_here(proxy, r)) {
+    all.extend(external.into_iter().map(|s| {
+        passage(proxy, Goal::External(s.to_owned()), |proxy| {
+            to_external_service(proxy, s)
+        })
+    }));
+    for resource in proxy
+        .world
+        .list_in(Kind::MeshExternalService, mesh)
+        .filter(|r| is_called_here(proxy, r))
+    {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
-            all.push(passage(proxy, Goal::Port(ByPtr(destination.clone())), |proxy| {
-                to_mesh_external_service(proxy, resource, port.port, &destination)
-            }));
+            all.push(passage(
+                proxy,
+                Goal::Port(ByPtr(destination.clone())),
+                |proxy| to_mesh_external_service(proxy, resource, port.port, &destination),
+            ));
         }
     }
     all
@@ -65,46 +93,102 @@ fn mesh_tag(proxy: &ProxyView<'_>) -> Tags {
 
 fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
-    let (offers, mut localities, mut cluster) = (gates::offers(proxy, service), Localities::new(), eds_cluster(&name));
+    let (offers, mut localities, mut cluster) = (
+        gates::offers(proxy, service),
+        Localities::new(),
+        eds_cluster(&name),
+    );
     for (gate, offer) in &offers {
-        let tags = offer.tags.clone().into_iter().chain(mesh_tag(proxy)).collect();
+        let tags = offer
+            .tags
+            .clone()
+            .into_iter()
+            .chain(mesh_tag(proxy))
+            .collect();
         endpoints::add_gate(&mut localities, proxy, *gate, &tags, offer.instances);
     }
     if offers.windows(2).any(|pair| pair[0].0 != pair[1].0) {
         failover::watch(&mut cluster);
     }
-    let endpoints = policies::edit_service(proxy, service, &mut cluster, endpoints::assignment(&name, localities));
-    let chains = subsets::divide(proxy, service, &mut cluster, &endpoints).into_iter().map(|(sni, subset)| pass(sni, &name, &subset)).collect();
+    let endpoints = policies::edit_service(
+        proxy,
+        service,
+        &mut cluster,
+        endpoints::assignment(&name, localities),
+    );
+    let chains = subsets::divide(proxy, service, &mut cluster, &endpoints)
+        .into_iter()
+        .map(|(sni, subset)| pass(sni, &name, &subset))
+        .collect();
     Passage::new(chains, cluster, Some(endpoints))
 }
 
 fn to_external_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
     let instances = gates::external_services(proxy, service);
-    let protocol = Protocol::common(instances.iter().map(|(_, spec)| spec.tags.get(TAG_PROTOCOL)));
-    let mut cluster = egress_cluster(proxy, &name, instances.iter().filter_map(|(resource, _)| Server::of_legacy(resource)), &mesh_tag(proxy));
+    let protocol = Protocol::common(
+        instances
+            .iter()
+            .map(|(_, spec)| spec.tags.get(TAG_PROTOCOL)),
+    );
+    let mut cluster = egress_cluster(
+        proxy,
+        &name,
+        instances
+            .iter()
+            .filter_map(|(resource, _)| Server::of_legacy(resource)),
+        &mesh_tag(proxy),
+    );
     cluster.speak_as(protocol);
     let endpoints = cluster.cluster.load_assignment.take().unwrap_or_default();
     let subsets = subsets::divide(proxy, service, &mut cluster, &endpoints);
     cluster.track();
     cluster.cluster.load_assignment = Some(endpoints);
-    let names = Names { chain: &format!("{service}_{}", proxy.mesh_name), service, routes: &format!("outbound:{service}"), cluster: &name };
-    let mut chains: Vec<_> = subsets.into_iter().map(|(sni, subset)| external::terminate(proxy, sni, &names, protocol, &subset)).collect();
+    let names = Names {
+        chain: &format!("{service}_{}", proxy.mesh_name),
+        service,
+        routes: &format!("outbound:{service}"),
+        cluster: &name,
+    };
+    let mut chains: Vec<_> = subsets
+        .into_iter()
+        .map(|(sni, subset)| external::terminate(proxy, sni, &names, protocol, &subset))
+        .collect();
     // Policies are for the service as a whole: of its instances the last one says which.
     if let Some((_, last)) = instances.last() {
-        chains.iter_mut().for_each(|chain| access::close(chain, service));
+        chains
+            .iter_mut()
+            .for_each(|chain| access::close(chain, service));
         chains = policies::edit_chains(proxy, last, protocol, chains);
     }
     Passage::new(chains, cluster, None)
 }
 
-fn to_mesh_external_service(proxy: &ProxyView<'_>, resource: &Resource, port: u32, destination: &Arc<Destination>) -> Passage {
+fn to_mesh_external_service(
+    proxy: &ProxyView<'_>,
+    resource: &Resource,
+    port: u32,
+    destination: &Arc<Destination>,
+) -> Passage {
     let name = &destination.cluster;
     let mut cluster = external::of_mesh_external_service(proxy, name, resource, &mesh_tag(proxy));
     cluster.speak_as(destination.protocol);
-    let names = Names { chain: name, service: name, routes: name, cluster: name };
-    let mut chain = external::terminate(proxy, resource_form(proxy, resource, port, false), &names, destination.protocol, &Tags::new());
-    Standby::of(resource).into_iter().for_each(|standby| standby.edit_chain(&mut chain));
+    let names = Names {
+        chain: name,
+        service: name,
+        routes: name,
+        cluster: name,
+    };
+    let mut chain = external::terminate(
+        proxy,
+        resource_form(proxy, resource, port, false),
+        &names,
+        destination.protocol,
+        &Tags::new(),
+    );
+    Standby::of(resource)
+        .into_iter()
+        .for_each(|standby| standby.edit_chain(&mut chain));
     access::by_mesh(proxy, &mut chain);
     policies::edit_destination(proxy, destination, &mut chain, &mut cluster);
     Passage::new(vec![chain], cluster, None)

@@ -1,7 +1,8 @@
 //! Failover between the priorities of a MeshExternalService.
 //!
-//! Envoy moves to the next priority only when the endpoints of the current one are unhealthy, and nothing marks them so by default. The egress
-//! therefore ejects endpoints that it cannot reach, and retries a failed connection on another endpoint. It sends no probes of its own: some
+//! Envoy moves to the next priority only when the endpoints of the current one are unhealthy, and
+//! nothing marks them so by default. The egress therefore ejects endpoints that it cannot reach,
+//! and retries a failed connection on another endpoint. It sends no probes of its own: some
 //! servers, MySQL for one, block a client that connects and hangs up.
 
 use crate::{
@@ -22,11 +23,16 @@ use envoy_types::pb::{
             core::v3::BackoffStrategy,
             route::v3::{
                 RetryPolicy,
-                retry_policy::{RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority},
+                retry_policy::{
+                    RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority,
+                },
                 route,
             },
         },
-        extensions::retry::{host::previous_hosts::v3::PreviousHostsPredicate, priority::previous_priorities::v3::PreviousPrioritiesConfig},
+        extensions::retry::{
+            host::previous_hosts::v3::PreviousHostsPredicate,
+            priority::previous_priorities::v3::PreviousPrioritiesConfig,
+        },
     },
     google::protobuf::Duration,
 };
@@ -49,21 +55,44 @@ impl Standby {
     /// `None` if all endpoints have the same priority.
     pub(crate) fn of(resource: &Resource) -> Option<Standby> {
         let mut counts: BTreeMap<u32, u32> = BTreeMap::new();
-        for endpoint in resource.view::<MeshExternalService>()?.endpoints.iter().flatten() {
+        for endpoint in resource
+            .view::<MeshExternalService>()?
+            .endpoints
+            .iter()
+            .flatten()
+        {
             *counts.entry(endpoint.priority.unwrap_or(0)).or_default() += 1;
         }
-        let widest = counts.values().copied().max().filter(|_| counts.len() > 1)?;
-        Some(Standby { skipped: (counts.values().sum::<u32>() - 1).min(MAX_SKIPPED), widest: widest.min(MAX_SKIPPED) })
+        let widest = counts
+            .values()
+            .copied()
+            .max()
+            .filter(|_| counts.len() > 1)?;
+        Some(Standby {
+            skipped: (counts.values().sum::<u32>() - 1).min(MAX_SKIPPED),
+            widest: widest.min(MAX_SKIPPED),
+        })
     }
 
-    /// Ejects endpoints that cannot be reached, and lets every waiting request move on to the next one.
+    /// Ejects endpoints that cannot be reached, and lets every waiting request move on to the next
+    /// one.
     pub(crate) fn edit_cluster(item: &mut ClusterItem) {
         failover::eject_unreachable(item);
-        // All requests that wait for a dead endpoint fail at once, and `maxRetries` would let three of them retry. A budget overrides that limit.
-        // The limits of requests still hold, and the egress retries nothing else.
-        let retry_budget = Some(RetryBudget { min_retry_concurrency: u32v(u32::MAX), ..Default::default() });
-        let thresholds = vec![Thresholds { retry_budget, ..Default::default() }];
-        item.cluster.circuit_breakers = Some(CircuitBreakers { thresholds, ..Default::default() });
+        // All requests that wait for a dead endpoint fail at once, and `maxRetries` would let three
+        // of them retry. A budget overrides that limit. The limits of requests still hold, and the
+        // egress retries nothing else.
+        let retry_budget = Some(RetryBudget {
+            min_retry_concurrency: u32v(u32::MAX),
+            ..Default::default()
+        });
+        let thresholds = vec![Thresholds {
+            retry_budget,
+            ..Default::default()
+        }];
+        item.cluster.circuit_breakers = Some(CircuitBreakers {
+            thresholds,
+            ..Default::default()
+        });
     }
 
     /// Retries only connection attempts, so a server never sees a request twice.
@@ -74,21 +103,34 @@ impl Standby {
             }
         }
         for tcp in chain.tcp_proxies_mut() {
-            // A TCP proxy cannot skip a priority. It tries until the endpoints are ejected, with pauses in which the ejection reaches the workers.
+            // A TCP proxy cannot skip a priority. It tries until the endpoints are ejected, with
+            // pauses in which the ejection reaches the workers.
             tcp.max_connect_attempts = u32v((FAILURES + 2) * self.skipped + 1);
-            let millis = |n: i32| Some(Duration { seconds: 0, nanos: n * 1_000_000 });
-            tcp.backoff_options = Some(BackoffStrategy { base_interval: millis(25), max_interval: millis(250) });
+            let millis = |n: i32| {
+                Some(Duration {
+                    seconds: 0,
+                    nanos: n * 1_000_000,
+                })
+            };
+            tcp.backoff_options = Some(BackoffStrategy {
+                base_interval: millis(25),
+                max_interval: millis(250),
+            });
         }
     }
 
     fn retry_policy(self) -> RetryPolicy {
-        let priorities = PreviousPrioritiesConfig { update_frequency: i32::try_from(self.widest).unwrap_or(1) };
+        let priorities = PreviousPrioritiesConfig {
+            update_frequency: i32::try_from(self.widest).unwrap_or(1),
+        };
         RetryPolicy {
             retry_on: "connect-failure".to_owned(),
             num_retries: u32v(self.skipped),
             retry_host_predicate: vec![RetryHostPredicate {
                 name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
-                config_type: Some(retry_host_predicate::ConfigType::TypedConfig(pack(&PreviousHostsPredicate {}))),
+                config_type: Some(retry_host_predicate::ConfigType::TypedConfig(pack(
+                    &PreviousHostsPredicate {},
+                ))),
             }],
             host_selection_retry_max_attempts: self.widest.into(),
             retry_priority: Some(RetryPriority {

@@ -1,7 +1,9 @@
-//! The filter chains that hold a connection to a virtual IP until its listener is loaded, and the addresses that are certain to reach them.
+//! The filter chains that hold a connection to a virtual IP until its listener is loaded, and the
+//! addresses that are certain to reach them.
 //!
-//! They match whole pools of virtual IPs. Envoy drains a chain that changes, so they must not depend on the services. The range of
-//! ClusterIPs also has Services outside the mesh, whose connections must pass. So each ClusterIP of the mesh has a chain of its own.
+//! They match whole pools of virtual IPs. Envoy drains a chain that changes, so they must not
+//! depend on the services. The range of ClusterIPs also has Services outside the mesh, whose
+//! connections must pass. So each ClusterIP of the mesh has a chain of its own.
 
 use super::marks::Content;
 use crate::{
@@ -20,7 +22,8 @@ use envoy_types::pb::{
     envoy::{
         config::{
             core::v3::{
-                Address, ApiVersion, BackoffStrategy, CidrRange, GrpcService, RetryPolicy, address, grpc_service, socket_address::PortSpecifier,
+                Address, ApiVersion, BackoffStrategy, CidrRange, GrpcService, RetryPolicy, address,
+                grpc_service, socket_address::PortSpecifier,
             },
             listener::v3::{AdditionalAddress, Filter, FilterChain, FilterChainMatch, Listener},
             ratelimit::v3::RateLimitServiceConfig,
@@ -42,7 +45,11 @@ use std::{
 };
 
 /// The listener filters that leave a connection's addresses and bytes as they are.
-const INSPECTORS: [&str; 3] = ["envoy.filters.listener.original_dst", TLS_INSPECTOR, HTTP_INSPECTOR];
+const INSPECTORS: [&str; 3] = [
+    "envoy.filters.listener.original_dst",
+    TLS_INSPECTOR,
+    HTTP_INSPECTOR,
+];
 
 /// A range of addresses. Wider ranges come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,10 +61,18 @@ struct Range {
 impl Range {
     fn new(address: IpAddr, length: u32) -> Range {
         match address {
-            IpAddr::V4(a) => Range { length: length.min(32), first: IpAddr::V4((u32::from(a) & !u32::MAX.checked_shr(length).unwrap_or(0)).into()) },
-            IpAddr::V6(a) => {
-                Range { length: length.min(128), first: IpAddr::V6((u128::from(a) & !u128::MAX.checked_shr(length).unwrap_or(0)).into()) }
-            }
+            IpAddr::V4(a) => Range {
+                length: length.min(32),
+                first: IpAddr::V4(
+                    (u32::from(a) & !u32::MAX.checked_shr(length).unwrap_or(0)).into(),
+                ),
+            },
+            IpAddr::V6(a) => Range {
+                length: length.min(128),
+                first: IpAddr::V6(
+                    (u128::from(a) & !u128::MAX.checked_shr(length).unwrap_or(0)).into(),
+                ),
+            },
         }
     }
     fn parse(text: &str) -> Option<Range> {
@@ -84,9 +99,16 @@ struct Addresses {
 }
 
 fn socket_of(address: &Address) -> Option<SocketAddr> {
-    let Some(address::Address::SocketAddress(socket)) = &address.address else { return None };
-    let Some(PortSpecifier::PortValue(port)) = socket.port_specifier else { return None };
-    Some(SocketAddr::new(socket.address.parse().ok()?, port.try_into().ok()?))
+    let Some(address::Address::SocketAddress(socket)) = &address.address else {
+        return None;
+    };
+    let Some(PortSpecifier::PortValue(port)) = socket.port_specifier else {
+        return None;
+    };
+    Some(SocketAddr::new(
+        socket.address.parse().ok()?,
+        port.try_into().ok()?,
+    ))
 }
 
 /// The connections that are held when they have no listener.
@@ -95,7 +117,8 @@ pub(super) struct Detour {
     pools: Vec<Range>,
     /// The parts of the pools that other filter chains take.
     taken: Vec<Range>,
-    /// Envoy hands a connection without a listener of its own to one that has its port on every address.
+    /// Envoy hands a connection without a listener of its own to one that has its port on every
+    /// address.
     wildcard_ports: BTreeSet<u16>,
     /// The ClusterIPs that have chains, for each listener.
     cluster_ips: Vec<Arc<BTreeSet<SocketAddr>>>,
@@ -114,15 +137,32 @@ impl Remembered for ClusterIpsKey {
 }
 
 fn with_chains(listener: &Generated, filter_chains: Vec<FilterChain>) -> Generated {
-    let chains = encode(&Listener { filter_chains, ..Default::default() });
-    of_bytes(type_urls::LISTENER, &listener.name, [&listener.bytes[..], &chains[..]].concat())
+    let chains = encode(&Listener {
+        filter_chains,
+        ..Default::default()
+    });
+    of_bytes(
+        type_urls::LISTENER,
+        &listener.name,
+        [&listener.bytes[..], &chains[..]].concat(),
+    )
 }
 
 fn chain(name: &str, port: Option<u32>, ranges: &[Range], filters: &[Filter]) -> FilterChain {
-    let prefix_ranges = ranges.iter().map(|range| CidrRange { address_prefix: range.first.to_string(), prefix_len: u32v(range.length) }).collect();
+    let prefix_ranges = ranges
+        .iter()
+        .map(|range| CidrRange {
+            address_prefix: range.first.to_string(),
+            prefix_len: u32v(range.length),
+        })
+        .collect();
     FilterChain {
         name: port.map_or_else(|| name.to_owned(), |port| format!("{name}_{port}")),
-        filter_chain_match: Some(FilterChainMatch { destination_port: port.and_then(u32v), prefix_ranges, ..Default::default() }),
+        filter_chain_match: Some(FilterChainMatch {
+            destination_port: port.and_then(u32v),
+            prefix_ranges,
+            ..Default::default()
+        }),
         filters: filters.to_vec(),
         ..Default::default()
     }
@@ -130,41 +170,101 @@ fn chain(name: &str, port: Option<u32>, ranges: &[Range], filters: &[Filter]) ->
 
 /// The ranges and the ports that the chains of a listener match.
 fn matched(listener: &Listener) -> (BTreeSet<Range>, BTreeSet<u32>) {
-    let matches = || listener.filter_chains.iter().filter_map(|chain| chain.filter_chain_match.as_ref());
-    let range = |cidr: &CidrRange| Some(Range::new(cidr.address_prefix.parse().ok()?, cidr.prefix_len.unwrap_or_default().value));
-    (matches().flat_map(|m| &m.prefix_ranges).filter_map(range).collect(), matches().filter_map(|m| Some(m.destination_port?.value)).collect())
+    let matches = || {
+        listener
+            .filter_chains
+            .iter()
+            .filter_map(|chain| chain.filter_chain_match.as_ref())
+    };
+    let range = |cidr: &CidrRange| {
+        Some(Range::new(
+            cidr.address_prefix.parse().ok()?,
+            cidr.prefix_len.unwrap_or_default().value,
+        ))
+    };
+    (
+        matches()
+            .flat_map(|m| &m.prefix_ranges)
+            .filter_map(range)
+            .collect(),
+        matches()
+            .filter_map(|m| Some(m.destination_port?.value))
+            .collect(),
+    )
 }
 
-/// Adds chains for the ClusterIPs of the listener's family that no other chain names, and returns those addresses.
-fn hold_cluster_ips(resource: &Generated, all: &BTreeSet<SocketAddr>) -> (Generated, Arc<BTreeSet<SocketAddr>>) {
+/// Adds chains for the ClusterIPs of the listener's family that no other chain names, and returns
+/// those addresses.
+fn hold_cluster_ips(
+    resource: &Generated,
+    all: &BTreeSet<SocketAddr>,
+) -> (Generated, Arc<BTreeSet<SocketAddr>>) {
     let listener = Listener::decode(&*resource.bytes).unwrap_or_default();
-    let is_ipv6 = listener.address.as_ref().and_then(socket_of).is_some_and(|address| address.is_ipv6());
+    let is_ipv6 = listener
+        .address
+        .as_ref()
+        .and_then(socket_of)
+        .is_some_and(|address| address.is_ipv6());
     let ((ranges, ports), filters) = (matched(&listener), filters());
     let alone = |address: &SocketAddr| Range::new(address.ip(), u32::MAX);
-    let held: BTreeSet<SocketAddr> = all.iter().filter(|a| a.is_ipv6() == is_ipv6 && !ranges.contains(&alone(a))).copied().collect();
-    let own_port = |address: &SocketAddr| Some(u32::from(address.port())).filter(|port| ports.contains(port));
-    let wanted: BTreeSet<(Range, Option<u32>)> = held.iter().map(|address| (alone(address), own_port(address))).collect();
+    let held: BTreeSet<SocketAddr> = all
+        .iter()
+        .filter(|a| a.is_ipv6() == is_ipv6 && !ranges.contains(&alone(a)))
+        .copied()
+        .collect();
+    let own_port =
+        |address: &SocketAddr| Some(u32::from(address.port())).filter(|port| ports.contains(port));
+    let wanted: BTreeSet<(Range, Option<u32>)> = held
+        .iter()
+        .map(|address| (alone(address), own_port(address)))
+        .collect();
     budget::bytes(2048 * wanted.len());
-    let chains = wanted.into_iter().map(|(range, port)| chain(&format!("{NAME}_{}", range.first), port, &[range], &filters)).collect();
+    let chains = wanted
+        .into_iter()
+        .map(|(range, port)| chain(&format!("{NAME}_{}", range.first), port, &[range], &filters))
+        .collect();
     (with_chains(resource, chains), Arc::new(held))
 }
 
 impl Detour {
     /// Adds the chains to the outbound passthrough listeners among a proxy's own resources.
-    pub(super) fn add(proxy: &ProxyView<'_>, own: &mut [Generated], cluster_ips: &Arc<BTreeSet<SocketAddr>>) -> Detour {
+    pub(super) fn add(
+        proxy: &ProxyView<'_>,
+        own: &mut [Generated],
+        cluster_ips: &Arc<BTreeSet<SocketAddr>>,
+    ) -> Detour {
         let mut detour = Detour::default();
-        let passthrough = ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family));
-        for resource in own.iter_mut().filter(|resource| resource.type_url == type_urls::LISTENER) {
-            let Addresses { address, additional_addresses, .. } = Addresses::decode(&*resource.bytes).unwrap_or_default();
-            let all = address.into_iter().chain(additional_addresses.into_iter().filter_map(|more| more.address));
-            detour.wildcard_ports.extend(all.filter_map(|a| socket_of(&a)).filter(|a| a.ip().is_unspecified()).map(|a| a.port()));
+        let passthrough =
+            ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family));
+        for resource in own
+            .iter_mut()
+            .filter(|resource| resource.type_url == type_urls::LISTENER)
+        {
+            let Addresses {
+                address,
+                additional_addresses,
+                ..
+            } = Addresses::decode(&*resource.bytes).unwrap_or_default();
+            let all = address.into_iter().chain(
+                additional_addresses
+                    .into_iter()
+                    .filter_map(|more| more.address),
+            );
+            detour.wildcard_ports.extend(
+                all.filter_map(|a| socket_of(&a))
+                    .filter(|a| a.ip().is_unspecified())
+                    .map(|a| a.port()),
+            );
             if passthrough.iter().any(|name| **name == *resource.name)
-                && let Some(filter_chains) = detour.chains(resource, &proxy.world.settings().virtual_ip_pools)
+                && let Some(filter_chains) =
+                    detour.chains(resource, &proxy.world.settings().virtual_ip_pools)
             {
                 *resource = with_chains(resource, filter_chains);
                 if !cluster_ips.is_empty() {
                     let key = ClusterIpsKey(Content(resource.clone()), cluster_ips.clone());
-                    let (listener, held) = proxy.memo.intern(key, || hold_cluster_ips(resource, cluster_ips));
+                    let (listener, held) = proxy
+                        .memo
+                        .intern(key, || hold_cluster_ips(resource, cluster_ips));
                     *resource = listener;
                     detour.cluster_ips.push(held);
                 }
@@ -177,16 +277,29 @@ impl Detour {
     fn chains(&mut self, resource: &Generated, pools: &[String]) -> Option<Vec<FilterChain>> {
         budget::bytes(resource.bytes.len());
         let listener = Listener::decode(&*resource.bytes).ok()?;
-        let only_inspects = listener.listener_filters.iter().all(|filter| INSPECTORS.contains(&filter.name.as_str()));
-        if !only_inspects || listener.filter_chain_matcher.is_some() || !listener.use_original_dst?.value {
+        let only_inspects = listener
+            .listener_filters
+            .iter()
+            .all(|filter| INSPECTORS.contains(&filter.name.as_str()));
+        if !only_inspects
+            || listener.filter_chain_matcher.is_some()
+            || !listener.use_original_dst?.value
+        {
             return None;
         }
         let is_ipv6 = socket_of(listener.address.as_ref()?)?.is_ipv6();
         let (mut others, ports) = matched(&listener);
         // A chain without ranges has them all, and Envoy rejects two chains with the same match.
-        let is_free = |pool: &Range| pool.first.is_ipv6() == is_ipv6 && pool.length > 0 && !others.contains(pool);
+        let is_free = |pool: &Range| {
+            pool.first.is_ipv6() == is_ipv6 && pool.length > 0 && !others.contains(pool)
+        };
         let mut widest: Vec<Range> = Vec::new();
-        for pool in pools.iter().filter_map(|text| Range::parse(text)).filter(is_free).collect::<BTreeSet<_>>() {
+        for pool in pools
+            .iter()
+            .filter_map(|text| Range::parse(text))
+            .filter(is_free)
+            .collect::<BTreeSet<_>>()
+        {
             if !widest.iter().any(|wider| wider.covers(pool)) {
                 widest.push(pool);
             }
@@ -200,7 +313,13 @@ impl Detour {
         // Envoy looks at the port first, and then at no chain that is for all ports.
         let filters = filters();
         budget::bytes(1024 * (1 + ports.len()));
-        Some([None].into_iter().chain(ports.into_iter().map(Some)).map(|port| chain(NAME, port, &widest, &filters)).collect())
+        Some(
+            [None]
+                .into_iter()
+                .chain(ports.into_iter().map(Some))
+                .map(|port| chain(NAME, port, &widest, &filters))
+                .collect(),
+        )
     }
 
     /// Whether no connection is held.
@@ -214,34 +333,65 @@ impl Detour {
         let address = socket_of(found.address.as_ref()?)?;
         let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(address.ip()));
         let is_virtual = !found.bind_to_port?.value && found.additional_addresses.is_empty();
-        let has_chain = is_in(&self.pools) && !is_in(&self.taken) || self.cluster_ips.iter().any(|held| held.contains(&address));
-        (is_virtual && has_chain && !self.wildcard_ports.contains(&address.port())).then_some(address)
+        let has_chain = is_in(&self.pools) && !is_in(&self.taken)
+            || self.cluster_ips.iter().any(|held| held.contains(&address));
+        (is_virtual && has_chain && !self.wildcard_ports.contains(&address.port()))
+            .then_some(address)
     }
 }
 
-/// The rate limit filter waits for `ikada-dp`, and the TCP proxy then leads the connection back into Envoy.
+/// The rate limit filter waits for `ikada-dp`, and the TCP proxy then leads the connection back
+/// into Envoy.
 fn filters() -> Vec<Filter> {
-    let envoy = grpc_service::EnvoyGrpc { cluster_name: HOLD_CLUSTER.to_owned(), authority: "localhost".to_owned(), ..Default::default() };
+    let envoy = grpc_service::EnvoyGrpc {
+        cluster_name: HOLD_CLUSTER.to_owned(),
+        authority: "localhost".to_owned(),
+        ..Default::default()
+    };
     // The retries carry a held connection over a reload of `ikada-dp`.
     let retries = RetryPolicy {
         retry_on: "reset,connect-failure,refused-stream".to_owned(),
         num_retries: u32v(10),
-        retry_back_off: Some(BackoffStrategy { base_interval: Some(Duration { seconds: 0, nanos: 50_000_000 }), max_interval: seconds(1) }),
+        retry_back_off: Some(BackoffStrategy {
+            base_interval: Some(Duration {
+                seconds: 0,
+                nanos: 50_000_000,
+            }),
+            max_interval: seconds(1),
+        }),
         ..Default::default()
     };
-    let service =
-        GrpcService { target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)), retry_policy: Some(retries), ..Default::default() };
-    let destination = Entry { key: "destination".to_owned(), value: DESTINATION.to_owned() };
+    let service = GrpcService {
+        target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
+        retry_policy: Some(retries),
+        ..Default::default()
+    };
+    let destination = Entry {
+        key: "destination".to_owned(),
+        value: DESTINATION.to_owned(),
+    };
     let hold = RateLimit {
         stat_prefix: NAME.to_owned(),
         domain: NAME.to_owned(),
-        descriptors: vec![RateLimitDescriptor { entries: vec![destination], ..Default::default() }],
+        descriptors: vec![RateLimitDescriptor {
+            entries: vec![destination],
+            ..Default::default()
+        }],
         timeout: seconds(HOLD_TIMEOUT.as_secs().cast_signed()),
         // Without its listener, a connection that goes on could come back to this chain.
         failure_mode_deny: true,
-        rate_limit_service: Some(RateLimitServiceConfig { grpc_service: Some(service), transport_api_version: ApiVersion::V3 as i32 }),
+        rate_limit_service: Some(RateLimitServiceConfig {
+            grpc_service: Some(service),
+            transport_api_version: ApiVersion::V3 as i32,
+        }),
     };
     // The service's own listener has the idle timeout.
-    let back = TcpProxy { idle_timeout: seconds(0), ..tcp_proxy(NAME, RETURN_CLUSTER) };
-    vec![network_filter("envoy.filters.network.ratelimit", &hold), network_filter(TCP_PROXY, &back)]
+    let back = TcpProxy {
+        idle_timeout: seconds(0),
+        ..tcp_proxy(NAME, RETURN_CLUSTER)
+    };
+    vec![
+        network_filter("envoy.filters.network.ratelimit", &hold),
+        network_filter(TCP_PROXY, &back),
+    ]
 }

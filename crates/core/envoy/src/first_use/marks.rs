@@ -1,4 +1,5 @@
-//! Decides which resources of outbounds can wait, and what each of them needs. Proxies with the same outbounds share the result.
+//! Decides which resources of outbounds can wait, and what each of them needs. Proxies with the
+//! same outbounds share the result.
 
 use super::detour::Detour;
 use crate::{
@@ -70,7 +71,11 @@ struct ResourceKey(Content, Needs);
 const LIMIT: usize = 64 << 20;
 
 fn weight_of(marked: &Marked) -> usize {
-    2048 + marked.resources.iter().map(|resource| 128 + resource.bytes.len()).sum::<usize>()
+    2048 + marked
+        .resources
+        .iter()
+        .map(|resource| 128 + resource.bytes.len())
+        .sum::<usize>()
 }
 
 impl Remembered for SharedKey {
@@ -104,7 +109,8 @@ struct Checks {
     health_checks: Vec<HealthCheck>,
 }
 
-/// The clusters whose name is a string of a resource, in order. A string that only equals such a name loads one cluster too many.
+/// The clusters whose name is a string of a resource, in order. A string that only equals such a
+/// name loads one cluster too many.
 pub(super) fn named_in<'c>(resource: &Generated, clusters: &'c [Generated]) -> Vec<&'c Generated> {
     let mut named = Vec::new();
     if resource.type_url != type_urls::ENDPOINT {
@@ -117,45 +123,106 @@ pub(super) fn named_in<'c>(resource: &Generated, clusters: &'c [Generated]) -> V
 }
 
 /// Marks resources that many proxies have as a whole.
-pub(super) fn mark_shared(memo: &Memo, shared: &Arc<SharedResources>, around: &Surroundings) -> Marked {
+pub(super) fn mark_shared(
+    memo: &Memo,
+    shared: &Arc<SharedResources>,
+    around: &Surroundings,
+) -> Marked {
     memo.intern(SharedKey(ByPtr(shared.clone()), around.clone()), || {
-        let Marked { resources, listeners } = mark(memo, shared, around);
+        let Marked {
+            resources,
+            listeners,
+        } = mark(memo, shared, around);
         let (clusters, endpoints) = (resources.clusters.clone(), shared.endpoints.clone());
-        let resources = SharedResources { clusters, endpoints, listeners: resources.listeners.clone(), uses_mesh_secrets: shared.uses_mesh_secrets };
-        Marked { resources: Arc::new(resources), listeners }
+        let resources = SharedResources {
+            clusters,
+            endpoints,
+            listeners: resources.listeners.clone(),
+            uses_mesh_secrets: shared.uses_mesh_secrets,
+        };
+        Marked {
+            resources: Arc::new(resources),
+            listeners,
+        }
     })
 }
 
 /// Marks clusters and listeners. The result has no endpoints.
 pub(super) fn mark(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Marked {
-    let contents = shared.clusters.iter().chain(&shared.listeners).cloned().map(Content).collect();
-    memo.intern(ListKey(contents, around.clone()), || mark_all(memo, shared, around))
+    let contents = shared
+        .clusters
+        .iter()
+        .chain(&shared.listeners)
+        .cloned()
+        .map(Content)
+        .collect();
+    memo.intern(ListKey(contents, around.clone()), || {
+        mark_all(memo, shared, around)
+    })
 }
 
 fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Marked {
-    let is_slow = |cluster: &&Generated| !Checks::decode(&*cluster.bytes).is_ok_and(|checks| checks.health_checks.is_empty());
-    let slow: BTreeSet<&str> = shared.clusters.iter().filter(is_slow).map(|cluster| &*cluster.name).collect();
+    let is_slow = |cluster: &&Generated| {
+        !Checks::decode(&*cluster.bytes).is_ok_and(|checks| checks.health_checks.is_empty())
+    };
+    let slow: BTreeSet<&str> = shared
+        .clusters
+        .iter()
+        .filter(is_slow)
+        .map(|cluster| &*cluster.name)
+        .collect();
     let mut at_once = slow.clone();
     // A cluster cannot say that it needs another one.
     for cluster in &shared.clusters {
-        at_once.extend(named_in(cluster, &shared.clusters).into_iter().map(|other| &*other.name).filter(|other| **other != *cluster.name));
+        at_once.extend(
+            named_in(cluster, &shared.clusters)
+                .into_iter()
+                .map(|other| &*other.name)
+                .filter(|other| **other != *cluster.name),
+        );
     }
     let marked = |resource: &Generated, mut needs: Needs| {
         let mut secrets = BTreeSet::new();
-        each_string(&resource.bytes, |text| secrets.extend(around.secrets.iter().filter(|name| name.as_bytes() == text)));
+        each_string(&resource.bytes, |text| {
+            secrets.extend(around.secrets.iter().filter(|name| name.as_bytes() == text))
+        });
         needs.secrets = secrets.into_iter().map(ToString::to_string).collect();
-        memo.intern(ResourceKey(Content(resource.clone()), needs.clone()), || {
-            budget::bytes(resource.bytes.len() + needs.encoded_len());
-            of_bytes(resource.type_url, &resource.name, ikada_first_use::mark(&resource.bytes, &needs))
-        })
+        memo.intern(
+            ResourceKey(Content(resource.clone()), needs.clone()),
+            || {
+                budget::bytes(resource.bytes.len() + needs.encoded_len());
+                of_bytes(
+                    resource.type_url,
+                    &resource.name,
+                    ikada_first_use::mark(&resource.bytes, &needs),
+                )
+            },
+        )
     };
     let (mut listeners, mut count) = (Vec::with_capacity(shared.listeners.len()), 0);
     for listener in &shared.listeners {
-        let clusters: Vec<&str> = named_in(listener, &shared.clusters).into_iter().map(|cluster| &*cluster.name).collect();
-        match around.detour.held_address(listener).filter(|_| clusters.iter().all(|name| !slow.contains(name))) {
+        let clusters: Vec<&str> = named_in(listener, &shared.clusters)
+            .into_iter()
+            .map(|cluster| &*cluster.name)
+            .collect();
+        match around
+            .detour
+            .held_address(listener)
+            .filter(|_| clusters.iter().all(|name| !slow.contains(name)))
+        {
             Some(address) => {
-                let (addresses, clusters) = (vec![address.to_string()], clusters.into_iter().map(str::to_owned).collect());
-                listeners.push(marked(listener, Needs { addresses, clusters, ..Needs::default() }));
+                let (addresses, clusters) = (
+                    vec![address.to_string()],
+                    clusters.into_iter().map(str::to_owned).collect(),
+                );
+                listeners.push(marked(
+                    listener,
+                    Needs {
+                        addresses,
+                        clusters,
+                        ..Needs::default()
+                    },
+                ));
                 count += 1;
             }
             None => {
@@ -164,6 +231,23 @@ fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Mar
             }
         }
     }
-    let clusters = shared.clusters.iter().map(|c| if at_once.contains(&*c.name) { c.clone() } else { marked(c, Needs::default()) }).collect();
-    Marked { resources: Arc::new(SharedResources { clusters, listeners: listeners.into(), ..SharedResources::default() }), listeners: count }
+    let clusters = shared
+        .clusters
+        .iter()
+        .map(|c| {
+            if at_once.contains(&*c.name) {
+                c.clone()
+            } else {
+                marked(c, Needs::default())
+            }
+        })
+        .collect();
+    Marked {
+        resources: Arc::new(SharedResources {
+            clusters,
+            listeners: listeners.into(),
+            ..SharedResources::default()
+        }),
+        listeners: count,
+    }
 }

@@ -1,8 +1,10 @@
-//! Marks the listeners and clusters of outbounds that `ikada-dp` can give to Envoy at their first use. [`ikada_first_use`] has the protocol.
+//! Marks the listeners and clusters of outbounds that `ikada-dp` can give to Envoy at their first
+//! use. [`ikada_first_use`] has the protocol.
 //!
-//! This reads the finished resources. A listener needs each cluster whose name is one of its strings, so no route, mirror, logger or patch has to
-//! declare it. Nothing is marked unless that is certain to find everything ([`patches`]), and a listener only if its connections are certain to be
-//! held ([`detour`]).
+//! This reads the finished resources. A listener needs each cluster whose name is one of its
+//! strings, so no route, mirror, logger or patch has to declare it. Nothing is marked unless that
+//! is certain to find everything ([`patches`]), and a listener only if its connections are certain
+//! to be held ([`detour`]).
 
 mod detour;
 mod marks;
@@ -37,57 +39,128 @@ pub(crate) fn finish(
     mut set: ResourceSet,
 ) -> Result<(Vec<Generated>, FirstUse), GenerateError> {
     let is_patched = proxy_patch::applies(proxy, rules);
-    // Otherwise only the listeners of outbounds lead to their clusters, and the proxy's own resources need not be searched.
-    let is_mixed = is_patched || proxy.dataplane.is_builtin_gateway() || !proxy.dataplane.networking.listeners.is_empty();
+    // Otherwise only the listeners of outbounds lead to their clusters, and the proxy's own
+    // resources need not be searched.
+    let is_mixed = is_patched
+        || proxy.dataplane.is_builtin_gateway()
+        || !proxy.dataplane.networking.listeners.is_empty();
     let generated = set.shared();
-    let (shared, mut own) =
-        if is_mixed { split(&generated, proxy_patch::patch(proxy, rules, outbounds, set)?) } else { (set.take_shared(), set.finish()?) };
-    let changed = changed(&shared.clusters, &generated.clusters).chain(changed(&shared.listeners, &generated.listeners));
-    let obstacle = if is_patched { patches::obstacle(proxy.memo, own.iter().chain(changed)) } else { None };
+    let (shared, mut own) = if is_mixed {
+        split(
+            &generated,
+            proxy_patch::patch(proxy, rules, outbounds, set)?,
+        )
+    } else {
+        (set.take_shared(), set.finish()?)
+    };
+    let changed = changed(&shared.clusters, &generated.clusters)
+        .chain(changed(&shared.listeners, &generated.listeners));
+    let obstacle = if is_patched {
+        patches::obstacle(proxy.memo, own.iter().chain(changed))
+    } else {
+        None
+    };
     let detour = Detour::add(proxy, &mut own, cluster_ips);
-    let obstacle =
-        obstacle.or_else(|| detour.is_empty().then(|| "no outbound passthrough listener can hold a connection to a virtual IP".to_owned()));
+    let obstacle = obstacle.or_else(|| {
+        detour.is_empty().then(|| {
+            "no outbound passthrough listener can hold a connection to a virtual IP".to_owned()
+        })
+    });
     if obstacle.is_some() {
-        return Ok((join(own, &shared), FirstUse { listeners: 0, obstacle }));
+        return Ok((
+            join(own, &shared),
+            FirstUse {
+                listeners: 0,
+                obstacle,
+            },
+        ));
     }
-    let secrets = own.iter().filter(|r| r.type_url == type_urls::SECRET).map(|r| r.name.clone()).collect();
+    let secrets = own
+        .iter()
+        .filter(|r| r.type_url == type_urls::SECRET)
+        .map(|r| r.name.clone())
+        .collect();
     let around = Surroundings { detour, secrets };
-    let marked = if is_mixed { marks::mark(proxy.memo, &shared, &around) } else { marks::mark_shared(proxy.memo, &shared, &around) };
+    let marked = if is_mixed {
+        marks::mark(proxy.memo, &shared, &around)
+    } else {
+        marks::mark_shared(proxy.memo, &shared, &around)
+    };
     if is_mixed {
         // The proxy's own resource wins over the marked one with its name.
-        let mut used: Vec<Generated> = own.iter().flat_map(|resource| named_in(resource, &shared.clusters)).cloned().collect();
+        let mut used: Vec<Generated> = own
+            .iter()
+            .flat_map(|resource| named_in(resource, &shared.clusters))
+            .cloned()
+            .collect();
         used.sort_by(|a, b| a.name.cmp(&b.name));
         used.dedup_by(|a, b| a.name == b.name);
         own.extend(used);
     }
-    Ok((join(own, &marked.resources), FirstUse { listeners: marked.listeners, obstacle: None }))
+    Ok((
+        join(own, &marked.resources),
+        FirstUse {
+            listeners: marked.listeners,
+            obstacle: None,
+        },
+    ))
 }
 
 /// The resources that a patch has changed.
-fn changed<'r>(after: &'r [Generated], before: &'r [Generated]) -> impl Iterator<Item = &'r Generated> {
-    after.iter().filter(move |resource| find(before, resource.name.as_bytes()).is_none_or(|old| old.version != resource.version))
+fn changed<'r>(
+    after: &'r [Generated],
+    before: &'r [Generated],
+) -> impl Iterator<Item = &'r Generated> {
+    after.iter().filter(move |resource| {
+        find(before, resource.name.as_bytes()).is_none_or(|old| old.version != resource.version)
+    })
 }
 
 /// Separates the clusters and listeners that were generated for outbounds from the rest.
-fn split(generated: &SharedResources, all: Vec<Generated>) -> (Arc<SharedResources>, Vec<Generated>) {
+fn split(
+    generated: &SharedResources,
+    all: Vec<Generated>,
+) -> (Arc<SharedResources>, Vec<Generated>) {
     let (mut clusters, mut listeners, mut own) = (Vec::new(), Vec::new(), Vec::new());
     for resource in all {
         match resource.type_url {
-            type_urls::CLUSTER if find(&generated.clusters, resource.name.as_bytes()).is_some() => clusters.push(resource),
-            type_urls::LISTENER if find(&generated.listeners, resource.name.as_bytes()).is_some() => listeners.push(resource),
+            type_urls::CLUSTER if find(&generated.clusters, resource.name.as_bytes()).is_some() => {
+                clusters.push(resource)
+            }
+            type_urls::LISTENER
+                if find(&generated.listeners, resource.name.as_bytes()).is_some() =>
+            {
+                listeners.push(resource)
+            }
             _ => own.push(resource),
         }
     }
-    (Arc::new(SharedResources { clusters: clusters.into(), listeners: listeners.into(), ..SharedResources::default() }), own)
+    (
+        Arc::new(SharedResources {
+            clusters: clusters.into(),
+            listeners: listeners.into(),
+            ..SharedResources::default()
+        }),
+        own,
+    )
 }
 
 /// Orders both by type and name.
 fn join(mut own: Vec<Generated>, shared: &SharedResources) -> Vec<Generated> {
-    let mut all = Vec::with_capacity(own.len() + shared.clusters.len() + shared.endpoints.len() + shared.listeners.len());
-    for (type_url, shared) in
-        [(type_urls::CLUSTER, &shared.clusters), (type_urls::ENDPOINT, &shared.endpoints), (type_urls::LISTENER, &shared.listeners)]
-    {
-        merge(own.extract_if(.., |resource| resource.type_url == type_url).collect(), shared, &mut all);
+    let mut all = Vec::with_capacity(
+        own.len() + shared.clusters.len() + shared.endpoints.len() + shared.listeners.len(),
+    );
+    for (type_url, shared) in [
+        (type_urls::CLUSTER, &shared.clusters),
+        (type_urls::ENDPOINT, &shared.endpoints),
+        (type_urls::LISTENER, &shared.listeners),
+    ] {
+        merge(
+            own.extract_if(.., |resource| resource.type_url == type_url)
+                .collect(),
+            shared,
+            &mut all,
+        );
     }
     all.extend(own);
     all

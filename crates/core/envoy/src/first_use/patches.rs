@@ -1,4 +1,5 @@
-//! Finds what a patch has added that may use a cluster without naming it, such as a script or a header that chooses the cluster.
+//! Finds what a patch has added that may use a cluster without naming it, such as a script or a
+//! header that chooses the cluster.
 
 use super::marks::Content;
 use crate::{
@@ -10,7 +11,8 @@ use crate::{
 use ikada_policy::budget;
 use serde_json::Value;
 
-/// The extensions that use only the clusters which their configuration names, by the start of their types. Any other is taken to use every cluster.
+/// The extensions that use only the clusters which their configuration names, by the start of their
+/// types. Any other is taken to use every cluster.
 const NAMING_TYPES: &[&str] = &[
     "envoy.config.rbac.",
     "envoy.config.trace.",
@@ -102,16 +104,31 @@ impl Remembered for ChoiceKey {
 }
 
 /// Says which of these resources may use any cluster, if one does.
-pub(super) fn obstacle<'r>(memo: &Memo, changed: impl Iterator<Item = &'r Generated>) -> Option<String> {
+pub(super) fn obstacle<'r>(
+    memo: &Memo,
+    changed: impl Iterator<Item = &'r Generated>,
+) -> Option<String> {
     let quoted = |text: &str| text.chars().take(MAX_QUOTED).collect::<String>();
-    changed.filter(|resource| matches!(resource.type_url, type_urls::CLUSTER | type_urls::LISTENER)).find_map(|resource| {
-        let (choice, _) = memo.intern(ChoiceKey(Content(resource.clone())), || {
-            budget::steps(resource.bytes.len() / 16);
-            let value = json::to_value(resource.type_url, &resource.bytes);
-            (value.map_or_else(|_| Some("an unknown extension".to_owned()), |value| choice_in(&value).map(quoted)), resource.bytes.len())
-        });
-        Some(format!("a patch has given {:?} {}, which may use any cluster", quoted(&resource.name), choice?))
-    })
+    changed
+        .filter(|resource| matches!(resource.type_url, type_urls::CLUSTER | type_urls::LISTENER))
+        .find_map(|resource| {
+            let (choice, _) = memo.intern(ChoiceKey(Content(resource.clone())), || {
+                budget::steps(resource.bytes.len() / 16);
+                let value = json::to_value(resource.type_url, &resource.bytes);
+                (
+                    value.map_or_else(
+                        |_| Some("an unknown extension".to_owned()),
+                        |value| choice_in(&value).map(quoted),
+                    ),
+                    resource.bytes.len(),
+                )
+            });
+            Some(format!(
+                "a patch has given {:?} {}, which may use any cluster",
+                quoted(&resource.name),
+                choice?
+            ))
+        })
 }
 
 fn choice_in(value: &Value) -> Option<&str> {
@@ -120,12 +137,24 @@ fn choice_in(value: &Value) -> Option<&str> {
         Value::Array(items) => items.iter().find_map(choice_in),
         Value::Object(fields) => {
             let is_known = |name: &&str| match *name {
-                LUA => fields.len() == 2 && value["defaultSourceCode"]["inlineString"] == ROUTE_LOG_SCRIPT,
+                LUA => {
+                    fields.len() == 2
+                        && value["defaultSourceCode"]["inlineString"] == ROUTE_LOG_SCRIPT
+                }
                 _ => NAMING_TYPES.iter().any(|start| name.starts_with(start)),
             };
-            let unknown = value["@type"].as_str().and_then(|url| url.rsplit('/').next()).filter(|name| !is_known(name));
-            let field = || CHOOSING_FIELDS.into_iter().find(|field| fields.contains_key(*field));
-            unknown.or_else(field).or_else(|| fields.values().find_map(choice_in))
+            let unknown = value["@type"]
+                .as_str()
+                .and_then(|url| url.rsplit('/').next())
+                .filter(|name| !is_known(name));
+            let field = || {
+                CHOOSING_FIELDS
+                    .into_iter()
+                    .find(|field| fields.contains_key(*field))
+            };
+            unknown
+                .or_else(field)
+                .or_else(|| fields.values().find_map(choice_in))
         }
         _ => None,
     }

@@ -1,4 +1,5 @@
-//! Where the routes of a gateway lead. A destination has one cluster for each set of listener tags, because policies select listeners by them.
+//! Where the routes of a gateway lead. A destination has one cluster for each set of listener tags,
+//! because policies select listeners by them.
 
 use super::{
     Reached, RoutedBackend,
@@ -26,7 +27,9 @@ use crate::{
         resources::{ClusterItem, Protocol, ResourceSet, encoded},
     },
 };
-use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{UpstreamProtocolOptions, explicit_http_config::ProtocolConfig};
+use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
+    UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+};
 use ikada_model::{
     BackendRef, Kind, Resource, Tags,
     labels::{TAG_PROTOCOL, TAG_SERVICE},
@@ -42,7 +45,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// What a reference means.
 enum Goal {
-    /// A legacy service. Its protocol depends on its Dataplanes, so it is looked up only when the cluster is made.
+    /// A legacy service. Its protocol depends on its Dataplanes, so it is looked up only when the
+    /// cluster is made.
     Tags {
         tags: Arc<Tags>,
         policies: ClusterPolicies,
@@ -79,8 +83,9 @@ pub(super) struct Backends<'a> {
 }
 
 impl<'a> Backends<'a> {
-    /// Divides traffic among the backends of some rules, in the order of their clusters. If no backend has a weight, all get the same share.
-    /// The share of one that does not exist goes to a cluster that no proxy has.
+    /// Divides traffic among the backends of some rules, in the order of their clusters. If no
+    /// backend has a weight, all get the same share. The share of one that does not exist goes to a
+    /// cluster that no proxy has.
     pub(super) fn split<'r>(
         &mut self,
         proxy: &ProxyView<'a>,
@@ -96,15 +101,31 @@ impl<'a> Backends<'a> {
                     weight: 0,
                     leaves_mesh: false,
                 };
-                let share = self.resolve(proxy, listener, &rule.route, reference, is_http)?.unwrap_or_else(missing);
+                let share = self
+                    .resolve(proxy, listener, &rule.route, reference, is_http)?
+                    .unwrap_or_else(missing);
                 let share = all.entry(share.cluster.clone()).or_insert(share);
                 share.weight = share.weight.saturating_add(reference.weight());
             }
         }
         // Envoy rejects weights whose sum is 0 or has more than 32 bits.
         let sum: u64 = all.values().map(|share| u64::from(share.weight)).sum();
-        let divisor = if sum > u64::from(u32::MAX) { u32::try_from(sum >> 30).unwrap_or(u32::MAX) } else { 1 };
-        Ok(all.into_values().map(|share| Share { weight: if sum == 0 { 1 } else { share.weight.div_ceil(divisor) }, ..share }).collect())
+        let divisor = if sum > u64::from(u32::MAX) {
+            u32::try_from(sum >> 30).unwrap_or(u32::MAX)
+        } else {
+            1
+        };
+        Ok(all
+            .into_values()
+            .map(|share| Share {
+                weight: if sum == 0 {
+                    1
+                } else {
+                    share.weight.div_ceil(divisor)
+                },
+                ..share
+            })
+            .collect())
     }
 
     /// The cluster of one reference, without a weight. `None` if the reference leads nowhere.
@@ -118,11 +139,19 @@ impl<'a> Backends<'a> {
     ) -> Result<Option<Share>, Refusal> {
         budget::steps(8 + listener.tags.len());
         let (tags, port) = if is_real(reference) {
-            let Some(destination) = Destination::of_backend_ref(proxy, route, reference)? else { return Ok(None) };
-            let Target::Resource { resource, port } = &destination.target else { return Ok(None) };
+            let Some(destination) = Destination::of_backend_ref(proxy, route, reference)? else {
+                return Ok(None);
+            };
+            let Target::Resource { resource, port } = &destination.target else {
+                return Ok(None);
+            };
             (of_service(legacy_name(resource, port)), Some(destination))
         } else {
-            let Some(ikada_policy::Backend::Legacy(tags)) = proxy.world.resolve_backend_ref(route, reference) else { return Ok(None) };
+            let Some(ikada_policy::Backend::Legacy(tags)) =
+                proxy.world.resolve_backend_ref(route, reference)
+            else {
+                return Ok(None);
+            };
             if matches!(reference.target_ref.name.as_str(), "" | UNRESOLVED_BACKEND) {
                 return Ok(None);
             }
@@ -136,7 +165,12 @@ impl<'a> Backends<'a> {
                 tags: tags.clone(),
             });
             budget::bytes(size_of::<Backend>() + 512 + 2 * name.len());
-            Backend { name: name.clone(), goal, listener: listener.key.clone(), is_http }
+            Backend {
+                name: name.clone(),
+                goal,
+                listener: listener.key.clone(),
+                is_http,
+            }
         });
         // A TCP proxy ignores the HTTP options of its cluster, so one cluster serves both.
         backend.is_http |= is_http;
@@ -144,7 +178,12 @@ impl<'a> Backends<'a> {
             Goal::Tags { servers, .. } => !servers.is_empty(),
             Goal::Port(destination) => destination.direct_service(proxy).is_some(),
         };
-        Ok(Some(Share { cluster: name, weight: 0, tags, leaves_mesh }))
+        Ok(Some(Share {
+            cluster: name,
+            weight: 0,
+            tags,
+            leaves_mesh,
+        }))
     }
 
     pub(super) fn into_list(self) -> Vec<Backend> {
@@ -199,16 +238,36 @@ impl Backend {
             Goal::Tags { tags, .. } => Destination::legacy_traced(proxy, tags.clone()),
             Goal::Port(destination) => (destination.clone(), None),
         };
-        reached.protocols.extend(protocol.map(|trace| Made { destination: found.clone(), spread: None, trace }));
-        let renamed = || Arc::new(Destination { cluster: self.name.clone(), ..Destination::clone(&found) });
-        let destination = proxy.memo.intern(RenamedKey(ByPtr(found.clone()), self.name.clone()), renamed);
-        let make = |proxy: &ProxyView<'_>| Ok(budget::temporary(|| self.cluster(proxy, matched, &destination)));
-        let made = proxy.remembered_for_proxy(ClusterKey(front, ByPtr(destination.clone())), make)?;
+        reached.protocols.extend(protocol.map(|trace| Made {
+            destination: found.clone(),
+            spread: None,
+            trace,
+        }));
+        let renamed = || {
+            Arc::new(Destination {
+                cluster: self.name.clone(),
+                ..Destination::clone(&found)
+            })
+        };
+        let destination = proxy
+            .memo
+            .intern(RenamedKey(ByPtr(found.clone()), self.name.clone()), renamed);
+        let make = |proxy: &ProxyView<'_>| {
+            Ok(budget::temporary(|| {
+                self.cluster(proxy, matched, &destination)
+            }))
+        };
+        let made =
+            proxy.remembered_for_proxy(ClusterKey(front, ByPtr(destination.clone())), make)?;
         set.uses_mesh_secrets |= made.uses_mesh_secrets;
         if set.add_ready_cluster(&made.cluster) && !made.is_direct {
             let (endpoints, trace) = endpoints(proxy, &destination, made.spread.clone())?;
             set.add_endpoints(endpoints);
-            reached.endpoints.push(Made { destination, spread: made.spread, trace });
+            reached.endpoints.push(Made {
+                destination,
+                spread: made.spread,
+                trace,
+            });
         }
         Ok(())
     }
@@ -218,7 +277,12 @@ impl Backend {
             Goal::Tags { tags, .. } => Destination::legacy(proxy, tags.clone()),
             Goal::Port(destination) => destination.clone(),
         };
-        RoutedBackend { cluster: self.name.clone(), listener: self.listener.clone(), protocol: self.protocol(&destination), destination }
+        RoutedBackend {
+            cluster: self.name.clone(),
+            listener: self.listener.clone(),
+            protocol: self.protocol(&destination),
+            destination,
+        }
     }
 
     fn servers(&self) -> &[Arc<Resource>] {
@@ -228,12 +292,13 @@ impl Backend {
         }
     }
 
-    /// The protocol that the gateway speaks to it: the one that the port, the ExternalService or the reference names, or else that of the route.
+    /// The protocol that the gateway speaks to it: the one that the port, the ExternalService or
+    /// the reference names, or else that of the route.
     fn protocol(&self, destination: &Destination) -> Protocol {
         let named = match &destination.target {
-            Target::Legacy { tags } if self.servers().is_empty() => {
-                tags.get(TAG_PROTOCOL).map_or(Protocol::Unknown, |protocol| Protocol::parse(protocol))
-            }
+            Target::Legacy { tags } if self.servers().is_empty() => tags
+                .get(TAG_PROTOCOL)
+                .map_or(Protocol::Unknown, |protocol| Protocol::parse(protocol)),
             _ => destination.protocol,
         };
         match named {
@@ -244,21 +309,43 @@ impl Backend {
     }
 
     /// The cluster of servers outside of the mesh that the gateway calls itself.
-    fn outside(&self, proxy: &ProxyView<'_>, destination: &Destination, protocol: Protocol, spread: Option<&Spread>) -> Option<ClusterItem> {
+    fn outside(
+        &self,
+        proxy: &ProxyView<'_>,
+        destination: &Destination,
+        protocol: Protocol,
+        spread: Option<&Spread>,
+    ) -> Option<ClusterItem> {
         let mut item = match self.servers() {
             [] => destination.direct_service_cluster(proxy, &Caller::of(proxy))?,
-            servers => direct_cluster(proxy, &Caller::of(proxy), &self.name, protocol, &servers.iter().collect::<Vec<_>>()),
+            servers => direct_cluster(
+                proxy,
+                &Caller::of(proxy),
+                &self.name,
+                protocol,
+                &servers.iter().collect::<Vec<_>>(),
+            ),
         };
         speak_from_edge(&mut item, protocol);
         item.cluster.load_assignment = item.cluster.load_assignment.take().map(|mut endpoints| {
             destination.label().clone_into(&mut endpoints.cluster_name);
-            spread.iter().fold(endpoints, |endpoints, spread| spread.arrange(endpoints))
+            spread
+                .iter()
+                .fold(endpoints, |endpoints, spread| spread.arrange(endpoints))
         });
         Some(item)
     }
 
-    fn cluster(&self, proxy: &ProxyView<'_>, matched: &Matched, destination: &Destination) -> EncodedCluster {
-        let (protocol, said) = (self.protocol(destination), BackendPolicies::of(proxy.mesh_name, matched, &self.listener, destination));
+    fn cluster(
+        &self,
+        proxy: &ProxyView<'_>,
+        matched: &Matched,
+        destination: &Destination,
+    ) -> EncodedCluster {
+        let (protocol, said) = (
+            self.protocol(destination),
+            BackendPolicies::of(proxy.mesh_name, matched, &self.listener, destination),
+        );
         let spread = said.spread(proxy, matched, destination).map(Arc::new);
         let outside = self.outside(proxy, destination, protocol, spread.as_deref());
         let is_direct = outside.is_some();
@@ -268,32 +355,57 @@ impl Backend {
             policies.edit(&mut item, protocol);
         }
         item.track();
-        said.edit_cluster(proxy.mesh_name, &mut item, destination, &sender(proxy.dataplane));
+        said.edit_cluster(
+            proxy.mesh_name,
+            &mut item,
+            destination,
+            &sender(proxy.dataplane),
+        );
         if protocol.is_http() && !is_direct {
             web_sockets::carry(proxy, &mut item);
             renew_connections(proxy, destination, &mut item);
         }
         let uses_mesh_secrets = item.cluster.transport_socket.is_some();
-        EncodedCluster { cluster: encoded(type_urls::CLUSTER, &self.name, &item.finish()), uses_mesh_secrets, is_direct, spread }
+        EncodedCluster {
+            cluster: encoded(type_urls::CLUSTER, &self.name, &item.finish()),
+            uses_mesh_secrets,
+            is_direct,
+            spread,
+        }
     }
 }
 
 /// A cluster of other proxies. A gateway speaks mTLS to them in a permissive mesh too.
-fn in_mesh(proxy: &ProxyView<'_>, matched: &Matched, destination: &Destination, protocol: Protocol) -> ClusterItem {
+fn in_mesh(
+    proxy: &ProxyView<'_>,
+    matched: &Matched,
+    destination: &Destination,
+    protocol: Protocol,
+) -> ClusterItem {
     let mut item = clusters::eds(&destination.cluster);
     speak_from_edge(&mut item, protocol);
     if destination.has_way_around(proxy) {
         failover::watch(&mut item);
     }
-    if proxy.mtls().is_some() && destination.other_mesh(proxy).is_none() || destination.uses_tls(proxy) {
-        clusters::secure(proxy, &mut item, destination, &policies::tls::limits(matched.of(Kind::MeshTLS)));
+    if proxy.mtls().is_some() && destination.other_mesh(proxy).is_none()
+        || destination.uses_tls(proxy)
+    {
+        clusters::secure(
+            proxy,
+            &mut item,
+            destination,
+            &policies::tls::limits(matched.of(Kind::MeshTLS)),
+        );
     }
     item
 }
 
 fn speak_from_edge(item: &mut ClusterItem, protocol: Protocol) {
     item.speak_as(protocol);
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item.http.as_mut().and_then(|http| http.upstream_protocol_options.as_mut())
+    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item
+        .http
+        .as_mut()
+        .and_then(|http| http.upstream_protocol_options.as_mut())
         && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
     {
         *options = edge_http2();

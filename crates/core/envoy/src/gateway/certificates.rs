@@ -1,4 +1,5 @@
-//! The TLS of a gateway's listeners. Certificates are checked here, because Envoy would leave a listener with a bad one closed for good.
+//! The TLS of a gateway's listeners. Certificates are checked here, because Envoy would leave a
+//! listener with a bad one closed for good.
 
 use super::client_cas;
 use crate::{
@@ -15,8 +16,9 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use envoy_types::pb::envoy::{
     config::core::v3::{self as core, TransportSocket, data_source::Specifier},
     extensions::transport_sockets::tls::v3::{
-        CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, TlsCertificate, TlsParameters, common_tls_context::ValidationContextType,
-        secret, tls_parameters::TlsProtocol,
+        CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, TlsCertificate,
+        TlsParameters, common_tls_context::ValidationContextType, secret,
+        tls_parameters::TlsProtocol,
     },
 };
 use ikada_model::{
@@ -30,7 +32,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// What inspection shows in place of a listener's private key.
 const HIDDEN: &str = "[redacted]";
-const SAME_KEY_TYPE: &str = "the other certificate has the same type of key; give one for RSA and one for ECDSA";
+const SAME_KEY_TYPE: &str =
+    "the other certificate has the same type of key; give one for RSA and one for ECDSA";
 /// A write checks the certificates of this many listeners.
 pub(super) const MOST_CHECKED: usize = 256;
 /// Checking an RSA key takes about as long as this many steps.
@@ -46,15 +49,32 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// The transport socket of a listener that terminates TLS.
-    pub(super) fn terminate(&mut self, proxy: &ProxyView<'_>, gateway: &Resource, listener: &Listener<'_>) -> Result<TransportSocket, Refusal> {
+    pub(super) fn terminate(
+        &mut self,
+        proxy: &ProxyView<'_>,
+        gateway: &Resource,
+        listener: &Listener<'_>,
+    ) -> Result<TransportSocket, Refusal> {
         let (port, hostname) = (listener.spec.port, &listener.key.hostname);
         let invalid = |why: String| {
-            let message = format!("the listener for {hostname:?} on port {port} cannot terminate TLS: {why}");
-            Refusal::Other(GenerateError::Invalid { resource: gateway.key.to_string(), message })
+            let message =
+                format!("the listener for {hostname:?} on port {port} cannot terminate TLS: {why}");
+            Refusal::Other(GenerateError::Invalid {
+                resource: gateway.key.to_string(),
+                message,
+            })
         };
         let mut presented: Vec<(ServerKey, String)> = Vec::new();
-        for (i, source) in listener.spec.tls.iter().flat_map(|tls| &tls.certificates).enumerate() {
-            let (key, name) = self.add(proxy, source, listener).map_err(|why| invalid(format!("tls.certificates[{i}]: {why}")))?;
+        for (i, source) in listener
+            .spec
+            .tls
+            .iter()
+            .flat_map(|tls| &tls.certificates)
+            .enumerate()
+        {
+            let (key, name) = self
+                .add(proxy, source, listener)
+                .map_err(|why| invalid(format!("tls.certificates[{i}]: {why}")))?;
             if presented.iter().any(|(other, _)| *other == key) {
                 return Err(invalid(format!("tls.certificates[{i}]: {SAME_KEY_TYPE}")));
             }
@@ -67,29 +87,65 @@ impl Certificates {
             let secret = client_cas::secret(proxy, &listener.key, conf);
             let name = secret.name.to_string();
             self.secrets.insert(name.clone(), secret);
-            ValidationContextType::ValidationContextSdsSecretConfig(SdsSecretConfig { name, sds_config: Some(ads()) })
+            ValidationContextType::ValidationContextSdsSecretConfig(SdsSecretConfig {
+                name,
+                sds_config: Some(ads()),
+            })
         });
         let require_client_certificate = boolv(client_cas.is_some());
         let context = CommonTlsContext {
             validation_context_type: client_cas,
-            tls_params: Some(TlsParameters { tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32, ..Default::default() }),
-            tls_certificate_sds_secret_configs: presented.into_iter().map(|(_, name)| SdsSecretConfig { name, sds_config: Some(ads()) }).collect(),
-            alpn_protocols: if listener.spec.protocol == Protocol::Https { vec!["h2".to_owned(), "http/1.1".to_owned()] } else { Vec::new() },
+            tls_params: Some(TlsParameters {
+                tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32,
+                ..Default::default()
+            }),
+            tls_certificate_sds_secret_configs: presented
+                .into_iter()
+                .map(|(_, name)| SdsSecretConfig {
+                    name,
+                    sds_config: Some(ads()),
+                })
+                .collect(),
+            alpn_protocols: if listener.spec.protocol == Protocol::Https {
+                vec!["h2".to_owned(), "http/1.1".to_owned()]
+            } else {
+                Vec::new()
+            },
             ..Default::default()
         };
-        let server = DownstreamTlsContext { common_tls_context: Some(context), require_client_certificate, ..Default::default() };
+        let server = DownstreamTlsContext {
+            common_tls_context: Some(context),
+            require_client_certificate,
+            ..Default::default()
+        };
         Ok(transport_socket(TLS, &server))
     }
 
-    fn add(&mut self, proxy: &ProxyView<'_>, source: &DataSource, listener: &Listener<'_>) -> Result<(ServerKey, String), String> {
+    fn add(
+        &mut self,
+        proxy: &ProxyView<'_>,
+        source: &DataSource,
+        listener: &Listener<'_>,
+    ) -> Result<(ServerKey, String), String> {
         let (form, content, label) = match source {
-            DataSource { secret: Some(name), .. } => ("secret", name, name),
-            DataSource { inline: Some(text), .. } => ("inline", text, &listener.key.hostname),
-            DataSource { inline_string: Some(text), .. } => ("inlineString", text, &listener.key.hostname),
+            DataSource {
+                secret: Some(name), ..
+            } => ("secret", name, name),
+            DataSource {
+                inline: Some(text), ..
+            } => ("inline", text, &listener.key.hostname),
+            DataSource {
+                inline_string: Some(text),
+                ..
+            } => ("inlineString", text, &listener.key.hostname),
             DataSource { .. } => ("file", &listener.key.hostname, &listener.key.hostname),
         };
         let place = (form, content.clone());
-        if let Some(known) = self.names.get(&place).filter(|(_, name)| name.ends_with(&format!(":{form}:{label}"))) {
+        if let Some(known) = self
+            .names
+            .get(&place)
+            .filter(|(_, name)| name.ends_with(&format!(":{form}:{label}")))
+        {
             return Ok(known.clone());
         }
         budget::for_kind(Kind::MeshGateway, || budget::steps(STEPS_OF_CHECK));
@@ -102,7 +158,10 @@ impl Certificates {
         if self.secrets.contains_key(&name) {
             name = format!("{name}:{}", listener.spec.port);
         }
-        self.secrets.insert(name.clone(), secret_of(&name, &pair, proxy.context.secrets.redacted));
+        self.secrets.insert(
+            name.clone(),
+            secret_of(&name, &pair, proxy.context.secrets.redacted),
+        );
         self.names.insert(place, (key, name.clone()));
         Ok((key, name))
     }
@@ -112,50 +171,107 @@ impl Certificates {
     }
 }
 
-fn load<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Result<(ServerKey, PemPair), String> {
+fn load<'w>(
+    source: &DataSource,
+    find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
+) -> Result<(ServerKey, PemPair), String> {
     server_bundle(&read_pem(source, find_secret)?).map_err(|flaw| flaw.to_string())
 }
 
-pub(super) fn read_pem<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Result<String, String> {
-    let decoded = |text: &str| STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or("it is not PEM text".to_owned());
+pub(super) fn read_pem<'w>(
+    source: &DataSource,
+    find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
+) -> Result<String, String> {
+    let decoded = |text: &str| {
+        STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .ok_or("it is not PEM text".to_owned())
+    };
     Ok(match source {
-        DataSource { secret: Some(name), .. } => {
+        DataSource {
+            secret: Some(name), ..
+        } => {
             let secret = find_secret(name).ok_or_else(|| format!("there is no Secret {name:?}"))?;
             decoded(secret.spec.value()["data"].as_str().unwrap_or_default())?
         }
-        DataSource { inline: Some(text), .. } => decoded(text)?,
-        DataSource { inline_string: Some(text), .. } => text.clone(),
-        _ => return Err("files of the control plane are not read; use secret, inline or inlineString".to_owned()),
+        DataSource {
+            inline: Some(text), ..
+        } => decoded(text)?,
+        DataSource {
+            inline_string: Some(text),
+            ..
+        } => text.clone(),
+        _ => {
+            return Err(
+                "files of the control plane are not read; use secret, inline or inlineString"
+                    .to_owned(),
+            );
+        }
     })
 }
 
-/// Why the gateways of a MeshGateway cannot be configured, as far as its certificates are the cause.
+/// Why the gateways of a MeshGateway cannot be configured, as far as its certificates are the
+/// cause.
 pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFlaw> {
     let find_secret = |name: &str| world.find(Kind::Secret, gateway.mesh(), name);
-    let listeners = gateway.view::<MeshGateway>()?.listeners().iter().enumerate().filter(|(_, listener)| listener.terminates_tls());
+    let listeners = gateway
+        .view::<MeshGateway>()?
+        .listeners()
+        .iter()
+        .enumerate()
+        .filter(|(_, listener)| listener.terminates_tls());
     listeners.take(MOST_CHECKED).find_map(|(at, listener)| {
         let mut keys = Vec::new();
-        listener.tls.iter().flat_map(|tls| &tls.certificates).enumerate().find_map(|(i, source)| {
-            let why = match load(source, find_secret) {
-                Ok((key, _)) if keys.contains(&key) => SAME_KEY_TYPE.to_owned(),
-                Ok((key, _)) => {
-                    keys.push(key);
-                    return None;
-                }
-                Err(why) => why,
-            };
-            let lacks_secret = source.secret.as_ref().is_some_and(|name| find_secret(name).is_none());
-            Some(CredentialsFlaw { why: format!("conf.listeners[{at}].tls.certificates[{i}]: {why}"), lacks_secret })
-        })
+        listener
+            .tls
+            .iter()
+            .flat_map(|tls| &tls.certificates)
+            .enumerate()
+            .find_map(|(i, source)| {
+                let why = match load(source, find_secret) {
+                    Ok((key, _)) if keys.contains(&key) => SAME_KEY_TYPE.to_owned(),
+                    Ok((key, _)) => {
+                        keys.push(key);
+                        return None;
+                    }
+                    Err(why) => why,
+                };
+                let lacks_secret = source
+                    .secret
+                    .as_ref()
+                    .is_some_and(|name| find_secret(name).is_none());
+                Some(CredentialsFlaw {
+                    why: format!("conf.listeners[{at}].tls.certificates[{i}]: {why}"),
+                    lacks_secret,
+                })
+            })
     })
 }
 
 fn secret_of(name: &str, pair: &PemPair, redacted: bool) -> Generated {
-    let text = |text: &str| Some(core::DataSource { specifier: Some(Specifier::InlineString(text.to_owned())), ..Default::default() });
+    let text = |text: &str| {
+        Some(core::DataSource {
+            specifier: Some(Specifier::InlineString(text.to_owned())),
+            ..Default::default()
+        })
+    };
     let private_key = text(if redacted { HIDDEN } else { &pair.key_pem });
     // Kuma ends the chain with an empty line.
-    let certificate = TlsCertificate { certificate_chain: text(&format!("{}\n", pair.cert_pem)), private_key, ..Default::default() };
-    encoded(type_urls::SECRET, name, &Secret { name: name.to_owned(), r#type: Some(secret::Type::TlsCertificate(certificate)) })
+    let certificate = TlsCertificate {
+        certificate_chain: text(&format!("{}\n", pair.cert_pem)),
+        private_key,
+        ..Default::default()
+    };
+    encoded(
+        type_urls::SECRET,
+        name,
+        &Secret {
+            name: name.to_owned(),
+            r#type: Some(secret::Type::TlsCertificate(certificate)),
+        },
+    )
 }
 
 /// Adds the CAs by which cross-mesh listeners verify their clients.
@@ -163,7 +279,16 @@ pub(super) fn trust_all_meshes(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     proxy.world.reader.read(Read::OtherMeshes);
     let secrets = proxy.context.secrets;
     let mut all = String::new();
-    secrets.mesh_ca.iter().chain(secrets.meshes.values().filter_map(|of_mesh| of_mesh.mesh_ca.as_ref())).for_each(|pem| add_pem(&mut all, pem));
+    secrets
+        .mesh_ca
+        .iter()
+        .chain(
+            secrets
+                .meshes
+                .values()
+                .filter_map(|of_mesh| of_mesh.mesh_ca.as_ref()),
+        )
+        .for_each(|pem| add_pem(&mut all, pem));
     set.uses_mesh_secrets = true;
     tls::add_authority(set, tls::ALL_MESHES, &all);
 }

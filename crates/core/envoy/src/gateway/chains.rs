@@ -17,7 +17,9 @@ use crate::{
         hcm::{http, manager, tcp_proxy},
         naming::{SENDER, gateway_listener},
         proto::{ads, boolv, socket, u32v},
-        resources::{Chain, HCM, Hcm, ListenerItem, NetworkFilter, ProxyPart, encoded, network_filter},
+        resources::{
+            Chain, HCM, Hcm, ListenerItem, NetworkFilter, ProxyPart, encoded, network_filter,
+        },
         tls,
     },
 };
@@ -28,7 +30,9 @@ use envoy_types::pb::envoy::{
     },
     extensions::filters::network::{
         http_connection_manager::v3::{Rds, http_connection_manager::RouteSpecifier},
-        tcp_proxy::v3::tcp_proxy::{ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight},
+        tcp_proxy::v3::tcp_proxy::{
+            ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight,
+        },
     },
 };
 use ikada_model::{Kind, Resource, Tags};
@@ -49,52 +53,100 @@ pub(super) struct Builder<'p, 'a> {
 
 impl Builder<'_, '_> {
     /// Adds the listener of a port with its route configurations, and returns its name.
-    pub(super) fn add_port(&mut self, gateway: &Resource, port: &Port<'_>) -> Result<String, Refusal> {
+    pub(super) fn add_port(
+        &mut self,
+        gateway: &Resource,
+        port: &Port<'_>,
+    ) -> Result<String, Refusal> {
         let proxy = self.proxy;
         let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
         let written = &port.key.address;
-        let unknown = || Refusal::Invalid(format!("address {written:?} is not an IP address and could not be resolved"));
+        let unknown = || {
+            Refusal::Invalid(format!(
+                "address {written:?} is not an IP address and could not be resolved"
+            ))
+        };
         let listener = envoy_listener::Listener {
             name: name.clone(),
-            address: socket(proxy.world.resolve(written).ok_or_else(unknown)?, port.key.port),
+            address: socket(
+                proxy.world.resolve(written).ok_or_else(unknown)?,
+                port.key.port,
+            ),
             traffic_direction: TrafficDirection::Inbound as i32,
             per_connection_buffer_limit_bytes: u32v(BUFFER_BYTES),
             enable_reuse_port: boolv(true),
-            listener_filters: port.has_proxy_protocol().then(edge::proxy_protocol).into_iter().collect(),
+            listener_filters: port
+                .has_proxy_protocol()
+                .then(edge::proxy_protocol)
+                .into_iter()
+                .collect(),
             ..Default::default()
         };
-        let mut item = ListenerItem { listener, chains: self.chains(gateway, port, &name)?, part: ProxyPart::System };
+        let mut item = ListenerItem {
+            listener,
+            chains: self.chains(gateway, port, &name)?,
+            part: ProxyPart::System,
+        };
         // Envoy rejects a listener without filter chains.
         if !item.chains.is_empty() {
             item.inspect_tls();
             legacy::edit_chains(proxy, &mut item.chains);
-            policies::gateway::edit_listener(proxy, &mut item, &port.key, port.is_http(), self.matched);
+            policies::gateway::edit_listener(
+                proxy,
+                &mut item,
+                &port.key,
+                port.is_http(),
+                self.matched,
+            );
             self.finish(item);
         }
         Ok(name)
     }
 
-    fn chains(&mut self, gateway: &Resource, port: &Port<'_>, name: &str) -> Result<Vec<Chain>, Refusal> {
+    fn chains(
+        &mut self,
+        gateway: &Resource,
+        port: &Port<'_>,
+        name: &str,
+    ) -> Result<Vec<Chain>, Refusal> {
         let proxy = self.proxy;
         let kind = route_kind(port, self.matched);
-        let older: Vec<&Arc<Resource>> =
-            if kind == Kind::MeshGatewayRoute { proxy.world.list_in(kind, proxy.mesh_name).collect() } else { Vec::new() };
+        let older: Vec<&Arc<Resource>> = if kind == Kind::MeshGatewayRoute {
+            proxy.world.list_in(kind, proxy.mesh_name).collect()
+        } else {
+            Vec::new()
+        };
         let mut chains = Vec::new();
         for listeners in port.chains() {
-            let Some(first) = listeners.first() else { continue };
+            let Some(first) = listeners.first() else {
+                continue;
+            };
             let hosts = virtual_hosts(kind, port, listeners, self.matched, &older);
             let is_unused = hosts.is_empty() && port.has_server_names();
             if is_unused && !port.is_http() {
                 continue;
             }
             let mut chain = match self.secure(gateway, port, first) {
-                // A listener may be written before its certificate and its routes. That must not stop the others.
+                // A listener may be written before its certificate and its routes. That must not
+                // stop the others.
                 Err(_) if is_unused => continue,
                 chain => chain?,
             };
-            let routes = format!("{name}:{}", if port.has_server_names() { first.key.hostname.as_str() } else { hostname::ANY });
-            let filter =
-                budget::for_kind(kind, || if port.is_http() { self.requests(port, listeners, &routes, &hosts) } else { self.connections(&hosts) })?;
+            let routes = format!(
+                "{name}:{}",
+                if port.has_server_names() {
+                    first.key.hostname.as_str()
+                } else {
+                    hostname::ANY
+                }
+            );
+            let filter = budget::for_kind(kind, || {
+                if port.is_http() {
+                    self.requests(port, listeners, &routes, &hosts)
+                } else {
+                    self.connections(&hosts)
+                }
+            })?;
             chain.filters.extend(filter);
             chains.push(chain);
         }
@@ -102,14 +154,28 @@ impl Builder<'_, '_> {
     }
 
     /// A chain without filters, with the match and the TLS of this listener.
-    fn secure(&mut self, gateway: &Resource, port: &Port<'_>, listener: &Listener<'_>) -> Result<Chain, Refusal> {
-        let of_tls = FilterChainMatch { transport_protocol: "tls".to_owned(), ..Default::default() };
+    fn secure(
+        &mut self,
+        gateway: &Resource,
+        port: &Port<'_>,
+        listener: &Listener<'_>,
+    ) -> Result<Chain, Refusal> {
+        let of_tls = FilterChainMatch {
+            transport_protocol: "tls".to_owned(),
+            ..Default::default()
+        };
         if port.is_cross_mesh() {
             if self.proxy.mtls().is_none() {
                 let message = "mTLS must be enabled for crossMesh-enabled MeshGateways".to_owned();
-                return Err(Refusal::Other(GenerateError::Invalid { resource: gateway.key.to_string(), message }));
+                return Err(Refusal::Other(GenerateError::Invalid {
+                    resource: gateway.key.to_string(),
+                    message,
+                }));
             }
-            let filter_chain_match = Some(FilterChainMatch { application_protocols: vec![tls::ALPN.to_owned()], ..of_tls });
+            let filter_chain_match = Some(FilterChainMatch {
+                application_protocols: vec![tls::ALPN.to_owned()],
+                ..of_tls
+            });
             return Ok(Chain {
                 filter_chain_match,
                 transport_socket: Some(tls::downstream_of_all_meshes(self.proxy.membership)),
@@ -119,60 +185,112 @@ impl Builder<'_, '_> {
         if !port.has_server_names() {
             return Ok(Chain::default());
         }
-        let server_names = Some(&listener.key.hostname).filter(|name| *name != hostname::ANY).cloned().into_iter().collect();
+        let server_names = Some(&listener.key.hostname)
+            .filter(|name| *name != hostname::ANY)
+            .cloned()
+            .into_iter()
+            .collect();
         Ok(Chain {
-            filter_chain_match: Some(FilterChainMatch { server_names, ..of_tls }),
-            transport_socket: listener.spec.terminates_tls().then(|| self.certificates.terminate(self.proxy, gateway, listener)).transpose()?,
+            filter_chain_match: Some(FilterChainMatch {
+                server_names,
+                ..of_tls
+            }),
+            transport_socket: listener
+                .spec
+                .terminates_tls()
+                .then(|| self.certificates.terminate(self.proxy, gateway, listener))
+                .transpose()?,
             ..Chain::default()
         })
     }
 
-    fn requests(&mut self, port: &Port<'_>, listeners: &[Listener<'_>], name: &str, hosts: &[Host<'_>]) -> Result<Option<NetworkFilter>, Refusal> {
+    fn requests(
+        &mut self,
+        port: &Port<'_>,
+        listeners: &[Listener<'_>],
+        name: &str,
+        hosts: &[Host<'_>],
+    ) -> Result<Option<NetworkFilter>, Refusal> {
         // Validation makes the listeners of a filter chain agree.
-        let Some(first) = listeners.first() else { return Ok(None) };
+        let Some(first) = listeners.first() else {
+            return Ok(None);
+        };
         let internal = edge::internal_networks(self.proxy, port, first.spec);
-        let mut hcm = manager(&self.proxy.dataplane.identifying_service(), &internal, name, "", Vec::new());
+        let mut hcm = manager(
+            &self.proxy.dataplane.identifying_service(),
+            &internal,
+            name,
+            "",
+            Vec::new(),
+        );
         edge::face_the_internet(&mut hcm.manager, first.spec);
         crate::parts::web_sockets::accept(self.proxy, &mut hcm);
         hcm.routes.ignore_port_in_host_matching = true;
         hcm.routes.request_headers_to_remove = vec![SENDER.to_owned()];
-        hcm.routes.virtual_hosts = routes::virtual_hosts(self.proxy, &mut self.backends, port, hosts)?;
-        hcm.routes.virtual_hosts.extend(Unrouted::of(port, listeners, hosts).virtual_hosts(port, first));
+        hcm.routes.virtual_hosts =
+            routes::virtual_hosts(self.proxy, &mut self.backends, port, hosts)?;
+        hcm.routes
+            .virtual_hosts
+            .extend(Unrouted::of(port, listeners, hosts).virtual_hosts(port, first));
         cors::add_filter(&mut hcm);
         Ok(Some(http(hcm)))
     }
 
     /// `None` without backends: Envoy closes the connections of a chain without filters.
     fn connections(&mut self, hosts: &[Host<'_>]) -> Result<Option<NetworkFilter>, Refusal> {
-        let all = hosts.iter().flat_map(|host| host.rules.iter().map(|rule| (host.listener, &**rule)));
+        let all = hosts
+            .iter()
+            .flat_map(|host| host.rules.iter().map(|rule| (host.listener, &**rule)));
         let mut shares = self.backends.split(self.proxy, all, false)?;
         // Envoy's TCP proxy rejects a weight of 0.
         shares.retain(|share| share.weight > 0);
         let mut tcp = tcp_proxy(&self.proxy.dataplane.identifying_service(), "");
         let destinations: Vec<&Tags> = shares.iter().map(|share| &*share.tags).collect();
-        tcp.max_connect_attempts = hosts.iter().find_map(|host| self.backends.legacy.connect_attempts(self.proxy, host.listener, &destinations));
+        tcp.max_connect_attempts = hosts.iter().find_map(|host| {
+            self.backends
+                .legacy
+                .connect_attempts(self.proxy, host.listener, &destinations)
+        });
         tcp.cluster_specifier = Some(match shares.as_slice() {
             [] => return Ok(None),
             [one] => ClusterSpecifier::Cluster(one.cluster.clone()),
             many => {
-                let clusters = many.iter().map(|share| ClusterWeight { name: share.cluster.clone(), weight: share.weight, ..Default::default() });
-                ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect() })
+                let clusters = many.iter().map(|share| ClusterWeight {
+                    name: share.cluster.clone(),
+                    weight: share.weight,
+                    ..Default::default()
+                });
+                ClusterSpecifier::WeightedClusters(WeightedCluster {
+                    clusters: clusters.collect(),
+                })
             }
         });
         Ok(Some(NetworkFilter::TcpProxy(Box::new(tcp))))
     }
 
-    /// Encodes a listener. Its routes become resources of their own, so that Envoy changes them without closing connections.
+    /// Encodes a listener. Its routes become resources of their own, so that Envoy changes them
+    /// without closing connections.
     fn finish(&mut self, mut item: ListenerItem) {
         for filter in item.chains.iter_mut().flat_map(|chain| &mut chain.filters) {
-            let NetworkFilter::Hcm(hcm) = filter else { continue };
+            let NetworkFilter::Hcm(hcm) = filter else {
+                continue;
+            };
             let Hcm { manager, routes } = &mut **hcm;
-            manager.route_specifier = Some(RouteSpecifier::Rds(Rds { config_source: Some(ads()), route_config_name: routes.name.clone() }));
-            self.resources.push(encoded(type_urls::ROUTE, &routes.name, routes));
+            manager.route_specifier = Some(RouteSpecifier::Rds(Rds {
+                config_source: Some(ads()),
+                route_config_name: routes.name.clone(),
+            }));
+            self.resources
+                .push(encoded(type_urls::ROUTE, &routes.name, routes));
             *filter = NetworkFilter::Other(Box::new(network_filter(HCM, manager)));
         }
-        // Kuma's TCP listeners wait for the client's first bytes, so the wait is not shortened here.
-        let listener = envoy_listener::Listener { filter_chains: item.chains.into_iter().map(Chain::finish).collect(), ..item.listener };
-        self.resources.push(encoded(type_urls::LISTENER, &listener.name, &listener));
+        // Kuma's TCP listeners wait for the client's first bytes, so the wait is not shortened
+        // here.
+        let listener = envoy_listener::Listener {
+            filter_chains: item.chains.into_iter().map(Chain::finish).collect(),
+            ..item.listener
+        };
+        self.resources
+            .push(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
 }

@@ -7,7 +7,9 @@ use crate::{
     view::ProxyView,
     wire::{proto::inline, resources::encoded},
 };
-use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{CertificateValidationContext, Secret, secret};
+use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{
+    CertificateValidationContext, Secret, secret,
+};
 use ikada_model::{
     Kind, Resource,
     kinds::mesh_gateway::{DataSource, FrontendValidation, MeshGateway},
@@ -21,14 +23,24 @@ use std::sync::Arc;
 pub const CLIENT_CA_PREFIX: &str = "client_ca:";
 
 /// The certificates of a source, without any key that is stored beside them.
-fn load<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Result<String, String> {
+fn load<'w>(
+    source: &DataSource,
+    find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
+) -> Result<String, String> {
     let pem = read_pem(source, find_secret)?;
-    let all = check_bundle(&pem).and_then(|()| certificates_der(&pem)).map_err(|e| e.to_string())?;
+    let all = check_bundle(&pem)
+        .and_then(|()| certificates_der(&pem))
+        .map_err(|e| e.to_string())?;
     Ok(all.iter().map(|der| certificate_pem(der)).collect())
 }
 
-/// The secret with the usable CAs of a listener. Without any, no client is accepted: the gateway's last configuration may have accepted all.
-pub(super) fn secret(proxy: &ProxyView<'_>, listener: &ListenerKey, conf: &FrontendValidation) -> Generated {
+/// The secret with the usable CAs of a listener. Without any, no client is accepted: the gateway's
+/// last configuration may have accepted all.
+pub(super) fn secret(
+    proxy: &ProxyView<'_>,
+    listener: &ListenerKey,
+    conf: &FrontendValidation,
+) -> Generated {
     let usable = conf.ca_certificate_refs.iter().filter_map(|source| {
         let found = load(source, |name| {
             proxy.world.reader.read(Read::Secret(name.into()));
@@ -38,22 +50,55 @@ pub(super) fn secret(proxy: &ProxyView<'_>, listener: &ListenerKey, conf: &Front
         found.ok().inspect(|pem| budget::bytes(2 * pem.len()))
     });
     let context = match usable.collect::<String>().as_str() {
-        "" => CertificateValidationContext { verify_certificate_hash: vec!["0".repeat(64)], ..Default::default() },
-        pem => CertificateValidationContext { trusted_ca: inline(pem), ..Default::default() },
+        "" => CertificateValidationContext {
+            verify_certificate_hash: vec!["0".repeat(64)],
+            ..Default::default()
+        },
+        pem => CertificateValidationContext {
+            trusted_ca: inline(pem),
+            ..Default::default()
+        },
     };
-    let name = format!("{CLIENT_CA_PREFIX}{}:{}", listener.listener.port, listener.hostname);
-    encoded(type_urls::SECRET, &name, &Secret { name: name.clone(), r#type: Some(secret::Type::ValidationContext(context)) })
+    let name = format!(
+        "{CLIENT_CA_PREFIX}{}:{}",
+        listener.listener.port, listener.hostname
+    );
+    encoded(
+        type_urls::SECRET,
+        &name,
+        &Secret {
+            name: name.clone(),
+            r#type: Some(secret::Type::ValidationContext(context)),
+        },
+    )
 }
 
 /// Why a MeshGateway's listeners reject the clients of a CA that it names.
 pub fn client_ca_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFlaw> {
     let find_secret = |name: &str| world.find(Kind::Secret, gateway.mesh(), name);
-    let listeners = gateway.view::<MeshGateway>()?.listeners().iter().enumerate();
+    let listeners = gateway
+        .view::<MeshGateway>()?
+        .listeners()
+        .iter()
+        .enumerate();
     let confs = listeners.filter_map(|(at, listener)| Some((at, listener.frontend_validation()?)));
-    let sources = confs.flat_map(|(at, conf)| conf.ca_certificate_refs.iter().enumerate().map(move |(i, source)| (at, i, source)));
+    let sources = confs.flat_map(|(at, conf)| {
+        conf.ca_certificate_refs
+            .iter()
+            .enumerate()
+            .map(move |(i, source)| (at, i, source))
+    });
     sources.take(MOST_CHECKED).find_map(|(at, i, source)| {
         let why = load(source, find_secret).err()?;
-        let lacks_secret = source.secret.as_ref().is_some_and(|name| find_secret(name).is_none());
-        Some(CredentialsFlaw { why: format!("conf.listeners[{at}].tls.frontendValidation.caCertificateRefs[{i}]: {why}"), lacks_secret })
+        let lacks_secret = source
+            .secret
+            .as_ref()
+            .is_some_and(|name| find_secret(name).is_none());
+        Some(CredentialsFlaw {
+            why: format!(
+                "conf.listeners[{at}].tls.frontendValidation.caCertificateRefs[{i}]: {why}"
+            ),
+            lacks_secret,
+        })
     })
 }

@@ -13,7 +13,10 @@ use crate::{
 use envoy_types::pb::{
     envoy::{
         config::{
-            core::v3::{Http2ProtocolOptions, HttpProtocolOptions, TypedExtensionConfig, http_protocol_options::HeadersWithUnderscoresAction},
+            core::v3::{
+                Http2ProtocolOptions, HttpProtocolOptions, TypedExtensionConfig,
+                http_protocol_options::HeadersWithUnderscoresAction,
+            },
             listener::v3::{ListenerFilter, listener_filter::ConfigType},
         },
         extensions::{
@@ -24,7 +27,9 @@ use envoy_types::pb::{
                     grpc_web::v3::GrpcWeb,
                 },
                 listener::proxy_protocol::v3::ProxyProtocol,
-                network::http_connection_manager::v3::{HttpConnectionManager, http_connection_manager::PathWithEscapedSlashesAction},
+                network::http_connection_manager::v3::{
+                    HttpConnectionManager, http_connection_manager::PathWithEscapedSlashesAction,
+                },
             },
         },
     },
@@ -39,14 +44,24 @@ const MAX_STREAMS: u32 = 100;
 
 /// HTTP/2 with the small windows of the same advice.
 pub(super) fn edge_http2() -> Http2ProtocolOptions {
-    Http2ProtocolOptions { initial_stream_window_size: u32v(64 << 10), initial_connection_window_size: u32v(1 << 20), ..Default::default() }
+    Http2ProtocolOptions {
+        initial_stream_window_size: u32v(64 << 10),
+        initial_connection_window_size: u32v(1 << 20),
+        ..Default::default()
+    }
 }
 
-/// A network without clients. Some releases of Envoy take an empty list to mean all private networks.
+/// A network without clients. Some releases of Envoy take an empty list to mean all private
+/// networks.
 const NO_NETWORK: &str = "0.0.0.0/32";
 
-/// The networks whose `x-envoy-` headers are obeyed. The clients of a cross-mesh listener are proxies, which a sidecar would trust too.
-pub(super) fn internal_networks(proxy: &ProxyView<'_>, port: &Port<'_>, listener: &Listener) -> Vec<String> {
+/// The networks whose `x-envoy-` headers are obeyed. The clients of a cross-mesh listener are
+/// proxies, which a sidecar would trust too.
+pub(super) fn internal_networks(
+    proxy: &ProxyView<'_>,
+    port: &Port<'_>,
+    listener: &Listener,
+) -> Vec<String> {
     match listener.internal_cidrs.as_slice() {
         [] if port.is_cross_mesh() => proxy.known_internal(),
         [] => vec![NO_NETWORK.to_owned()],
@@ -57,7 +72,11 @@ pub(super) fn internal_networks(proxy: &ProxyView<'_>, port: &Port<'_>, listener
 /// The listener filter that reads the PROXY protocol. It must come before the TLS inspector.
 pub(super) fn proxy_protocol() -> ListenerFilter {
     let config_type = Some(ConfigType::TypedConfig(pack(&ProxyProtocol::default())));
-    ListenerFilter { name: "envoy.filters.listener.proxy_protocol".to_owned(), config_type, ..Default::default() }
+    ListenerFilter {
+        name: "envoy.filters.listener.proxy_protocol".to_owned(),
+        config_type,
+        ..Default::default()
+    }
 }
 
 /// Sets Kuma's values for the edge, and those that the listener has in their place.
@@ -68,26 +87,56 @@ pub(super) fn face_the_internet(manager: &mut HttpConnectionManager, listener: &
     manager.normalize_path = boolv(true);
     manager.merge_slashes = true;
     manager.path_with_escaped_slashes_action = match listener.escaped_slashes_action {
-        EscapedSlashesAction::UnescapeAndRedirect => PathWithEscapedSlashesAction::UnescapeAndRedirect,
-        EscapedSlashesAction::UnescapeAndForward => PathWithEscapedSlashesAction::UnescapeAndForward,
+        EscapedSlashesAction::UnescapeAndRedirect => {
+            PathWithEscapedSlashesAction::UnescapeAndRedirect
+        }
+        EscapedSlashesAction::UnescapeAndForward => {
+            PathWithEscapedSlashesAction::UnescapeAndForward
+        }
         EscapedSlashesAction::KeepUnchanged => PathWithEscapedSlashesAction::KeepUnchanged,
         EscapedSlashesAction::RejectRequest => PathWithEscapedSlashesAction::RejectRequest,
     } as i32;
-    manager.request_headers_timeout = Some(Duration { seconds: 0, nanos: 500_000_000 });
+    manager.request_headers_timeout = Some(Duration {
+        seconds: 0,
+        nanos: 500_000_000,
+    });
     manager.stream_idle_timeout = seconds(STREAM_IDLE);
     let on_underscores = match listener.headers_with_underscores_action {
         UnderscoresAction::RejectRequest => HeadersWithUnderscoresAction::RejectRequest,
         UnderscoresAction::DropHeader => HeadersWithUnderscoresAction::DropHeader,
         UnderscoresAction::Allow => HeadersWithUnderscoresAction::Allow,
     };
-    manager.common_http_protocol_options =
-        Some(HttpProtocolOptions { idle_timeout: seconds(300), headers_with_underscores_action: on_underscores as i32, ..Default::default() });
-    manager.http2_protocol_options = Some(Http2ProtocolOptions { max_concurrent_streams: u32v(MAX_STREAMS), allow_connect: true, ..edge_http2() });
+    manager.common_http_protocol_options = Some(HttpProtocolOptions {
+        idle_timeout: seconds(300),
+        headers_with_underscores_action: on_underscores as i32,
+        ..Default::default()
+    });
+    manager.http2_protocol_options = Some(Http2ProtocolOptions {
+        max_concurrent_streams: u32v(MAX_STREAMS),
+        allow_connect: true,
+        ..edge_http2()
+    });
     let gzip = Compressor {
-        compressor_library: Some(TypedExtensionConfig { name: "gzip".to_owned(), typed_config: Some(pack(&Gzip::default())) }),
-        response_direction_config: Some(ResponseDirectionConfig { disable_on_etag_header: true, ..Default::default() }),
+        compressor_library: Some(TypedExtensionConfig {
+            name: "gzip".to_owned(),
+            typed_config: Some(pack(&Gzip::default())),
+        }),
+        response_direction_config: Some(ResponseDirectionConfig {
+            disable_on_etag_header: true,
+            ..Default::default()
+        }),
         ..Default::default()
     };
-    let grpc_web = listener.grpc_web.then(|| http_filter("envoy.filters.http.grpc_web", &GrpcWeb {}));
-    manager.http_filters.splice(..0, [policies::request_counter(), http_filter("gzip-compress", &gzip)].into_iter().chain(grpc_web));
+    let grpc_web = listener
+        .grpc_web
+        .then(|| http_filter("envoy.filters.http.grpc_web", &GrpcWeb {}));
+    manager.http_filters.splice(
+        ..0,
+        [
+            policies::request_counter(),
+            http_filter("gzip-compress", &gzip),
+        ]
+        .into_iter()
+        .chain(grpc_web),
+    );
 }

@@ -1,4 +1,5 @@
-//! Chooses the legacy policies for a gateway's routes, clusters and filter chains. They act before the `targetRef` policies.
+//! Chooses the legacy policies for a gateway's routes, clusters and filter chains. They act before
+//! the `targetRef` policies.
 
 use crate::{
     Read,
@@ -14,7 +15,9 @@ use envoy_types::pb::{
     envoy::config::route::v3::{Route, route::Action},
     google::protobuf::UInt32Value,
 };
-use ikada_model::{Kind, Resource, Tags, kinds::external_service::ExternalService, labels::TAG_SERVICE};
+use ikada_model::{
+    Kind, Resource, Tags, kinds::external_service::ExternalService, labels::TAG_SERVICE,
+};
 use ikada_policy::{
     ListenerKey, budget,
     gateway::{Candidates, Listener},
@@ -25,8 +28,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 type ClusterEdit = fn(&mut ClusterItem, Option<&Resource>, Protocol);
 
-const ON_CLUSTERS: [(Kind, ClusterEdit); 3] =
-    [(Kind::Timeout, timeout::cluster), (Kind::CircuitBreaker, circuit_breaker::cluster), (Kind::HealthCheck, health_check::cluster)];
+const ON_CLUSTERS: [(Kind, ClusterEdit); 3] = [
+    (Kind::Timeout, timeout::cluster),
+    (Kind::CircuitBreaker, circuit_breaker::cluster),
+    (Kind::HealthCheck, health_check::cluster),
+];
 
 /// The policies that select each listener, found when they are first needed.
 #[derive(Default)]
@@ -45,21 +51,48 @@ impl ClusterPolicies {
 }
 
 impl<'a> Legacy<'a> {
-    fn candidates(&mut self, proxy: &ProxyView<'a>, listener: &Listener<'_>, kind: Kind) -> &Candidates<'a> {
+    fn candidates(
+        &mut self,
+        proxy: &ProxyView<'a>,
+        listener: &Listener<'_>,
+        kind: Kind,
+    ) -> &Candidates<'a> {
         let of_listener = self.0.entry(listener.key.clone()).or_default();
-        of_listener.entry(kind).or_insert_with(|| Candidates::of(proxy.world.list_in(kind, proxy.mesh_name), &listener.tags))
+        of_listener.entry(kind).or_insert_with(|| {
+            Candidates::of(proxy.world.list_in(kind, proxy.mesh_name), &listener.tags)
+        })
     }
 
-    pub(super) fn of_cluster(&mut self, proxy: &ProxyView<'a>, listener: &Listener<'_>, destination: &Tags) -> ClusterPolicies {
-        ClusterPolicies(ON_CLUSTERS.map(|(kind, _)| self.candidates(proxy, listener, kind).for_destination(destination).cloned()))
+    pub(super) fn of_cluster(
+        &mut self,
+        proxy: &ProxyView<'a>,
+        listener: &Listener<'_>,
+        destination: &Tags,
+    ) -> ClusterPolicies {
+        ClusterPolicies(ON_CLUSTERS.map(|(kind, _)| {
+            self.candidates(proxy, listener, kind)
+                .for_destination(destination)
+                .cloned()
+        }))
     }
 
     /// Edits a route that forwards to these destinations.
-    pub(super) fn edit_route(&mut self, proxy: &ProxyView<'a>, listener: &Listener<'_>, route: &mut Route, destinations: &[&Tags]) {
-        let mut winner = |kind| self.candidates(proxy, listener, kind).for_route(destinations.iter().copied());
+    pub(super) fn edit_route(
+        &mut self,
+        proxy: &ProxyView<'a>,
+        listener: &Listener<'_>,
+        route: &mut Route,
+        destinations: &[&Tags],
+    ) {
+        let mut winner = |kind| {
+            self.candidates(proxy, listener, kind)
+                .for_route(destinations.iter().copied())
+        };
         if let Some(Action::Route(action)) = &mut route.action {
             action.timeout = winner(Kind::Timeout).and_then(|policy| timeout::of_request(policy));
-            action.retry_policy = winner(Kind::Retry).and_then(|policy| retry::policy(policy, Protocol::Http)).inspect(crate::budget::copy);
+            action.retry_policy = winner(Kind::Retry)
+                .and_then(|policy| retry::policy(policy, Protocol::Http))
+                .inspect(crate::budget::copy);
         }
         if let Some(policy) = winner(Kind::RateLimit) {
             budget::for_kind(Kind::RateLimit, || rate_limit::route(route, policy));
@@ -67,28 +100,59 @@ impl<'a> Legacy<'a> {
     }
 
     /// How often a TCP proxy tries to connect to these destinations.
-    pub(super) fn connect_attempts(&mut self, proxy: &ProxyView<'a>, listener: &Listener<'_>, destinations: &[&Tags]) -> Option<UInt32Value> {
-        retry::connect_attempts(self.candidates(proxy, listener, Kind::Retry).for_route(destinations.iter().copied())?)
+    pub(super) fn connect_attempts(
+        &mut self,
+        proxy: &ProxyView<'a>,
+        listener: &Listener<'_>,
+        destinations: &[&Tags],
+    ) -> Option<UInt32Value> {
+        retry::connect_attempts(
+            self.candidates(proxy, listener, Kind::Retry)
+                .for_route(destinations.iter().copied())?,
+        )
     }
 }
 
 /// Adds the logs and traces of the gateway's Dataplane to the filter chains of a port.
 pub(super) fn edit_chains(proxy: &ProxyView<'_>, chains: &mut [Chain]) {
-    let logs = Connections::of(proxy.world.list_in(Kind::TrafficLog, proxy.mesh_name), &tags_of(proxy.dataplane));
-    let logging = logs.winner(Kind::TrafficLog, PASS_THROUGH).map(|policy| (policy, Reporter::of_legacy(proxy)));
+    let logs = Connections::of(
+        proxy.world.list_in(Kind::TrafficLog, proxy.mesh_name),
+        &tags_of(proxy.dataplane),
+    );
+    let logging = logs
+        .winner(Kind::TrafficLog, PASS_THROUGH)
+        .map(|policy| (policy, Reporter::of_legacy(proxy)));
     for chain in chains {
         trace::gateway(proxy, chain);
-        logging.iter().for_each(|(policy, reporter)| log::add(proxy.mesh, chain, policy, reporter, "*", "INBOUND"));
+        logging.iter().for_each(|(policy, reporter)| {
+            log::add(proxy.mesh, chain, policy, reporter, "*", "INBOUND")
+        });
     }
 }
 
-/// The ExternalServices with these tags that the gateway calls itself. It needs a TrafficPermission only in a mesh that has some.
+/// The ExternalServices with these tags that the gateway calls itself. It needs a TrafficPermission
+/// only in a mesh that has some.
 pub(super) fn external_servers(proxy: &ProxyView<'_>, tags: &Tags) -> Vec<Arc<Resource>> {
     let permissions = || {
         proxy.world.reader.read(Read::Permissions);
-        proxy.world.list_in(Kind::TrafficPermission, proxy.mesh_name)
+        proxy
+            .world
+            .list_in(Kind::TrafficPermission, proxy.mesh_name)
     };
-    let may_call = |service: &ExternalService| permissions().next().is_none() || permits(permissions(), &service.tags, &tags_of(proxy.dataplane));
-    let all = tags.get(TAG_SERVICE).map(|service| direct_services(proxy, service)).unwrap_or_default().into_iter();
-    all.filter(|server| server.view::<ExternalService>().is_some_and(|spec| tags_match(tags, &spec.tags) && may_call(spec))).cloned().collect()
+    let may_call = |service: &ExternalService| {
+        permissions().next().is_none()
+            || permits(permissions(), &service.tags, &tags_of(proxy.dataplane))
+    };
+    let all = tags
+        .get(TAG_SERVICE)
+        .map(|service| direct_services(proxy, service))
+        .unwrap_or_default()
+        .into_iter();
+    all.filter(|server| {
+        server
+            .view::<ExternalService>()
+            .is_some_and(|spec| tags_match(tags, &spec.tags) && may_call(spec))
+    })
+    .cloned()
+    .collect()
 }

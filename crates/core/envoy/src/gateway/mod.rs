@@ -1,7 +1,8 @@
-//! Builtin gateways: the listeners of a MeshGateway, their routes, and the clusters of the backends.
+//! Builtin gateways: the listeners of a MeshGateway, their routes, and the clusters of the
+//! backends.
 //!
-//! Listeners and routes do not depend on the Dataplanes of the backends. They are remembered as a whole, so an instance that comes or goes
-//! costs only its endpoints.
+//! Listeners and routes do not depend on the Dataplanes of the backends. They are remembered as a
+//! whole, so an instance that comes or goes costs only its endpoints.
 
 mod backends;
 mod certificates;
@@ -35,7 +36,9 @@ use envoy_types::pb::{
     google::protobuf::{Struct, Value, value},
 };
 use ikada_model::{Key, Kind, Labels, Resource, kinds::mesh_gateway::MeshGateway};
-use ikada_policy::{InboundRule, ListenerKey, Matched, ToRules, budget, gateway::ports, select::selected_gateway};
+use ikada_policy::{
+    InboundRule, ListenerKey, Matched, ToRules, budget, gateway::ports, select::selected_gateway,
+};
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -73,9 +76,11 @@ struct FrontKey {
 impl Remembered for FrontKey {
     type Value = Arc<Front>;
     const LIMIT: usize = 64 << 20;
-    /// The rules that the key keeps alive are several times larger than the routes that are made from them.
+    /// The rules that the key keeps alive are several times larger than the routes that are made
+    /// from them.
     fn weight(front: &Arc<Front>) -> usize {
-        8192 + 512 * front.backends.len() + 4 * front.resources.iter().map(|r| r.bytes.len()).sum::<usize>()
+        8192 + 512 * front.backends.len()
+            + 4 * front.resources.iter().map(|r| r.bytes.len()).sum::<usize>()
     }
 }
 
@@ -83,18 +88,40 @@ impl FrontKey {
     fn of(proxy: &ProxyView<'_>, matched: &Matched) -> FrontKey {
         let (resource, metadata) = (proxy.context.dataplane, proxy.context.metadata);
         let kinds = || POLICIES.iter().map(|policy| matched.of(policy.kind));
-        let to = kinds().flat_map(|m| [&m.to].into_iter().chain(m.gateway.by_listener.values()).chain(m.gateway.by_listener_and_hostname.values()));
+        let to = kinds().flat_map(|m| {
+            [&m.to]
+                .into_iter()
+                .chain(m.gateway.by_listener.values())
+                .chain(m.gateway.by_listener_and_hostname.values())
+        });
         FrontKey {
-            dataplane: (resource.key.clone(), resource.spec.text().to_owned(), Labels::clone(&resource.labels)),
+            dataplane: (
+                resource.key.clone(),
+                resource.spec.text().to_owned(),
+                Labels::clone(&resource.labels),
+            ),
             paths: [metadata.workdir.clone(), metadata.system_ca.clone()],
             features: metadata.features.iter().cloned().collect(),
             ipv6: proxy.ipv6,
             redacted: proxy.context.secrets.redacted,
             membership: proxy.membership.clone(),
-            policies: kinds().flat_map(|m| &m.policies).cloned().map(ByPtr).collect(),
-            // Empty rules are made for each generation, and the policies already say that they are empty.
-            to: to.filter(|rules| !rules.is_empty()).cloned().map(ByPtr).collect(),
-            inbound: kinds().flat_map(|m| m.inbound.values()).cloned().map(ByPtr).collect(),
+            policies: kinds()
+                .flat_map(|m| &m.policies)
+                .cloned()
+                .map(ByPtr)
+                .collect(),
+            // Empty rules are made for each generation, and the policies already say that they are
+            // empty.
+            to: to
+                .filter(|rules| !rules.is_empty())
+                .cloned()
+                .map(ByPtr)
+                .collect(),
+            inbound: kinds()
+                .flat_map(|m| m.inbound.values())
+                .cloned()
+                .map(ByPtr)
+                .collect(),
         }
     }
 }
@@ -107,16 +134,27 @@ pub(crate) struct Reached {
 }
 
 /// Adds what makes a Dataplane a builtin gateway.
-pub(crate) fn add(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched) -> Result<Reached, GenerateError> {
-    let front = proxy.remembered_for_proxy(FrontKey::of(proxy, matched), |proxy| budget::temporary(|| front(proxy, matched)).map(Arc::new));
+pub(crate) fn add(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    matched: &Matched,
+) -> Result<Reached, GenerateError> {
+    let front = proxy.remembered_for_proxy(FrontKey::of(proxy, matched), |proxy| {
+        budget::temporary(|| front(proxy, matched)).map(Arc::new)
+    });
     let front = front.map_err(|refusal| proxy.refused(refusal))?;
-    front.resources.iter().for_each(|resource| set.add_ready(resource.clone()));
+    front
+        .resources
+        .iter()
+        .for_each(|resource| set.add_ready(resource.clone()));
     if front.is_cross_mesh {
         certificates::trust_all_meshes(proxy, set);
     }
     let mut reached = Reached::default();
     for backend in &front.backends {
-        backend.add(proxy, set, (front.number, matched), &mut reached).map_err(|refusal| proxy.refused(refusal))?;
+        backend
+            .add(proxy, set, (front.number, matched), &mut reached)
+            .map_err(|refusal| proxy.refused(refusal))?;
     }
     Ok(reached)
 }
@@ -130,27 +168,73 @@ pub(crate) struct RoutedBackend {
 }
 
 /// The backends of all routes of a builtin gateway.
-pub(crate) fn backends_of(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Vec<RoutedBackend>, GenerateError> {
+pub(crate) fn backends_of(
+    proxy: &ProxyView<'_>,
+    matched: &Matched,
+) -> Result<Vec<RoutedBackend>, GenerateError> {
     let front = front(proxy, matched).map_err(|refusal| proxy.refused(refusal))?;
-    Ok(front.backends.iter().map(|backend| backend.routed(proxy)).collect())
+    Ok(front
+        .backends
+        .iter()
+        .map(|backend| backend.routed(proxy))
+        .collect())
 }
 
 fn front(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Front, Refusal> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    proxy.world.list_in(Kind::MeshGateway, proxy.mesh_name).for_each(|_| budget::steps(1));
-    let mut builder = chains::Builder { proxy, matched, backends: Backends::default(), certificates: Certificates::default(), resources: Vec::new() };
+    proxy
+        .world
+        .list_in(Kind::MeshGateway, proxy.mesh_name)
+        .for_each(|_| budget::steps(1));
+    let mut builder = chains::Builder {
+        proxy,
+        matched,
+        backends: Backends::default(),
+        certificates: Certificates::default(),
+        resources: Vec::new(),
+    };
     let (mut limits, mut is_cross_mesh) = (Struct::default(), false);
-    if let Some(gateway) = selected_gateway(proxy.world.unrecorded(), proxy.context.dataplane, proxy.dataplane) {
-        let spec = gateway.view::<MeshGateway>().ok_or_else(|| Refusal::Other(GenerateError::unreadable(gateway)))?;
+    if let Some(gateway) = selected_gateway(
+        proxy.world.unrecorded(),
+        proxy.context.dataplane,
+        proxy.dataplane,
+    ) {
+        let spec = gateway
+            .view::<MeshGateway>()
+            .ok_or_else(|| Refusal::Other(GenerateError::unreadable(gateway)))?;
         for port in budget::for_kind(Kind::MeshGateway, || ports(spec, proxy.dataplane)) {
             let name = builder.add_port(gateway, &port)?;
             is_cross_mesh |= port.is_cross_mesh();
-            let limit = port.connection_limit().map(|limit| Value { kind: Some(value::Kind::NumberValue(limit.into())) });
-            limits.fields.extend(limit.map(|limit| (format!("envoy.resource_limits.listener.{name}.connection_limit"), limit)));
+            let limit = port.connection_limit().map(|limit| Value {
+                kind: Some(value::Kind::NumberValue(limit.into())),
+            });
+            limits.fields.extend(limit.map(|limit| {
+                (
+                    format!("envoy.resource_limits.listener.{name}.connection_limit"),
+                    limit,
+                )
+            }));
         }
     }
-    let chains::Builder { backends, certificates, mut resources, .. } = builder;
+    let chains::Builder {
+        backends,
+        certificates,
+        mut resources,
+        ..
+    } = builder;
     resources.extend(certificates.into_secrets());
-    resources.push(encoded(type_urls::RUNTIME, RUNTIME_LAYER, &Runtime { name: RUNTIME_LAYER.to_owned(), layer: Some(limits) }));
-    Ok(Front { number: NEXT.fetch_add(1, Ordering::Relaxed), resources, backends: backends.into_list(), is_cross_mesh })
+    resources.push(encoded(
+        type_urls::RUNTIME,
+        RUNTIME_LAYER,
+        &Runtime {
+            name: RUNTIME_LAYER.to_owned(),
+            layer: Some(limits),
+        },
+    ));
+    Ok(Front {
+        number: NEXT.fetch_add(1, Ordering::Relaxed),
+        resources,
+        backends: backends.into_list(),
+        is_cross_mesh,
+    })
 }

@@ -17,14 +17,21 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::{
-    core::v3::{DataSource, HeaderValueOption, RuntimeFractionalPercent, data_source::Specifier, header_value_option::HeaderAppendAction},
+    core::v3::{
+        DataSource, HeaderValueOption, RuntimeFractionalPercent, data_source::Specifier,
+        header_value_option::HeaderAppendAction,
+    },
     route::v3::{
-        DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch, VirtualHost, WeightedCluster,
+        DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route,
+        RouteAction, RouteMatch, VirtualHost, WeightedCluster,
         header_matcher::HeaderMatchSpecifier,
         query_parameter_matcher::QueryParameterMatchSpecifier,
         redirect_action::{PathRewriteSpecifier, SchemeRewriteSpecifier},
         route::Action,
-        route_action::{ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy, UpgradeConfig},
+        route_action::{
+            ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier,
+            RequestMirrorPolicy, UpgradeConfig,
+        },
         route_match::PathSpecifier,
         virtual_host::TlsRequirementType,
         weighted_cluster::ClusterWeight,
@@ -36,7 +43,8 @@ use ikada_model::{
     kinds::{
         mesh_gateway::Protocol,
         mesh_http_route::{
-            FilterType, HeaderModifier, PathMatchType, PathRewrite, PathRewriteType, QueryParamMatchType, RequestRedirect, UrlRewrite,
+            FilterType, HeaderModifier, PathMatchType, PathRewrite, PathRewriteType,
+            QueryParamMatchType, RequestRedirect, UrlRewrite,
         },
     },
     policy::common::{HeaderMatch, HeaderMatchType},
@@ -58,14 +66,27 @@ pub(super) fn virtual_hosts<'a>(
     port: &Port<'_>,
     hosts: &[Host<'_>],
 ) -> Result<Vec<VirtualHost>, Refusal> {
-    let mut builder = Routes { proxy, backends, sender: headers::option(SENDER, &sender(proxy.dataplane), HeaderAppendAction::default()) };
+    let mut builder = Routes {
+        proxy,
+        backends,
+        sender: headers::option(
+            SENDER,
+            &sender(proxy.dataplane),
+            HeaderAppendAction::default(),
+        ),
+    };
     let mut all = Vec::with_capacity(hosts.len());
     for host in hosts {
         let entries = ordered(&host.rules);
         let mut routes = Vec::with_capacity(entries.len());
         for entry in &entries {
             let route = builder.route(host.listener, entry)?;
-            match entry.rule.filters.iter().find_map(|filter| filter.cors.as_ref()) {
+            match entry
+                .rule
+                .filters
+                .iter()
+                .find_map(|filter| filter.cors.as_ref())
+            {
                 Some(conf) => routes.extend(cors::routes(route, entry.matcher, conf)),
                 None => routes.push(route),
             }
@@ -76,28 +97,65 @@ pub(super) fn virtual_hosts<'a>(
 }
 
 /// Without routes, it answers every request with 404.
-pub(super) fn virtual_host(name: &str, port: &Port<'_>, listener: &Listener<'_>, mut routes: Vec<Route>) -> VirtualHost {
+pub(super) fn virtual_host(
+    name: &str,
+    port: &Port<'_>,
+    listener: &Listener<'_>,
+    mut routes: Vec<Route>,
+) -> VirtualHost {
     budget::bytes(size_of::<VirtualHost>() + size_of::<Route>() + 2 * name.len());
     if routes.is_empty() {
         routes.push(answer_all(404, NO_ROUTES));
     }
-    let mut host = VirtualHost { name: name.to_owned(), domains: vec![name.to_owned()], routes, ..Default::default() };
+    let mut host = VirtualHost {
+        name: name.to_owned(),
+        domains: vec![name.to_owned()],
+        routes,
+        ..Default::default()
+    };
     if port.protocol == Protocol::Https || port.is_cross_mesh() {
         host.require_tls = TlsRequirementType::All as i32;
-        let header = |value: String| headers::option("Strict-Transport-Security", &value, HeaderAppendAction::OverwriteIfExistsOrAdd);
-        host.response_headers_to_add.extend(listener.spec.hsts.unwrap_or_default().header().and_then(header));
+        let header = |value: String| {
+            headers::option(
+                "Strict-Transport-Security",
+                &value,
+                HeaderAppendAction::OverwriteIfExistsOrAdd,
+            )
+        };
+        host.response_headers_to_add.extend(
+            listener
+                .spec
+                .hsts
+                .unwrap_or_default()
+                .header()
+                .and_then(header),
+        );
     }
     host
 }
 
 pub(super) fn answer_all(status: u32, text: &str) -> Route {
-    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
-    Route { r#match: Some(everything), action: Some(answer(status, text)), ..Default::default() }
+    let everything = RouteMatch {
+        path_specifier: Some(PathSpecifier::Prefix("/".to_owned())),
+        ..Default::default()
+    };
+    Route {
+        r#match: Some(everything),
+        action: Some(answer(status, text)),
+        ..Default::default()
+    }
 }
 
 fn answer(status: u32, text: &str) -> Action {
-    let body = DataSource { specifier: Some(Specifier::InlineString(text.to_owned())), ..Default::default() };
-    Action::DirectResponse(DirectResponseAction { status, body: Some(body), ..Default::default() })
+    let body = DataSource {
+        specifier: Some(Specifier::InlineString(text.to_owned())),
+        ..Default::default()
+    };
+    Action::DirectResponse(DirectResponseAction {
+        status,
+        body: Some(body),
+        ..Default::default()
+    })
 }
 
 struct Routes<'p, 'a> {
@@ -111,15 +169,36 @@ impl Routes<'_, '_> {
     fn route(&mut self, listener: &Listener<'_>, entry: &Entry<'_>) -> Result<Route, Refusal> {
         let rule = entry.rule;
         budget::bytes(size_of::<Route>() + 3 * rule.weight);
-        let redirect = rule.filters.iter().rfind(|filter| filter.filter_type == FilterType::RequestRedirect);
-        let shares = if redirect.is_some() { Vec::new() } else { self.backends.split(self.proxy, [(listener, rule)], true)? };
+        let redirect = rule
+            .filters
+            .iter()
+            .rfind(|filter| filter.filter_type == FilterType::RequestRedirect);
+        let shares = if redirect.is_some() {
+            Vec::new()
+        } else {
+            self.backends.split(self.proxy, [(listener, rule)], true)?
+        };
         let action = match redirect {
-            Some(filter) => Action::Redirect(redirect_action(&filter.request_redirect.clone().unwrap_or_default(), listener, entry)),
+            Some(filter) => Action::Redirect(redirect_action(
+                &filter.request_redirect.clone().unwrap_or_default(),
+                listener,
+                entry,
+            )),
             None if shares.is_empty() => answer(500, NO_BACKENDS),
             None => Action::Route(self.forward(&shares)),
         };
-        let mut route = Route { name: rule.name.clone(), r#match: Some(matcher(entry)), action: Some(action), ..Default::default() };
-        self.backends.legacy.edit_route(self.proxy, listener, &mut route, &shares.iter().map(|share| &*share.tags).collect::<Vec<_>>());
+        let mut route = Route {
+            name: rule.name.clone(),
+            r#match: Some(matcher(entry)),
+            action: Some(action),
+            ..Default::default()
+        };
+        self.backends.legacy.edit_route(
+            self.proxy,
+            listener,
+            &mut route,
+            &shares.iter().map(|share| &*share.tags).collect::<Vec<_>>(),
+        );
         for filter in &rule.filters {
             let forwarding = match &mut route.action {
                 Some(Action::Route(action)) => Some(action),
@@ -127,27 +206,69 @@ impl Routes<'_, '_> {
             };
             match (filter.filter_type, forwarding) {
                 (FilterType::RequestHeaderModifier, forwarding) => {
-                    let Some(conf) = &filter.request_header_modifier else { continue };
-                    if let (Some(action), Some(host)) = (forwarding, conf.set.iter().flatten().rfind(|h| is_host_header(&h.name))) {
-                        action.host_rewrite_specifier = Some(HostRewriteSpecifier::HostRewriteLiteral(host.value.clone()));
+                    let Some(conf) = &filter.request_header_modifier else {
+                        continue;
+                    };
+                    if let (Some(action), Some(host)) = (
+                        forwarding,
+                        conf.set.iter().flatten().rfind(|h| is_host_header(&h.name)),
+                    ) {
+                        action.host_rewrite_specifier =
+                            Some(HostRewriteSpecifier::HostRewriteLiteral(host.value.clone()));
                     }
-                    modify_headers(conf, &mut route.request_headers_to_add, &mut route.request_headers_to_remove);
+                    modify_headers(
+                        conf,
+                        &mut route.request_headers_to_add,
+                        &mut route.request_headers_to_remove,
+                    );
                 }
                 (FilterType::ResponseHeaderModifier, _) => {
-                    let Some(conf) = &filter.response_header_modifier else { continue };
-                    modify_headers(conf, &mut route.response_headers_to_add, &mut route.response_headers_to_remove);
+                    let Some(conf) = &filter.response_header_modifier else {
+                        continue;
+                    };
+                    modify_headers(
+                        conf,
+                        &mut route.response_headers_to_add,
+                        &mut route.response_headers_to_remove,
+                    );
                 }
-                (FilterType::UrlRewrite, Some(action)) => filter.url_rewrite.iter().for_each(|conf| rewrite(action, conf, entry)),
+                (FilterType::UrlRewrite, Some(action)) => filter
+                    .url_rewrite
+                    .iter()
+                    .for_each(|conf| rewrite(action, conf, entry)),
                 (FilterType::RequestMirror, Some(action)) => {
-                    let Some(conf) = &filter.request_mirror else { continue };
-                    let Some(mirror) = self.backends.resolve(self.proxy, listener, &rule.route, &conf.backend_ref, true)? else { continue };
-                    let default_value = Some(fraction(decimal(conf.percentage.as_ref()).unwrap_or(100.0)));
-                    let runtime_fraction = Some(RuntimeFractionalPercent { default_value, ..Default::default() });
-                    action.request_mirror_policies.push(RequestMirrorPolicy { cluster: mirror.cluster, runtime_fraction, ..Default::default() });
+                    let Some(conf) = &filter.request_mirror else {
+                        continue;
+                    };
+                    let Some(mirror) = self.backends.resolve(
+                        self.proxy,
+                        listener,
+                        &rule.route,
+                        &conf.backend_ref,
+                        true,
+                    )?
+                    else {
+                        continue;
+                    };
+                    let default_value =
+                        Some(fraction(decimal(conf.percentage.as_ref()).unwrap_or(100.0)));
+                    let runtime_fraction = Some(RuntimeFractionalPercent {
+                        default_value,
+                        ..Default::default()
+                    });
+                    action.request_mirror_policies.push(RequestMirrorPolicy {
+                        cluster: mirror.cluster,
+                        runtime_fraction,
+                        ..Default::default()
+                    });
                 }
                 (FilterType::WebSocket, Some(action)) => {
                     let enabled = boolv(filter.web_socket.is_some_and(|conf| conf.enabled));
-                    action.upgrade_configs = vec![UpgradeConfig { upgrade_type: "websocket".to_owned(), enabled, ..Default::default() }];
+                    action.upgrade_configs = vec![UpgradeConfig {
+                        upgrade_type: "websocket".to_owned(),
+                        enabled,
+                        ..Default::default()
+                    }];
                 }
                 (FilterType::RequestRedirect | FilterType::Cors, _) | (_, None) => {}
             }
@@ -157,15 +278,29 @@ impl Routes<'_, '_> {
 
     fn forward(&self, shares: &[Share]) -> RouteAction {
         let cluster = |share: &Share| {
-            let request_headers_to_add = self.sender.iter().filter(|_| !share.leaves_mesh).cloned().collect();
-            let cluster = ClusterWeight { name: share.cluster.clone(), weight: u32v(share.weight), request_headers_to_add, ..Default::default() };
+            let request_headers_to_add = self
+                .sender
+                .iter()
+                .filter(|_| !share.leaves_mesh)
+                .cloned()
+                .collect();
+            let cluster = ClusterWeight {
+                name: share.cluster.clone(),
+                weight: u32v(share.weight),
+                request_headers_to_add,
+                ..Default::default()
+            };
             crate::budget::copy_packed(&cluster);
             cluster
         };
-        let clusters = WeightedCluster { clusters: shares.iter().map(cluster).collect(), ..Default::default() };
+        let clusters = WeightedCluster {
+            clusters: shares.iter().map(cluster).collect(),
+            ..Default::default()
+        };
         RouteAction {
             cluster_specifier: Some(ClusterSpecifier::WeightedClusters(clusters)),
-            cluster_not_found_response_code: ClusterNotFoundResponseCode::InternalServerError as i32,
+            cluster_not_found_response_code: ClusterNotFoundResponseCode::InternalServerError
+                as i32,
             idle_timeout: seconds(STREAM_IDLE),
             ..Default::default()
         }
@@ -178,7 +313,12 @@ fn matcher(entry: &Entry<'_>) -> RouteMatch {
         PathMatchType::PathPrefix => PathSpecifier::Prefix(entry.path.clone()),
         PathMatchType::RegularExpression => PathSpecifier::SafeRegex(regex(&entry.path)),
     });
-    let found = RouteMatch { path_specifier, headers: header_matchers(entry), query_parameters: query_matchers(entry), ..Default::default() };
+    let found = RouteMatch {
+        path_specifier,
+        headers: header_matchers(entry),
+        query_parameters: query_matchers(entry),
+        ..Default::default()
+    };
     crate::budget::copy(&found);
     found
 }
@@ -187,26 +327,53 @@ fn matcher(entry: &Entry<'_>) -> RouteMatch {
 #[expect(deprecated, reason = "the field that Kuma writes")]
 fn header_matchers(entry: &Entry<'_>) -> Vec<HeaderMatcher> {
     use HeaderMatchType::{Absent, Exact, Prefix, Present, RegularExpression};
-    let method = entry.matcher.method.iter().map(|method| HeaderMatch { match_type: None, name: ":method".to_owned(), value: method.clone() });
-    let mut all: Vec<HeaderMatch> = method.chain(entry.matcher.headers.iter().flatten().cloned()).collect();
-    all.sort_by_key(|h| [Exact, RegularExpression, Present, Absent, Prefix].iter().position(|kind| *kind == h.match_type()));
+    let method = entry.matcher.method.iter().map(|method| HeaderMatch {
+        match_type: None,
+        name: ":method".to_owned(),
+        value: method.clone(),
+    });
+    let mut all: Vec<HeaderMatch> = method
+        .chain(entry.matcher.headers.iter().flatten().cloned())
+        .collect();
+    all.sort_by_key(|h| {
+        [Exact, RegularExpression, Present, Absent, Prefix]
+            .iter()
+            .position(|kind| *kind == h.match_type())
+    });
     let matcher = |h: &HeaderMatch| match h.match_type() {
-        Prefix if !h.value.is_empty() => {
-            HeaderMatcher { header_match_specifier: Some(HeaderMatchSpecifier::PrefixMatch(h.value.clone())), ..header(h) }
-        }
+        Prefix if !h.value.is_empty() => HeaderMatcher {
+            header_match_specifier: Some(HeaderMatchSpecifier::PrefixMatch(h.value.clone())),
+            ..header(h)
+        },
         _ => header(h),
     };
     all.iter().map(matcher).collect()
 }
 
-/// Exact values come first. Beside an expression, Kuma's MeshHTTPRoute repeats them as expressions. So does this, where that changes no result.
+/// Exact values come first. Beside an expression, Kuma's MeshHTTPRoute repeats them as expressions.
+/// So does this, where that changes no result.
 fn query_matchers(entry: &Entry<'_>) -> Vec<QueryParameterMatcher> {
-    let (exacts, expressions): (Vec<_>, Vec<_>) =
-        entry.matcher.query_params.iter().flatten().partition(|parameter| parameter.match_type == QueryParamMatchType::Exact);
+    let (exacts, expressions): (Vec<_>, Vec<_>) = entry
+        .matcher
+        .query_params
+        .iter()
+        .flatten()
+        .partition(|parameter| parameter.match_type == QueryParamMatchType::Exact);
     let repeats = !expressions.is_empty() && entry.rule.route.kind() == Kind::MeshHTTPRoute;
-    let matches_itself = |value: &str| !value.is_empty() && value.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b));
-    let repeated = exacts.iter().filter(|parameter| repeats && matches_itself(&parameter.value));
-    let all = exacts.iter().map(|p| (p, exact(&p.value))).chain(repeated.chain(&expressions).map(|p| (p, matching(&p.value))));
+    let matches_itself = |value: &str| {
+        !value.is_empty()
+            && value
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b))
+    };
+    let repeated = exacts
+        .iter()
+        .filter(|parameter| repeats && matches_itself(&parameter.value));
+    let all = exacts.iter().map(|p| (p, exact(&p.value))).chain(
+        repeated
+            .chain(&expressions)
+            .map(|p| (p, matching(&p.value))),
+    );
     all.map(|(parameter, value)| QueryParameterMatcher {
         name: parameter.name.clone(),
         query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(value)),
@@ -217,59 +384,116 @@ fn query_matchers(entry: &Entry<'_>) -> Vec<QueryParameterMatcher> {
 /// `x-request-id` as Go writes it: `X-Request-Id`.
 fn canonical(name: &str) -> String {
     let mut starts_word = true;
-    let letter = |c: char| if std::mem::replace(&mut starts_word, c == '-') { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() };
+    let letter = |c: char| {
+        if std::mem::replace(&mut starts_word, c == '-') {
+            c.to_ascii_uppercase()
+        } else {
+            c.to_ascii_lowercase()
+        }
+    };
     name.chars().map(letter).collect()
 }
 
-fn modify_headers(conf: &HeaderModifier, add: &mut Vec<HeaderValueOption>, remove: &mut Vec<String>) {
-    for (list, action) in [(&conf.set, HeaderAppendAction::OverwriteIfExistsOrAdd), (&conf.add, HeaderAppendAction::AppendIfExistsOrAdd)] {
-        add.extend(list.iter().flatten().filter_map(|h| headers::option(&canonical(&h.name), &h.value, action)));
+fn modify_headers(
+    conf: &HeaderModifier,
+    add: &mut Vec<HeaderValueOption>,
+    remove: &mut Vec<String>,
+) {
+    for (list, action) in [
+        (&conf.set, HeaderAppendAction::OverwriteIfExistsOrAdd),
+        (&conf.add, HeaderAppendAction::AppendIfExistsOrAdd),
+    ] {
+        add.extend(
+            list.iter()
+                .flatten()
+                .filter_map(|h| headers::option(&canonical(&h.name), &h.value, action)),
+        );
     }
     add.truncate(MAX_HEADERS);
-    remove.extend(conf.remove.iter().flatten().filter(|name| removable_header(name).is_ok()).cloned());
+    remove.extend(
+        conf.remove
+            .iter()
+            .flatten()
+            .filter(|name| removable_header(name).is_ok())
+            .cloned(),
+    );
 }
 
 /// How a path changes on one route. A prefix is replaced by whole segments.
 fn new_path(conf: &PathRewrite, entry: &Entry<'_>) -> PathRewriteSpecifier {
-    let prefix = conf.replace_prefix_match.as_deref().unwrap_or_default().trim_end_matches('/');
+    let prefix = conf
+        .replace_prefix_match
+        .as_deref()
+        .unwrap_or_default()
+        .trim_end_matches('/');
     match conf.rewrite_type {
-        PathRewriteType::ReplaceFullPath => PathRewriteSpecifier::RegexRewrite(replace_path(conf.replace_full_path.as_deref().unwrap_or_default())),
+        PathRewriteType::ReplaceFullPath => PathRewriteSpecifier::RegexRewrite(replace_path(
+            conf.replace_full_path.as_deref().unwrap_or_default(),
+        )),
         PathRewriteType::ReplacePrefixMatch if entry.kind == PathMatchType::PathPrefix => {
-            PathRewriteSpecifier::PrefixRewrite(format!("{}{prefix}/", if prefix.is_empty() || prefix.starts_with('/') { "" } else { "/" }))
+            PathRewriteSpecifier::PrefixRewrite(format!(
+                "{}{prefix}/",
+                if prefix.is_empty() || prefix.starts_with('/') {
+                    ""
+                } else {
+                    "/"
+                }
+            ))
         }
-        PathRewriteType::ReplacePrefixMatch => PathRewriteSpecifier::RegexRewrite(replace_path(prefix)),
+        PathRewriteType::ReplacePrefixMatch => {
+            PathRewriteSpecifier::RegexRewrite(replace_path(prefix))
+        }
     }
 }
 
 fn rewrite(action: &mut RouteAction, conf: &UrlRewrite, entry: &Entry<'_>) {
     // Envoy rejects a route that has both, so the last filter wins.
     match conf.path.as_ref().map(|path| new_path(path, entry)) {
-        Some(PathRewriteSpecifier::PrefixRewrite(prefix)) => (action.prefix_rewrite, action.regex_rewrite) = (prefix, None),
-        Some(PathRewriteSpecifier::RegexRewrite(whole)) => (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(whole)),
+        Some(PathRewriteSpecifier::PrefixRewrite(prefix)) => {
+            (action.prefix_rewrite, action.regex_rewrite) = (prefix, None)
+        }
+        Some(PathRewriteSpecifier::RegexRewrite(whole)) => {
+            (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(whole))
+        }
         _ => {}
     }
-    // Kuma keeps the host of a request for exactly the prefix that is replaced, and a backend may rely on that.
-    if entry.is_whole_prefix && conf.path.as_ref().is_some_and(|path| path.rewrite_type == PathRewriteType::ReplacePrefixMatch) {
+    // Kuma keeps the host of a request for exactly the prefix that is replaced, and a backend may
+    // rely on that.
+    if entry.is_whole_prefix
+        && conf
+            .path
+            .as_ref()
+            .is_some_and(|path| path.rewrite_type == PathRewriteType::ReplacePrefixMatch)
+    {
         return;
     }
     if conf.host_to_backend_hostname == Some(true) {
         action.host_rewrite_specifier = boolv(true).map(HostRewriteSpecifier::AutoHostRewrite);
     } else if let Some(host) = &conf.hostname {
-        action.host_rewrite_specifier = Some(HostRewriteSpecifier::HostRewriteLiteral(host.clone()));
+        action.host_rewrite_specifier =
+            Some(HostRewriteSpecifier::HostRewriteLiteral(host.clone()));
     }
 }
 
-fn redirect_action(conf: &RequestRedirect, listener: &Listener<'_>, entry: &Entry<'_>) -> RedirectAction {
+fn redirect_action(
+    conf: &RequestRedirect,
+    listener: &Listener<'_>,
+    entry: &Entry<'_>,
+) -> RedirectAction {
     let default_port = match conf.scheme.as_deref() {
         None => listener.spec.port,
-        // Envoy writes no port after a new host. After the request's host it would keep the request's port.
+        // Envoy writes no port after a new host. After the request's host it would keep the
+        // request's port.
         Some(_) if conf.hostname.is_some() => 0,
         Some(scheme) if scheme.eq_ignore_ascii_case("https") => 443,
         Some(scheme) if scheme.eq_ignore_ascii_case("http") => 80,
         Some(_) => listener.spec.port,
     };
     RedirectAction {
-        scheme_rewrite_specifier: conf.scheme.clone().map(SchemeRewriteSpecifier::SchemeRedirect),
+        scheme_rewrite_specifier: conf
+            .scheme
+            .clone()
+            .map(SchemeRewriteSpecifier::SchemeRedirect),
         host_redirect: conf.hostname.clone().unwrap_or_default(),
         port_redirect: conf.port.unwrap_or(default_port),
         path_rewrite_specifier: conf.path.as_ref().map(|path| new_path(path, entry)),

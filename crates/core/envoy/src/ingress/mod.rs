@@ -1,5 +1,6 @@
-//! A ZoneIngress hands connections from other zones to instances in this one. It has no certificate and reads nothing
-//! but the SNI, so no policy applies to it: mTLS and permissions are between client and server.
+//! A ZoneIngress hands connections from other zones to instances in this one. It has no certificate
+//! and reads nothing but the SNI, so no policy applies to it: mTLS and permissions are between
+//! client and server.
 
 use crate::{
     context::ProxyContext,
@@ -26,25 +27,75 @@ use std::sync::Arc;
 pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
     let networking = &context.dataplane.view::<ZoneIngress>()?.networking;
     // Probes of a load balancer connect before there is any service.
-    let greeting = json!({"proxy": format!(".{}", context.dataplane.name()), "zone": context.settings.zone});
-    let filter = network_filter("envoy.filters.network.direct_response", &DirectResponse { response: inline(&greeting.to_string()) });
-    let idle = Chain { filters: vec![NetworkFilter::Other(Box::new(filter))], ..Default::default() };
-    Some(Role { address: &networking.address, port: networking.port, passages, idle: Some(idle) })
+    let greeting =
+        json!({"proxy": format!(".{}", context.dataplane.name()), "zone": context.settings.zone});
+    let filter = network_filter(
+        "envoy.filters.network.direct_response",
+        &DirectResponse {
+            response: inline(&greeting.to_string()),
+        },
+    );
+    let idle = Chain {
+        filters: vec![NetworkFilter::Other(Box::new(filter))],
+        ..Default::default()
+    };
+    Some(Role {
+        address: &networking.address,
+        port: networking.port,
+        passages,
+        idle: Some(idle),
+    })
 }
 
 fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
-    let offered = proxy.context.dataplane.view::<ZoneIngress>().into_iter().flat_map(|ingress| ingress.services(proxy.mesh_name));
-    let mut all: Vec<_> = offered.map(|service| passage(proxy, Goal::Service(service.to_owned()), |proxy| to_service(proxy, service))).collect();
-    let local = proxy.world.list_in(Kind::MeshService, proxy.mesh_name).filter(|r| !is_remote(r));
-    let external = proxy.world.list_in(Kind::MeshExternalService, proxy.mesh_name);
-    let bound_here = external.filter(|r| bound_zone(r) == Some(proxy.context.settings.zone.as_str()));
-    for resource in local.chain(proxy.world.list_in(Kind::MeshMultiZoneService, proxy.mesh_name)).chain(bound_here) {
+    let offered = proxy
+        .context
+        .dataplane
+        .view::<ZoneIngress>()
+        .into_iter()
+        .flat_map(|ingress| ingress.services(proxy.mesh_name));
+    let mut all: Vec<_> = offered
+        .map(|service| {
+            passage(proxy, Goal::Service(service.to_owned()), |proxy| {
+                to_service(proxy, service)
+            })
+        })
+        .collect();
+    let local = proxy
+        .world
+        .list_in(Kind::MeshService, proxy.mesh_name)
+        .filter(|r| !is_remote(r));
+    let external = proxy
+        .world
+        .list_in(Kind::MeshExternalService, proxy.mesh_name);
+    let bound_here =
+        external.filter(|r| bound_zone(r) == Some(proxy.context.settings.zone.as_str()));
+    for resource in local
+        .chain(
+            proxy
+                .world
+                .list_in(Kind::MeshMultiZoneService, proxy.mesh_name),
+        )
+        .chain(bound_here)
+    {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
-            all.push(passage(proxy, Goal::Port(ByPtr(destination.clone())), |proxy| {
-                let chain = pass(resource_form(proxy, resource, port.port, true), &destination.cluster, &Tags::new());
-                Passage::new(vec![chain], eds_cluster(&destination.cluster), Some(destination.local_endpoints(proxy)))
-            }));
+            all.push(passage(
+                proxy,
+                Goal::Port(ByPtr(destination.clone())),
+                |proxy| {
+                    let chain = pass(
+                        resource_form(proxy, resource, port.port, true),
+                        &destination.cluster,
+                        &Tags::new(),
+                    );
+                    Passage::new(
+                        vec![chain],
+                        eds_cluster(&destination.cluster),
+                        Some(destination.local_endpoints(proxy)),
+                    )
+                },
+            ));
         }
     }
     all.sort_by(|a, b| a.name().cmp(b.name()));
@@ -54,7 +105,10 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
 /// To the instances of a legacy service, or to the egress that calls it.
 fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
-    let (tags, mut localities) = (Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]), Localities::new());
+    let (tags, mut localities) = (
+        Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]),
+        Localities::new(),
+    );
     if gates::is_external(proxy, service) {
         endpoints::add_external_services(&mut localities, proxy, service, &tags);
     } else {
@@ -62,6 +116,9 @@ fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
         cross_mesh::add_listeners(&mut localities, proxy, &tags, 1);
     }
     let (mut cluster, endpoints) = (eds_cluster(&name), endpoints::assignment(&name, localities));
-    let chains = subsets::divide(proxy, service, &mut cluster, &endpoints).into_iter().map(|(sni, subset)| pass(sni, &name, &subset)).collect();
+    let chains = subsets::divide(proxy, service, &mut cluster, &endpoints)
+        .into_iter()
+        .map(|(sni, subset)| pass(sni, &name, &subset))
+        .collect();
     Passage::new(chains, cluster, Some(endpoints))
 }

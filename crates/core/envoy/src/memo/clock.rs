@@ -4,7 +4,8 @@ use super::{HashMap, inputs::Input};
 use crate::context::Settings;
 use ikada_world::World;
 
-/// Changes that are remembered. Above, the older half is forgotten, and what was made before them counts as out of date.
+/// Changes that are remembered. Above, the older half is forgotten, and what was made before them
+/// counts as out of date.
 const MAX_CHANGES: usize = 262_144;
 
 /// A logical clock that ticks whenever another world, or other settings, are seen.
@@ -22,7 +23,8 @@ pub(crate) struct Clock {
 impl Clock {
     /// The tick of this world, if it is the one seen last.
     pub(crate) fn at(&self, world: &World, settings: &Settings) -> Option<u64> {
-        (self.now > 0 && self.world.is_same(world) && self.settings == *settings).then_some(self.now)
+        (self.now > 0 && self.world.is_same(world) && self.settings == *settings)
+            .then_some(self.now)
     }
 
     /// The tick of this world. Costs as much as differs from the world before.
@@ -49,15 +51,23 @@ impl Clock {
 
     fn note_changes(&mut self, world: &World, settings: &Settings) {
         let changes = world.changes_since(&self.world);
-        let (policy, status) = (changes.policy.iter().map(|c| (c, false)), changes.status.iter().map(|c| (c, true)));
+        let (policy, status) = (
+            changes.policy.iter().map(|c| (c, false)),
+            changes.status.iter().map(|c| (c, true)),
+        );
         for (change, status) in policy.chain(status) {
             for input in Input::changed_by(change, status) {
                 self.changed.insert(input, self.now);
             }
         }
         let (before, after) = (&self.settings.hosts, &settings.hosts);
-        for name in before.keys().chain(after.keys()).filter(|n| before.get(*n) != after.get(*n)) {
-            self.changed.insert(Input::Host(name.as_str().into()), self.now);
+        for name in before
+            .keys()
+            .chain(after.keys())
+            .filter(|n| before.get(*n) != after.get(*n))
+        {
+            self.changed
+                .insert(Input::Host(name.as_str().into()), self.now);
         }
     }
 
@@ -74,6 +84,9 @@ impl Clock {
 
     /// Tick of the last change of any of these.
     pub(crate) fn last_change(&self, inputs: &[Input]) -> u64 {
-        inputs.iter().filter_map(|i| self.changed.get(i).copied()).fold(self.floor, u64::max)
+        inputs
+            .iter()
+            .filter_map(|i| self.changed.get(i).copied())
+            .fold(self.floor, u64::max)
     }
 }

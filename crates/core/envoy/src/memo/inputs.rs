@@ -5,7 +5,9 @@ use crate::{
     context::Settings,
     memo::reach::{Reach, Read, Reader, Reads, print},
 };
-use ikada_model::{BackendRef, Dataplane, Key, Kind, Kri, Resource, dataplane::Tags, labels::TAG_SERVICE};
+use ikada_model::{
+    BackendRef, Dataplane, Key, Kind, Kri, Resource, dataplane::Tags, labels::TAG_SERVICE,
+};
 use ikada_policy::{Backend, backend::is_real, find_by_kri, resolve_backend_ref};
 use ikada_world::{Change, NamespacedTag, World};
 use serde_json::Value;
@@ -19,7 +21,8 @@ use std::{
     },
 };
 
-/// A part of the world or of the settings. What was made from some inputs stays the same while none of them changes.
+/// A part of the world or of the settings. What was made from some inputs stays the same while none
+/// of them changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Input {
     /// The resource with this key, present or absent.
@@ -54,18 +57,23 @@ impl Input {
     }
 }
 
-/// Some Dataplanes of a mesh, as a generation has looked them up: by their service, a label or a name, or all of them.
+/// Some Dataplanes of a mesh, as a generation has looked them up: by their service, a label or a
+/// name, or all of them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instances(Input);
 
 impl Instances {
     /// The lookups whose result a change of a Dataplane may change.
     pub fn changed_by(change: &Change) -> impl Iterator<Item = Instances> + use<> {
-        Input::changed_by(change, false).into_iter().filter(Input::is_of_dataplanes).map(Instances)
+        Input::changed_by(change, false)
+            .into_iter()
+            .filter(Input::is_of_dataplanes)
+            .map(Instances)
     }
 }
 
-/// Whether generation reads resources of the kind at all. Most insights change all the time and concern no configuration.
+/// Whether generation reads resources of the kind at all. Most insights change all the time and
+/// concern no configuration.
 fn is_read(kind: Kind) -> bool {
     !kind.descriptor().insight || kind == Kind::ServiceInsight
 }
@@ -73,39 +81,71 @@ fn is_read(kind: Kind) -> bool {
 impl Input {
     /// The inputs that a change of policy state, or of status state (`status`), changes.
     pub(crate) fn changed_by(change: &Change, status: bool) -> Vec<Input> {
-        let Some(key) = change.key() else { return Vec::new() };
+        let Some(key) = change.key() else {
+            return Vec::new();
+        };
         if !is_read(key.kind) || same_content(change) {
             return Vec::new();
         }
         if status && !key.kind.descriptor().insight {
             return Vec::from_iter((!has_only_counts(change)).then(|| Input::Status(key.clone())));
         }
-        let mut out = vec![Input::Resource(key.clone()), Input::All(key.kind, key.mesh.clone())];
+        let mut out = vec![
+            Input::Resource(key.clone()),
+            Input::All(key.kind, key.mesh.clone()),
+        ];
         out.extend(zones::moves_zone_proxy(change).then_some(Input::ZoneProxies));
-        out.extend(zones::changed_offers(change).into_iter().map(|(mesh, service)| Input::Offered(mesh.into(), service.into())));
+        out.extend(
+            zones::changed_offers(change)
+                .into_iter()
+                .map(|(mesh, service)| Input::Offered(mesh.into(), service.into())),
+        );
         if key.kind == Kind::Dataplane {
             for r in [&change.before, &change.after].into_iter().flatten() {
-                let services = r.view::<Dataplane>().map(Dataplane::services).unwrap_or_default();
-                out.extend(services.into_iter().map(|s| Input::Service(key.mesh.clone(), s.into())));
-                out.extend(NamespacedTag::of(r).into_iter().map(|tag| Input::Tag(key.mesh.clone(), tag)));
-                out.extend(r.labels.iter().map(|(k, v)| Input::Label(key.mesh.clone(), k.as_str().into(), v.as_str().into())));
+                let services = r
+                    .view::<Dataplane>()
+                    .map(Dataplane::services)
+                    .unwrap_or_default();
+                out.extend(
+                    services
+                        .into_iter()
+                        .map(|s| Input::Service(key.mesh.clone(), s.into())),
+                );
+                out.extend(
+                    NamespacedTag::of(r)
+                        .into_iter()
+                        .map(|tag| Input::Tag(key.mesh.clone(), tag)),
+                );
+                out.extend(r.labels.iter().map(|(k, v)| {
+                    Input::Label(key.mesh.clone(), k.as_str().into(), v.as_str().into())
+                }));
             }
         }
         out
     }
 }
 
-/// Whether a status has nothing but the counts of a service's proxies, before and after. They change with every proxy that connects, and
-/// generation does not read them.
+/// Whether a status has nothing but the counts of a service's proxies, before and after. They
+/// change with every proxy that connects, and generation does not read them.
 fn has_only_counts(change: &Change) -> bool {
-    let is_counts = |r: &Arc<Resource>| r.status.value().as_object().is_some_and(|fields| fields.keys().all(|name| name == "dataplaneProxies"));
+    let is_counts = |r: &Arc<Resource>| {
+        r.status
+            .value()
+            .as_object()
+            .is_some_and(|fields| fields.keys().all(|name| name == "dataplaneProxies"))
+    };
     change.before.iter().chain(&change.after).all(is_counts)
 }
 
 /// Rewritten as it was. Of times the creation counts: it decides which of two is the older one.
 fn same_content(change: &Change) -> bool {
     match (&change.before, &change.after) {
-        (Some(b), Some(a)) => b.spec == a.spec && b.labels == a.labels && b.status == a.status && b.creation_time == a.creation_time,
+        (Some(b), Some(a)) => {
+            b.spec == a.spec
+                && b.labels == a.labels
+                && b.status == a.status
+                && b.creation_time == a.creation_time
+        }
         _ => false,
     }
 }
@@ -138,30 +178,61 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    fn new(tick: u64, inputs: Box<[Input]>, reads: Box<[Read]>, parts: Box<[Arc<Trace>]>) -> Arc<Trace> {
-        let of_dataplanes = inputs.iter().any(Input::is_of_dataplanes) || parts.iter().any(|t| t.of_dataplanes);
-        let print = parts.iter().fold(print(&reads), |p, t| p.wrapping_add(t.print));
-        Arc::new(Trace { tick: tick.into(), inputs, reads, parts, print, of_dataplanes })
+    fn new(
+        tick: u64,
+        inputs: Box<[Input]>,
+        reads: Box<[Read]>,
+        parts: Box<[Arc<Trace>]>,
+    ) -> Arc<Trace> {
+        let of_dataplanes =
+            inputs.iter().any(Input::is_of_dataplanes) || parts.iter().any(|t| t.of_dataplanes);
+        let print = parts
+            .iter()
+            .fold(print(&reads), |p, t| p.wrapping_add(t.print));
+        Arc::new(Trace {
+            tick: tick.into(),
+            inputs,
+            reads,
+            parts,
+            print,
+            of_dataplanes,
+        })
     }
     /// Several as one. All are right at this tick.
     pub(crate) fn of_all(tick: u64, parts: impl IntoIterator<Item = Arc<Trace>>) -> Arc<Trace> {
-        Trace::new(tick, Box::default(), Box::default(), parts.into_iter().collect())
+        Trace::new(
+            tick,
+            Box::default(),
+            Box::default(),
+            parts.into_iter().collect(),
+        )
     }
-    /// The bytes that it keeps alive, about. A part may list every service of the mesh, and be outdated for everybody else.
+    /// The bytes that it keeps alive, about. A part may list every service of the mesh, and be
+    /// outdated for everybody else.
     pub(crate) fn weight(&self) -> usize {
-        size_of::<Read>() * self.reads.len() + size_of::<usize>() * self.parts.iter().map(|part| 1 + part.parts.len()).sum::<usize>()
+        size_of::<Read>() * self.reads.len()
+            + size_of::<usize>()
+                * self
+                    .parts
+                    .iter()
+                    .map(|part| 1 + part.parts.len())
+                    .sum::<usize>()
     }
     pub(crate) fn tick(&self) -> u64 {
         self.tick.load(Ordering::Relaxed)
     }
     /// What was made is up to date at this tick.
     pub(super) fn is_right(&self, tick: u64, clock: &RwLock<Clock>) -> bool {
-        self.tick() == tick || self.has_stayed(tick, &clock.read().unwrap_or_else(PoisonError::into_inner))
+        self.tick() == tick
+            || self.has_stayed(tick, &clock.read().unwrap_or_else(PoisonError::into_inner))
     }
     fn has_stayed(&self, tick: u64, clock: &Clock) -> bool {
         let known = self.tick();
-        // Up to date at the one tick, and nothing has changed between the two: then at the other too, whichever is earlier.
-        let right = known == tick || (clock.last_change(&self.inputs) <= known.min(tick) && self.parts.iter().all(|t| t.has_stayed(tick, clock)));
+        // Up to date at the one tick, and nothing has changed between the two: then at the other
+        // too, whichever is earlier.
+        let right = known == tick
+            || (clock.last_change(&self.inputs) <= known.min(tick)
+                && self.parts.iter().all(|t| t.has_stayed(tick, clock)));
         if right && known < tick {
             self.tick.fetch_max(tick, Ordering::Relaxed);
         }
@@ -169,7 +240,8 @@ impl Trace {
     }
     /// Adds its reads, and those of its parts.
     pub(super) fn add_reads<'t>(&'t self, to: &mut BTreeSet<&'t Read>) {
-        // The print is 0 if no part has reads. The list of a mesh's virtual services has thousands of such parts.
+        // The print is 0 if no part has reads. The list of a mesh's virtual services has thousands
+        // of such parts.
         if self.print != 0 {
             to.extend(&self.reads);
             self.parts.iter().for_each(|t| t.add_reads(to));
@@ -177,8 +249,17 @@ impl Trace {
     }
     /// Adds its lookups of Dataplanes, and those of its parts.
     pub(crate) fn add_instances(&self, to: &mut BTreeSet<Instances>) {
-        to.extend(self.inputs.iter().filter(|input| input.is_of_dataplanes()).cloned().map(Instances));
-        self.parts.iter().filter(|t| t.of_dataplanes).for_each(|t| t.add_instances(to));
+        to.extend(
+            self.inputs
+                .iter()
+                .filter(|input| input.is_of_dataplanes())
+                .cloned()
+                .map(Instances),
+        );
+        self.parts
+            .iter()
+            .filter(|t| t.of_dataplanes)
+            .for_each(|t| t.add_instances(to));
     }
 
     /// Adds what of it depends on Dataplanes, and as little else as can be told apart.
@@ -186,7 +267,10 @@ impl Trace {
         if self.inputs.iter().any(Input::is_of_dataplanes) {
             to.push(self.clone());
         } else {
-            self.parts.iter().filter(|t| t.of_dataplanes).for_each(|t| t.add_of_dataplanes(to));
+            self.parts
+                .iter()
+                .filter(|t| t.of_dataplanes)
+                .for_each(|t| t.add_of_dataplanes(to));
         }
     }
 }
@@ -194,7 +278,13 @@ impl Trace {
 impl<'a> Tracked<'a> {
     /// Nothing has been read.
     pub(crate) fn new(world: &'a World, settings: &'a Settings) -> Self {
-        Tracked { world, settings, reader: Reader::default(), inputs: RefCell::default(), others: RefCell::default() }
+        Tracked {
+            world,
+            settings,
+            reader: Reader::default(),
+            inputs: RefCell::default(),
+            others: RefCell::default(),
+        }
     }
     /// What has been read at this tick; to be asked at the end.
     pub(crate) fn trace(&self, tick: u64) -> Arc<Trace> {
@@ -203,16 +293,29 @@ impl<'a> Tracked<'a> {
         inputs.dedup();
         parts.sort_unstable_by_key(Arc::as_ptr);
         parts.dedup_by(|a, b| Arc::ptr_eq(a, b));
-        Trace::new(tick, inputs.into(), self.reader.take().into_iter().collect(), parts.into())
+        Trace::new(
+            tick,
+            inputs.into(),
+            self.reader.take().into_iter().collect(),
+            parts.into(),
+        )
     }
-    /// What has been read by way of references; to be asked at the end. `failed`: the generation ended early.
+    /// What has been read by way of references; to be asked at the end. `failed`: the generation
+    /// ended early.
     pub(crate) fn reach(&self, failed: bool) -> Reach {
-        Reach { reads: Reads::new(self.reader.take(), self.others.take()), unknown: failed }
+        Reach {
+            reads: Reads::new(self.reader.take(), self.others.take()),
+            unknown: failed,
+        }
     }
     /// What depends on Dataplanes, of what was remembered. `None`: something else does too.
     pub(crate) fn on_dataplanes(&self) -> Option<Vec<Arc<Trace>>> {
         let mut all = Vec::new();
-        self.others.borrow().iter().filter(|t| t.of_dataplanes).for_each(|t| t.add_of_dataplanes(&mut all));
+        self.others
+            .borrow()
+            .iter()
+            .filter(|t| t.of_dataplanes)
+            .for_each(|t| t.add_of_dataplanes(&mut all));
         (!self.inputs.borrow().iter().any(Input::is_of_dataplanes)).then_some(all)
     }
     /// Notes what was read by other means.
@@ -231,7 +334,8 @@ impl<'a> Tracked<'a> {
     pub(crate) fn unrecorded(&self) -> &'a World {
         self.world
     }
-    /// Of the control plane. Not recorded but for names, see [`Tracked::resolve`]: whatever else changes makes everything new.
+    /// Of the control plane. Not recorded but for names, see [`Tracked::resolve`]: whatever else
+    /// changes makes everything new.
     pub(crate) fn settings(&self) -> &'a Settings {
         self.settings
     }
@@ -247,12 +351,20 @@ impl<'a> Tracked<'a> {
         self.find(Kind::Mesh, "", name)
     }
     /// All of a kind in a mesh, ordered by name.
-    pub(crate) fn list_in(&self, kind: Kind, mesh: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+    pub(crate) fn list_in(
+        &self,
+        kind: Kind,
+        mesh: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         self.note(Input::All(kind, mesh.into()));
         self.world.list_in(kind, mesh)
     }
     /// Dataplanes by service, ordered by name.
-    pub(crate) fn dataplanes_of_service(&self, mesh: &str, service: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+    pub(crate) fn dataplanes_of_service(
+        &self,
+        mesh: &str,
+        service: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         self.note(Input::Service(mesh.into(), service.into()));
         self.world.dataplanes_of_service(mesh, service)
     }
@@ -261,17 +373,27 @@ impl<'a> Tracked<'a> {
         if let Some(service) = wanted.get(TAG_SERVICE) {
             return self.dataplanes_of_service(mesh, service).collect();
         }
-        let Some(tag) = self.world.rarest_tag(mesh, wanted) else { return self.list_in(Kind::Dataplane, mesh).collect() };
+        let Some(tag) = self.world.rarest_tag(mesh, wanted) else {
+            return self.list_in(Kind::Dataplane, mesh).collect();
+        };
         self.note(Input::Tag(mesh.into(), tag));
         self.world.dataplanes_with_tag(mesh, tag).collect()
     }
     /// Dataplanes that have all these labels, ordered by name.
-    pub(crate) fn dataplanes_with_labels<'b>(&self, mesh: &str, wanted: &'b Tags) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
-        self.note(match (self.world.rarest_tag(mesh, wanted), wanted.iter().next()) {
-            (Some(tag), _) => Input::Tag(mesh.into(), tag),
-            (None, Some((k, v))) => Input::Label(mesh.into(), k.as_str().into(), v.as_str().into()),
-            (None, None) => Input::All(Kind::Dataplane, mesh.into()),
-        });
+    pub(crate) fn dataplanes_with_labels<'b>(
+        &self,
+        mesh: &str,
+        wanted: &'b Tags,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
+        self.note(
+            match (self.world.rarest_tag(mesh, wanted), wanted.iter().next()) {
+                (Some(tag), _) => Input::Tag(mesh.into(), tag),
+                (None, Some((k, v))) => {
+                    Input::Label(mesh.into(), k.as_str().into(), v.as_str().into())
+                }
+                (None, None) => Input::All(Kind::Dataplane, mesh.into()),
+            },
+        );
         self.world.dataplanes_with_labels(mesh, wanted)
     }
     /// Status of a resource that was read, with the fast-changing part.
@@ -303,7 +425,10 @@ impl<'a> Tracked<'a> {
         }
         let backend = resolve_backend_ref(self.world, origin, r);
         if let Some(Backend::Legacy(tags)) = &backend {
-            tags.get(TAG_SERVICE).filter(|s| !s.is_empty()).into_iter().for_each(|service| self.reader.service(service));
+            tags.get(TAG_SERVICE)
+                .filter(|s| !s.is_empty())
+                .into_iter()
+                .for_each(|service| self.reader.service(service));
         }
         backend
     }
@@ -316,7 +441,11 @@ impl<'a> Tracked<'a> {
             return Some(address);
         }
         self.note(Input::Host(address.into()));
-        self.settings.hosts.get(address).map(String::as_str).filter(|ip| ip.parse::<IpAddr>().is_ok())
+        self.settings
+            .hosts
+            .get(address)
+            .map(String::as_str)
+            .filter(|ip| ip.parse::<IpAddr>().is_ok())
     }
 }
 
@@ -334,7 +463,15 @@ mod tests {
             resource.status = Json::from_value(status);
             Some(Arc::new(resource))
         };
-        let changed = |before: &Value, after: &Value| Input::changed_by(&Change { before: overlay(before), after: overlay(after) }, true);
+        let changed = |before: &Value, after: &Value| {
+            Input::changed_by(
+                &Change {
+                    before: overlay(before),
+                    after: overlay(after),
+                },
+                true,
+            )
+        };
         let [one, two] = [1, 2].map(|total| json!({"dataplaneProxies": {"total": total}}));
         let addressed = json!({"dataplaneProxies": {"total": 1}, "vips": [{"ip": "241.0.0.1"}]});
         assert_eq!(changed(&one, &two), []);

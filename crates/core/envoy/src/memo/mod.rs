@@ -1,9 +1,10 @@
 //! What proxies have in common is made once, for as long as what it was made from does not change.
 //!
-//! A piece of configuration (the endpoints of a service, the listener of an outbound, the rules of a list of policies) is remembered under
-//! everything that it depends on besides the world, and with the inputs that were read of the world. A clock knows when which input
-//! changed last. What was right in one world is right in another one when none of its inputs changed between the two; whatever else
-//! happened, nobody looks at it again.
+//! A piece of configuration (the endpoints of a service, the listener of an outbound, the rules of
+//! a list of policies) is remembered under everything that it depends on besides the world, and
+//! with the inputs that were read of the world. A clock knows when which input changed last. What
+//! was right in one world is right in another one when none of its inputs changed between the two;
+//! whatever else happened, nobody looks at it again.
 
 mod clock;
 mod graphs;
@@ -29,7 +30,8 @@ pub(crate) use slots::{ByPtr, Interned, Slots};
 /// Keys are hashed for every proxy and everything that it has: that has to be quick.
 type HashMap<K, V> = std::collections::HashMap<K, V, RandomState>;
 
-/// A key under which something is remembered. It says everything that the value depends on besides the world.
+/// A key under which something is remembered. It says everything that the value depends on besides
+/// the world.
 pub(crate) trait Remembered: Hash + Eq + Send + 'static {
     /// What is remembered.
     type Value: Clone + Send + 'static;
@@ -46,10 +48,12 @@ pub(crate) const MANY: usize = 65_536;
 /// Things of which a mesh has few.
 pub(crate) const FEW: usize = 4096;
 
-/// What many proxies share. Lives as long as the control plane: it finds out by itself what a new world leaves as it was.
+/// What many proxies share. Lives as long as the control plane: it finds out by itself what a new
+/// world leaves as it was.
 ///
-/// Results are those of a fresh one, to the byte. It may be used for several worlds and [`Settings`], and by several threads; it is good at
-/// worlds that follow one another. What is not used is dropped when there is too much.
+/// Results are those of a fresh one, to the byte. It may be used for several worlds and
+/// [`Settings`], and by several threads; it is good at worlds that follow one another. What is not
+/// used is dropped when there is too much.
 #[derive(Default)]
 pub struct Memo {
     clock: RwLock<Clock>,
@@ -68,8 +72,17 @@ struct Table {
 impl Memo {
     /// The tick of a world and settings.
     pub(crate) fn see(&self, world: &World, settings: &Settings) -> u64 {
-        let known = self.clock.read().unwrap_or_else(PoisonError::into_inner).at(world, settings);
-        known.unwrap_or_else(|| self.clock.write().unwrap_or_else(PoisonError::into_inner).see(world, settings))
+        let known = self
+            .clock
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .at(world, settings);
+        known.unwrap_or_else(|| {
+            self.clock
+                .write()
+                .unwrap_or_else(PoisonError::into_inner)
+                .see(world, settings)
+        })
     }
     /// What was made from these inputs is right at this tick.
     pub(crate) fn is_right(&self, trace: &Trace, tick: u64) -> bool {
@@ -80,23 +93,40 @@ impl Memo {
         self.get_if(tick, key, |_| true)
     }
     /// The same, if it also meets a condition of the caller.
-    pub(crate) fn get_if<K: Remembered>(&self, tick: u64, key: &K, holds: impl FnOnce(&K::Value) -> bool) -> Option<(K::Value, Arc<Trace>)> {
+    pub(crate) fn get_if<K: Remembered>(
+        &self,
+        tick: u64,
+        key: &K,
+        holds: impl FnOnce(&K::Value) -> bool,
+    ) -> Option<(K::Value, Arc<Trace>)> {
         self.slots::<K>().get(&self.clock, tick, key, holds)
     }
     /// Keeps what was made from these inputs, at this cost.
-    pub(crate) fn put<K: Remembered>(&self, key: K, value: K::Value, trace: Arc<Trace>, cost: Cost) {
+    pub(crate) fn put<K: Remembered>(
+        &self,
+        key: K,
+        value: K::Value,
+        trace: Arc<Trace>,
+        cost: Cost,
+    ) {
         let weight = K::weight(&value);
         self.slots::<K>().put(key, value, trace, cost, weight);
     }
     /// Something that depends on its key alone; made if it is not there.
-    pub(crate) fn intern<K: Remembered>(&self, key: K, make: impl FnOnce() -> K::Value) -> K::Value {
-        self.table(|| Interned::<K, K::Value>::new(K::LIMIT)).get_or_weighed(key, make, K::weight)
+    pub(crate) fn intern<K: Remembered>(
+        &self,
+        key: K,
+        make: impl FnOnce() -> K::Value,
+    ) -> K::Value {
+        self.table(|| Interned::<K, K::Value>::new(K::LIMIT))
+            .get_or_weighed(key, make, K::weight)
     }
     fn slots<K: Remembered>(&self) -> &Slots<K, K::Value> {
         self.table(|| Slots::new(K::LIMIT))
     }
     fn table<T: Send + Sync + 'static>(&self, new: impl Fn() -> T) -> &T {
-        let mut place = &self.tables[FixedState::default().hash_one(TypeId::of::<T>()) as usize % self.tables.len()];
+        let mut place = &self.tables
+            [FixedState::default().hash_one(TypeId::of::<T>()) as usize % self.tables.len()];
         loop {
             match place.table.get_or_init(|| Box::new(new())).downcast_ref() {
                 Some(table) => return table,

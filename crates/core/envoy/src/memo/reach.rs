@@ -1,8 +1,10 @@
-//! What a generation looked at beside the proxy's own Dataplane, its Mesh and the policies that select it.
+//! What a generation looked at beside the proxy's own Dataplane, its Mesh and the policies that
+//! select it.
 //!
-//! Whoever keeps proxies up to date wakes one when something that it read has changed, so every look at other resources has to leave a
-//! trace here, in the functions that resolve references. What proxies share keeps the trace of how it was made (`inputs.rs`) and leaves it
-//! with each of them.
+//! Whoever keeps proxies up to date wakes one when something that it read has changed, so every
+//! look at other resources has to leave a trace here, in the functions that resolve references.
+//! What proxies share keeps the trace of how it was made (`inputs.rs`) and leaves it with each of
+//! them.
 
 use crate::memo::inputs::Trace;
 use ikada_model::Tags;
@@ -45,7 +47,8 @@ pub enum Read {
     VirtualAddresses,
     /// Where the egresses of this zone and the ingresses of the others are.
     ZoneProxies,
-    /// The MeshZoneAddresses of the mesh, and its Dataplanes that are egresses with their identities.
+    /// The MeshZoneAddresses of the mesh, and its Dataplanes that are egresses with their
+    /// identities.
     MeshGates,
     /// Other meshes, their CAs and their cross-mesh gateways.
     OtherMeshes,
@@ -70,7 +73,8 @@ pub struct Client {
     pub for_resources: bool,
 }
 
-/// Looks, of which most were left by what many proxies share: they are put together when somebody asks.
+/// Looks, of which most were left by what many proxies share: they are put together when somebody
+/// asks.
 #[derive(Clone, Default)]
 pub struct Reads {
     own: BTreeSet<Read>,
@@ -83,7 +87,9 @@ impl Reads {
     }
     /// Equal ones are of equal looks. Not the same in another process.
     pub fn print(&self) -> u64 {
-        self.memo.iter().fold(print(&self.own), |p, t| p.wrapping_add(t.print))
+        self.memo
+            .iter()
+            .fold(print(&self.own), |p, t| p.wrapping_add(t.print))
     }
     /// Each look once.
     pub fn all(&self) -> BTreeSet<Read> {
@@ -95,7 +101,10 @@ impl Reads {
 
 impl From<BTreeSet<Read>> for Reads {
     fn from(own: BTreeSet<Read>) -> Self {
-        Reads { own, memo: Vec::new() }
+        Reads {
+            own,
+            memo: Vec::new(),
+        }
     }
 }
 
@@ -115,7 +124,9 @@ impl fmt::Debug for Reads {
 /// Hash of looks, with a random key: nobody can choose others that look the same.
 pub(crate) fn print<'r>(reads: impl IntoIterator<Item = &'r Read>) -> u64 {
     static STATE: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    reads.into_iter().fold(0, |sum, r| sum.wrapping_add(STATE.hash_one(r)))
+    reads
+        .into_iter()
+        .fold(0, |sum, r| sum.wrapping_add(STATE.hash_one(r)))
 }
 
 /// Everything that one generation read.
@@ -123,7 +134,8 @@ pub(crate) fn print<'r>(reads: impl IntoIterator<Item = &'r Read>) -> u64 {
 pub struct Reach {
     /// The single looks.
     pub reads: Reads,
-    /// The generation ended early: what it would have read is not known, so everything in the mesh counts.
+    /// The generation ended early: what it would have read is not known, so everything in the mesh
+    /// counts.
     pub unknown: bool,
 }
 
@@ -142,16 +154,30 @@ impl Reader {
     }
     /// A destination by its name, or by labels when there are any.
     pub(crate) fn destination(&self, kind: Kind, name: &str, labels: &Tags) {
-        self.read(if labels.is_empty() { Read::Destination(kind, name.into()) } else { Read::Labelled(kind, labels.clone()) });
+        self.read(if labels.is_empty() {
+            Read::Destination(kind, name.into())
+        } else {
+            Read::Labelled(kind, labels.clone())
+        });
     }
-    /// A destination that was found: its own names, by which changes of it are known, and the Dataplanes that it selects.
+    /// A destination that was found: its own names, by which changes of it are known, and the
+    /// Dataplanes that it selects.
     pub(crate) fn found(&self, resource: &Resource) {
-        self.read(Read::Destination(resource.kind(), resource.key.name.clone()));
+        self.read(Read::Destination(
+            resource.kind(),
+            resource.key.name.clone(),
+        ));
         // Rules are found by display name, which several may have.
         if resource.display_name() != resource.name() {
-            self.read(Read::Destination(resource.kind(), resource.display_name().into()));
+            self.read(Read::Destination(
+                resource.kind(),
+                resource.display_name().into(),
+            ));
         }
-        if let Some(spec) = resource.view::<MeshService>().filter(|_| resource.label(ORIGIN) != Some("global")) {
+        if let Some(spec) = resource
+            .view::<MeshService>()
+            .filter(|_| resource.label(ORIGIN) != Some("global"))
+        {
             let selector = &spec.selector;
             if let Some(tags) = &selector.dataplane_tags {
                 match tags.get(TAG_SERVICE) {

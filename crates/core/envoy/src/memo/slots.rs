@@ -27,7 +27,8 @@ impl<T: ?Sized> Hash for ByPtr<T> {
     }
 }
 
-/// A map that forgets: what was not used since as much as `limit` was used or made is dropped. At most twice the limit is kept.
+/// A map that forgets: what was not used since as much as `limit` was used or made is dropped. At
+/// most twice the limit is kept.
 struct Generations<K, V> {
     young: HashMap<K, (V, usize)>,
     old: HashMap<K, (V, usize)>,
@@ -71,14 +72,25 @@ pub(crate) struct Interned<K, V>(Mutex<Generations<K, (V, Cost)>>);
 impl<K: Hash + Eq, V: Clone> Interned<K, V> {
     /// Keeps about this many.
     pub(crate) fn new(limit: usize) -> Self {
-        Interned(Mutex::new(Generations { young: HashMap::default(), old: HashMap::default(), weight: 0, limit }))
+        Interned(Mutex::new(Generations {
+            young: HashMap::default(),
+            old: HashMap::default(),
+            weight: 0,
+            limit,
+        }))
     }
-    /// The one with this key, made if there is none. Two threads may both make it; one of the two stays.
+    /// The one with this key, made if there is none. Two threads may both make it; one of the two
+    /// stays.
     pub(crate) fn get_or(&self, key: K, make: impl FnOnce() -> V) -> V {
         self.get_or_weighed(key, make, |_| 1)
     }
     /// The same for values that differ in weight. A hit is charged to the budget as the work was.
-    pub(crate) fn get_or_weighed(&self, key: K, make: impl FnOnce() -> V, weight: fn(&V) -> usize) -> V {
+    pub(crate) fn get_or_weighed(
+        &self,
+        key: K,
+        make: impl FnOnce() -> V,
+        weight: fn(&V) -> usize,
+    ) -> V {
         let known = lock(&self.0).get(&key, Clone::clone);
         if let Some((known, cost)) = known {
             budget::charge(cost);
@@ -100,18 +112,33 @@ struct Slot<V> {
     cost: Cost,
 }
 
-/// Things that depend on their key and on inputs from the world, and are made anew when one of those has changed.
+/// Things that depend on their key and on inputs from the world, and are made anew when one of
+/// those has changed.
 pub(crate) struct Slots<K, V>(Mutex<Generations<K, Slot<V>>>);
 
 impl<K: Hash + Eq, V: Clone> Slots<K, V> {
     /// Keeps about this weight.
     pub(crate) fn new(limit: usize) -> Self {
-        Slots(Mutex::new(Generations { young: HashMap::default(), old: HashMap::default(), weight: 0, limit }))
+        Slots(Mutex::new(Generations {
+            young: HashMap::default(),
+            old: HashMap::default(),
+            weight: 0,
+            limit,
+        }))
     }
 
-    /// What is known under the key and is right at this tick, with what it was made from. A hit is charged to the budget as the work was.
-    pub(crate) fn get(&self, clock: &RwLock<Clock>, tick: u64, key: &K, holds: impl FnOnce(&V) -> bool) -> Option<(V, Arc<Trace>)> {
-        let (value, trace, cost) = lock(&self.0).get(key, |slot| (slot.value.clone(), slot.trace.clone(), slot.cost))?;
+    /// What is known under the key and is right at this tick, with what it was made from. A hit is
+    /// charged to the budget as the work was.
+    pub(crate) fn get(
+        &self,
+        clock: &RwLock<Clock>,
+        tick: u64,
+        key: &K,
+        holds: impl FnOnce(&V) -> bool,
+    ) -> Option<(V, Arc<Trace>)> {
+        let (value, trace, cost) = lock(&self.0).get(key, |slot| {
+            (slot.value.clone(), slot.trace.clone(), slot.cost)
+        })?;
         (trace.is_right(tick, clock) && holds(&value)).then(|| {
             budget::charge(cost);
             (value, trace)
@@ -121,7 +148,10 @@ impl<K: Hash + Eq, V: Clone> Slots<K, V> {
     /// Puts what was made, unless something later is there.
     pub(crate) fn put(&self, key: K, value: V, trace: Arc<Trace>, cost: Cost, weight: usize) {
         let mut all = lock(&self.0);
-        if all.get(&key, |slot| slot.trace.tick()).is_none_or(|tick| tick <= trace.tick()) {
+        if all
+            .get(&key, |slot| slot.trace.tick())
+            .is_none_or(|tick| tick <= trace.tick())
+        {
             all.insert(key, Slot { value, trace, cost }, weight);
         }
     }

@@ -1,9 +1,13 @@
-//! Rules that Envoy's message types have for their values (protoc-gen-validate), read from the types themselves. Errors are worded as in Go.
+//! Rules that Envoy's message types have for their values (protoc-gen-validate), read from the
+//! types themselves. Errors are worded as in Go.
 
 use super::semantics;
 use crate::wire::{json, merge};
 use ikada_model::go;
-use prost_reflect::{Cardinality, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, OneofDescriptor, ReflectMessage, Value};
+use prost_reflect::{
+    Cardinality, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, OneofDescriptor,
+    ReflectMessage, Value,
+};
 use regex::Regex;
 use serde_json::Value as Json;
 use std::{
@@ -24,21 +28,30 @@ pub(super) struct Complete {
     pub(super) packed: bool,
 }
 
-/// What was made of names. They are those of Envoy's types, and the patterns in these, so there is an end to them.
+/// What was made of names. They are those of Envoy's types, and the patterns in these, so there is
+/// an end to them.
 type Known<T> = LazyLock<RwLock<HashMap<String, Arc<T>>>>;
 
 fn once<T>(known: &Known<T>, name: &str, make: impl FnOnce() -> T) -> Arc<T> {
-    if let Some(found) = known.read().unwrap_or_else(PoisonError::into_inner).get(name) {
+    if let Some(found) = known
+        .read()
+        .unwrap_or_else(PoisonError::into_inner)
+        .get(name)
+    {
         return found.clone();
     }
     let made = Arc::new(make());
-    known.write().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), made.clone());
+    known
+        .write()
+        .unwrap_or_else(PoisonError::into_inner)
+        .insert(name.to_owned(), made.clone());
     made
 }
 
 type FieldRules = (FieldDescriptor, Json);
 
-/// The rules of a type. Its descriptor has them encoded, and takes longer to tell them than a value takes to check.
+/// The rules of a type. Its descriptor has them encoded, and takes longer to tell them than a value
+/// takes to check.
 struct TypeRules {
     /// Nothing is asked of it.
     ignored: bool,
@@ -61,8 +74,14 @@ impl TypeRules {
             (o, required, fields)
         };
         TypeRules {
-            ignored: ["validate.disabled", "validate.ignored"].iter().any(|o| option(&options, o) == Some(Json::Bool(true))),
-            fields: of.fields().filter(|f| f.containing_oneof().is_none_or(|o| !is_choice(&o))).map(rules).collect(),
+            ignored: ["validate.disabled", "validate.ignored"]
+                .iter()
+                .any(|o| option(&options, o) == Some(Json::Bool(true))),
+            fields: of
+                .fields()
+                .filter(|f| f.containing_oneof().is_none_or(|o| !is_choice(&o)))
+                .map(rules)
+                .collect(),
             choices: of.oneofs().filter(is_choice).map(choice).collect(),
         }
     }
@@ -70,8 +89,13 @@ impl TypeRules {
 
 /// An extension of the options of a type or field, as JSON.
 fn option(options: &DynamicMessage, name: &str) -> Option<Json> {
-    let extension = options.descriptor().parent_pool().get_extension_by_name(name)?;
-    options.has_extension(&extension).then(|| as_json(&options.get_extension(&extension)))
+    let extension = options
+        .descriptor()
+        .parent_pool()
+        .get_extension_by_name(name)?;
+    options
+        .has_extension(&extension)
+        .then(|| as_json(&options.get_extension(&extension)))
 }
 
 fn as_json(value: &Value) -> Json {
@@ -93,13 +117,20 @@ pub(super) fn check(message: &DynamicMessage, complete: Complete) -> Result<(), 
     if rules.ignored {
         return Ok(());
     }
-    let say = |part: &str, reason: String| format!("invalid {}.{}{reason}", go_type(&of), go_name(part));
-    for (field, rules) in rules.fields.iter().filter(|(field, _)| complete.itself || message.has_field(field)) {
+    let say =
+        |part: &str, reason: String| format!("invalid {}.{}{reason}", go_type(&of), go_name(part));
+    for (field, rules) in rules
+        .fields
+        .iter()
+        .filter(|(field, _)| complete.itself || message.has_field(field))
+    {
         check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?;
     }
     for (choice, required, fields) in &rules.choices {
         match fields.iter().find(|(f, _)| message.has_field(f)) {
-            Some((field, rules)) => check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?,
+            Some((field, rules)) => {
+                check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?
+            }
             None if *required && complete.itself => {
                 return Err(say(choice.name(), ": value is required".to_owned()));
             }
@@ -110,8 +141,16 @@ pub(super) fn check(message: &DynamicMessage, complete: Complete) -> Result<(), 
 }
 
 /// Errors go behind the name of the field.
-fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json, complete: Complete) -> Result<(), String> {
-    let element = Complete { itself: complete.elements, ..complete };
+fn check_field(
+    message: &DynamicMessage,
+    field: &FieldDescriptor,
+    rules: &Json,
+    complete: Complete,
+) -> Result<(), String> {
+    let element = Complete {
+        itself: complete.elements,
+        ..complete
+    };
     let value = message.get_field(field);
     let plain = |reason: String| format!(": {reason}");
     match &*value {
@@ -124,7 +163,10 @@ fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json, 
             if own["unique"] == true && !is_unique(items) {
                 return Err(plain("repeated value must contain unique items".to_owned()));
             }
-            items.iter().enumerate().try_for_each(|(i, v)| check_value(&field.kind(), v, &own["items"], element).map_err(|e| format!("[{i}]: {e}")))
+            items.iter().enumerate().try_for_each(|(i, v)| {
+                check_value(&field.kind(), v, &own["items"], element)
+                    .map_err(|e| format!("[{i}]: {e}"))
+            })
         }
         Value::Map(entries) => {
             let own = &rules["map"];
@@ -132,18 +174,38 @@ fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json, 
                 return Ok(());
             }
             check_size(own, ["minPairs", "maxPairs"], entries.len(), "pair(s)").map_err(plain)?;
-            let Kind::Message(entry) = field.kind() else { return Ok(()) };
+            let Kind::Message(entry) = field.kind() else {
+                return Ok(());
+            };
             let mut sorted: Vec<_> = entries.iter().map(|(k, v)| (shown_key(k), k, v)).collect();
             sorted.sort_by(|a, b| a.0.cmp(&b.0));
             sorted.into_iter().try_for_each(|(shown, key, value)| {
-                let key = check_value(&entry.map_entry_key_field().kind(), &Value::from(key.clone()), &own["keys"], element);
-                key.and_then(|()| check_value(&entry.map_entry_value_field().kind(), value, &own["values"], element))
-                    .map_err(|e| format!("[{shown}]: {e}"))
+                let key = check_value(
+                    &entry.map_entry_key_field().kind(),
+                    &Value::from(key.clone()),
+                    &own["keys"],
+                    element,
+                );
+                key.and_then(|()| {
+                    check_value(
+                        &entry.map_entry_value_field().kind(),
+                        value,
+                        &own["values"],
+                        element,
+                    )
+                })
+                .map_err(|e| format!("[{shown}]: {e}"))
             })
         }
         _ if field.supports_presence() && !message.has_field(field) => {
-            let required = ["message", "any", "duration", "timestamp"].iter().any(|of| rules[of]["required"] == true);
-            if required { Err(plain("value is required".to_owned())) } else { Ok(()) }
+            let required = ["message", "any", "duration", "timestamp"]
+                .iter()
+                .any(|of| rules[of]["required"] == true);
+            if required {
+                Err(plain("value is required".to_owned()))
+            } else {
+                Ok(())
+            }
         }
         value => check_value(&field.kind(), value, rules, complete).map_err(plain),
     }
@@ -168,7 +230,10 @@ fn shown_key(key: &MapKey) -> String {
 
 /// One value by the rules for its type, of which there is one set.
 fn check_value(kind: &Kind, value: &Value, rules: &Json, complete: Complete) -> Result<(), String> {
-    let own = rules.as_object().and_then(|r| r.iter().find(|(of, _)| *of != "message")).map_or(&Json::Null, |(_, own)| own);
+    let own = rules
+        .as_object()
+        .and_then(|r| r.iter().find(|(of, _)| *of != "message"))
+        .map_or(&Json::Null, |(_, own)| own);
     match value {
         Value::Message(m) => check_message(m, rules, own, complete),
         Value::String(text) => check_text(text, own),
@@ -195,26 +260,44 @@ fn check_value(kind: &Kind, value: &Value, rules: &Json, complete: Complete) -> 
     }
 }
 
-fn check_message(message: &DynamicMessage, rules: &Json, own: &Json, complete: Complete) -> Result<(), String> {
+fn check_message(
+    message: &DynamicMessage,
+    rules: &Json,
+    own: &Json,
+    complete: Complete,
+) -> Result<(), String> {
     let of = message.descriptor();
     let embedded = |e| format!("embedded message failed validation | caused by: {e}");
     match of.full_name() {
         "google.protobuf.Duration" => {
             let nanos = semantics::nanos(message);
             check_number(nanos, own)?;
-            if (0.0..9.223_372_036e18).contains(&nanos) { Ok(()) } else { Err("value must not be negative or longer than 292 years".to_owned()) }
+            if (0.0..9.223_372_036e18).contains(&nanos) {
+                Ok(())
+            } else {
+                Err("value must not be negative or longer than 292 years".to_owned())
+            }
         }
         "google.protobuf.Any" => match merge::packed(message) {
             (type_url, _) if json::descriptor(&type_url).is_err() => Ok(()),
             (type_url, content) => {
                 let inner = json::decode(&type_url, &content).map_err(|_| TOO_DEEP.to_owned())?;
-                check(&inner, Complete { itself: complete.packed, ..complete }).map_err(embedded)
+                check(
+                    &inner,
+                    Complete {
+                        itself: complete.packed,
+                        ..complete
+                    },
+                )
+                .map_err(embedded)
             }
         },
         "google.protobuf.Timestamp" | "google.protobuf.Struct" | "google.protobuf.Value" => Ok(()),
         name if name.starts_with("google.protobuf.") && name.ends_with("Value") => {
             let value = of.get_field_by_name("value");
-            value.map_or(Ok(()), |f| check_value(&f.kind(), &message.get_field(&f), rules, complete))
+            value.map_or(Ok(()), |f| {
+                check_value(&f.kind(), &message.get_field(&f), rules, complete)
+            })
         }
         _ if rules["message"]["skip"] == true => Ok(()),
         _ => check(message, complete).map_err(embedded),
@@ -223,13 +306,19 @@ fn check_message(message: &DynamicMessage, rules: &Json, own: &Json, complete: C
 
 /// A limit of a rule: a number, one in a text, or a duration in nanoseconds.
 fn limit(rule: &Json) -> Option<f64> {
-    let text = |s: &str| s.parse().ok().or_else(|| go::parse_duration(s).ok().map(|nanos| nanos as f64));
+    let text = |s: &str| {
+        s.parse()
+            .ok()
+            .or_else(|| go::parse_duration(s).ok().map(|nanos| nanos as f64))
+    };
     rule.as_f64().or_else(|| rule.as_str().and_then(text))
 }
 
 fn shown_limit(rule: &Json) -> String {
     match rule.as_str() {
-        Some(text) => go::parse_duration(text).map_or_else(|_| text.to_owned(), go::format_duration),
+        Some(text) => {
+            go::parse_duration(text).map_or_else(|_| text.to_owned(), go::format_duration)
+        }
         None => limit(rule).map_or_else(String::new, |n| n.to_string()),
     }
 }
@@ -243,25 +332,57 @@ fn check_number(value: f64, own: &Json) -> Result<(), String> {
     }
     type Holds = fn(f64, f64) -> bool;
     let bound = |rules: [(&'static str, &'static str, &'static str, Holds); 2]| {
-        rules.into_iter().find_map(|(name, words, bracket, holds)| Some((&own[name], words, bracket, holds(value, limit(&own[name])?))))
+        rules.into_iter().find_map(|(name, words, bracket, holds)| {
+            Some((&own[name], words, bracket, holds(value, limit(&own[name])?)))
+        })
     };
-    let lower = bound([("gt", "greater than", "(", |v, l| v > l), ("gte", "greater than or equal to", "[", |v, l| v >= l)]);
-    let upper = bound([("lt", "less than", ")", |v, l| v < l), ("lte", "less than or equal to", "]", |v, l| v <= l)]);
+    let lower = bound([
+        ("gt", "greater than", "(", |v, l| v > l),
+        ("gte", "greater than or equal to", "[", |v, l| v >= l),
+    ]);
+    let upper = bound([
+        ("lt", "less than", ")", |v, l| v < l),
+        ("lte", "less than or equal to", "]", |v, l| v <= l),
+    ]);
     match (lower, upper) {
         (Some((low, _, open, above)), Some((high, _, close, below))) => {
             // Limits the other way round leave out what is between them.
-            let (holds, side) = if limit(low) > limit(high) { (above || below, "outside") } else { (above && below, "inside") };
-            if holds { Ok(()) } else { Err(format!("value must be {side} range {open}{}, {}{close}", shown_limit(low), shown_limit(high))) }
+            let (holds, side) = if limit(low) > limit(high) {
+                (above || below, "outside")
+            } else {
+                (above && below, "inside")
+            };
+            if holds {
+                Ok(())
+            } else {
+                Err(format!(
+                    "value must be {side} range {open}{}, {}{close}",
+                    shown_limit(low),
+                    shown_limit(high)
+                ))
+            }
         }
-        (Some((rule, words, _, false)), None) | (None, Some((rule, words, _, false))) => Err(format!("value must be {words} {}", shown_limit(rule))),
+        (Some((rule, words, _, false)), None) | (None, Some((rule, words, _, false))) => {
+            Err(format!("value must be {words} {}", shown_limit(rule)))
+        }
         _ => check_list(own, &Json::from(value)),
     }
 }
 
 fn check_list(own: &Json, value: &Json) -> Result<(), String> {
-    let has = |name: &str| own[name].as_array().map(|all| all.iter().any(|v| v == value || (limit(v).is_some() && limit(v) == limit(value))));
+    let has = |name: &str| {
+        own[name].as_array().map(|all| {
+            all.iter()
+                .any(|v| v == value || (limit(v).is_some() && limit(v) == limit(value)))
+        })
+    };
     let shown = |name: &str| {
-        let all: Vec<_> = own[name].as_array().into_iter().flatten().map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned)).collect();
+        let all: Vec<_> = own[name]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned))
+            .collect();
         all.join(" ")
     };
     match (has("in"), has("notIn")) {
@@ -272,7 +393,11 @@ fn check_list(own: &Json, value: &Json) -> Result<(), String> {
 }
 
 fn check_size(own: &Json, [least, most]: [&str; 2], size: usize, unit: &str) -> Result<(), String> {
-    let (verb, more) = if unit == "bytes" { ("length must be", "at most") } else { ("must contain", "no more than") };
+    let (verb, more) = if unit == "bytes" {
+        ("length must be", "at most")
+    } else {
+        ("must contain", "no more than")
+    };
     let size = size as f64;
     match (limit(&own[least]), limit(&own[most])) {
         (Some(least), _) if size < least => Err(format!("value {verb} at least {least} {unit}")),
@@ -291,8 +416,12 @@ fn check_text(text: &str, own: &Json) -> Result<(), String> {
         return Err(format!("value must equal {wanted}"));
     }
     match (limit(&own["minLen"]), limit(&own["maxLen"])) {
-        (Some(least), _) if runes < least => return Err(format!("value length must be at least {least} runes")),
-        (_, Some(most)) if runes > most => return Err(format!("value length must be at most {most} runes")),
+        (Some(least), _) if runes < least => {
+            return Err(format!("value length must be at least {least} runes"));
+        }
+        (_, Some(most)) if runes > most => {
+            return Err(format!("value length must be at most {most} runes"));
+        }
         _ => {}
     }
     check_size(own, ["minBytes", "maxBytes"], text.len(), "bytes")?;
@@ -309,12 +438,19 @@ fn check_text(text: &str, own: &Json) -> Result<(), String> {
         Some(_) => Some("^[^\\x00\\x0A\\x0D]*$"),
         None => said("pattern"),
     };
-    // Patterns are those of the types, not of who asks. One that cannot be read here refuses nothing.
+    // Patterns are those of the types, not of who asks. One that cannot be read here refuses
+    // nothing.
     static PATTERNS: Known<Option<Regex>> = LazyLock::new(Default::default);
     if let Some(pattern) = pattern
-        && matches!(&*once(&PATTERNS, pattern, || Regex::new(pattern).ok()), Some(r) if !r.is_match(text))
+        && matches!(
+            &*once(&PATTERNS, pattern, || Regex::new(pattern).ok()),
+            Some(r) if !r.is_match(text)
+        )
     {
-        return Err(format!("value does not match regex pattern {}", go::quote(pattern)));
+        return Err(format!(
+            "value does not match regex pattern {}",
+            go::quote(pattern)
+        ));
     }
     check_list(own, &Json::from(text))
 }
@@ -322,7 +458,10 @@ fn check_text(text: &str, own: &Json) -> Result<(), String> {
 /// As Go names a type: of one within another both.
 fn go_type(message: &MessageDescriptor) -> String {
     let name = message.full_name();
-    name.strip_prefix(message.package_name()).unwrap_or(name).trim_start_matches('.').replace('.', "_")
+    name.strip_prefix(message.package_name())
+        .unwrap_or(name)
+        .trim_start_matches('.')
+        .replace('.', "_")
 }
 
 /// As Go names a field: `cluster_name` is `ClusterName`.

@@ -73,13 +73,23 @@ fn filters(proxy: &ProxyView<'_>) -> [Box<Filter>; 2] {
         action.prefix_rewrite = prefix.to_owned();
         prefix_route(prefix, action)
     };
-    let (admin, ready) = (proxy.naming.admin(), to("/ready", &proxy.naming.readiness()));
-    [vec![ready.clone()], vec![ready, to("/", &admin)]].map(|routes| Box::new(http(manager(&admin, &proxy.loopback(), "", &admin, routes)).finish()))
+    let (admin, ready) = (
+        proxy.naming.admin(),
+        to("/ready", &proxy.naming.readiness()),
+    );
+    [vec![ready.clone()], vec![ready, to("/", &admin)]].map(|routes| {
+        Box::new(http(manager(&admin, &proxy.loopback(), "", &admin, routes)).finish())
+    })
 }
 
-/// Adds the admin and readiness clusters, and the admin listener when the proxy's address is not that of the admin itself.
-/// `counts`: the clusters count what is left of their limits, as all of a sidecar do.
-pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, counts: bool) -> Result<(), GenerateError> {
+/// Adds the admin and readiness clusters, and the admin listener when the proxy's address is not
+/// that of the admin itself. `counts`: the clusters count what is left of their limits, as all of a
+/// sidecar do.
+pub(crate) fn generate(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    counts: bool,
+) -> Result<(), GenerateError> {
     let (context, meta, naming) = (proxy.context, proxy.context.metadata, proxy.naming);
     if meta.admin_port == 0 {
         return Ok(());
@@ -88,25 +98,46 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, counts: boo
     let admin_address = match meta.admin_address.as_str() {
         "" | "127.0.0.1" | "0.0.0.0" => "127.0.0.1",
         "::1" | "::" => "::1",
-        other => return Err(proxy.invalid(format!("admin address {other:?} must be one of 127.0.0.1, 0.0.0.0, ::1, ::"))),
+        other => {
+            return Err(proxy.invalid(format!(
+                "admin address {other:?} must be one of 127.0.0.1, 0.0.0.0, ::1, ::"
+            )));
+        }
     };
-    let admin =
-        if meta.admin_socket_path.is_empty() { Local::Port(admin_address, meta.admin_port) } else { Local::Socket(meta.admin_socket_path.clone()) };
+    let admin = if meta.admin_socket_path.is_empty() {
+        Local::Port(admin_address, meta.admin_port)
+    } else {
+        Local::Socket(meta.admin_socket_path.clone())
+    };
     let networking = &proxy.dataplane.networking;
-    let address = proxy
-        .world
-        .resolve(&networking.address)
-        .ok_or_else(|| proxy.invalid(format!("address {:?} is not an IP address and could not be resolved", networking.address)))?;
+    let address = proxy.world.resolve(&networking.address).ok_or_else(|| {
+        proxy.invalid(format!(
+            "address {:?} is not an IP address and could not be resolved",
+            networking.address
+        ))
+    })?;
     let readiness = if meta.has_feature("feature-readiness-unix-socket") {
         Local::Socket(socket_path(&meta.workdir, READINESS_SOCKET))
     } else {
-        let port = if meta.readiness_port == 0 { context.settings.readiness_port } else { meta.readiness_port };
+        let port = if meta.readiness_port == 0 {
+            context.settings.readiness_port
+        } else {
+            meta.readiness_port
+        };
         if port == 0 || port > 65535 {
             return Err(proxy.invalid("ReadinessPort has to be in (0, 65535] range"));
         }
-        // With the admin on a socket the reporter listens on the loopback of the proxy's address family.
+        // With the admin on a socket the reporter listens on the loopback of the proxy's address
+        // family.
         let on_socket = !meta.admin_socket_path.is_empty() && meta.admin_address.is_empty();
-        Local::Port(if on_socket && address.contains(':') { "::1" } else { admin_address }, port)
+        Local::Port(
+            if on_socket && address.contains(':') {
+                "::1"
+            } else {
+                admin_address
+            },
+            port,
+        )
     };
     for (name, at) in [(naming.admin(), admin), (naming.readiness(), readiness)] {
         let cluster = LocalCluster { name, at, counts };
@@ -115,11 +146,31 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, counts: boo
     if address == admin_address {
         return Ok(());
     }
-    let server = context.secrets.admin_server.as_ref().ok_or_else(|| GenerateError::NoSecret("Envoy admin server certificate".into()))?;
-    let ca = context.secrets.admin_ca.as_ref().ok_or_else(|| GenerateError::NoSecret("envoy-admin-ca".into()))?;
-    let filters = proxy.memo.intern(FiltersKey { unified: naming.unified, ipv6: proxy.ipv6 }, || filters(proxy));
-    let [plain, mut secured] = filters.map(|filter| Chain { filters: vec![NetworkFilter::Other(filter)], ..Default::default() });
-    secured.filter_chain_match = Some(FilterChainMatch { transport_protocol: "tls".into(), ..Default::default() });
+    let server = context
+        .secrets
+        .admin_server
+        .as_ref()
+        .ok_or_else(|| GenerateError::NoSecret("Envoy admin server certificate".into()))?;
+    let ca = context
+        .secrets
+        .admin_ca
+        .as_ref()
+        .ok_or_else(|| GenerateError::NoSecret("envoy-admin-ca".into()))?;
+    let filters = proxy.memo.intern(
+        FiltersKey {
+            unified: naming.unified,
+            ipv6: proxy.ipv6,
+        },
+        || filters(proxy),
+    );
+    let [plain, mut secured] = filters.map(|filter| Chain {
+        filters: vec![NetworkFilter::Other(filter)],
+        ..Default::default()
+    });
+    secured.filter_chain_match = Some(FilterChainMatch {
+        transport_protocol: "tls".into(),
+        ..Default::default()
+    });
     secured.transport_socket = Some(tls::admin(&server.0, &server.1, ca));
     let mut item = ListenerItem {
         listener: Listener {

@@ -15,7 +15,10 @@ use crate::{
 use envoy_types::pb::envoy::config::{
     core::v3::{DataSource, HeaderValue, HeaderValueOption, data_source},
     listener::v3::Listener,
-    route::v3::{DirectResponseAction, HeaderMatcher, Route, RouteMatch, header_matcher::HeaderMatchSpecifier, route, route_match::PathSpecifier},
+    route::v3::{
+        DirectResponseAction, HeaderMatcher, Route, RouteMatch,
+        header_matcher::HeaderMatchSpecifier, route, route_match::PathSpecifier,
+    },
 };
 use ikada_pki::sha256;
 use ikada_policy::budget;
@@ -39,7 +42,11 @@ impl From<String> for Body {
 
 impl Body {
     fn text(&self) -> String {
-        [self.shared.as_ref().map_or("", |shared| &*shared.0), self.own.as_str()].concat()
+        [
+            self.shared.as_ref().map_or("", |shared| &*shared.0),
+            self.own.as_str(),
+        ]
+        .concat()
     }
 }
 
@@ -59,10 +66,21 @@ impl DynamicConfig {
 
     /// Adds the listener.
     pub(crate) fn generate(&mut self, proxy: &ProxyView<'_>, set: &mut ResourceSet) {
-        self.bodies.extend(self.relays.document(&proxy.context.metadata.otel_env).map(|body| (relay::PATH, Body::from(body))));
+        self.bodies.extend(
+            self.relays
+                .document(&proxy.context.metadata.otel_env)
+                .map(|body| (relay::PATH, Body::from(body))),
+        );
         if !self.bodies.is_empty() {
-            let key = ListenerKey { bodies: std::mem::take(&mut self.bodies), socket: socket_path(&proxy.context.metadata.workdir, SOCKET) };
-            set.add_ready_listener(proxy.derived(key, |_| true, |mesh_view, key| budget::temporary(|| listener(mesh_view, key))));
+            let key = ListenerKey {
+                bodies: std::mem::take(&mut self.bodies),
+                socket: socket_path(&proxy.context.metadata.workdir, SOCKET),
+            };
+            set.add_ready_listener(proxy.derived(
+                key,
+                |_| true,
+                |mesh_view, key| budget::temporary(|| listener(mesh_view, key)),
+            ));
         }
     }
 }
@@ -83,31 +101,62 @@ impl Remembered for ListenerKey {
 }
 
 fn listener(mesh_view: &MeshView<'_>, key: &ListenerKey) -> Generated {
-    let bodies: Vec<(&str, String)> = key.bodies.iter().map(|(path, body)| (*path, body.text())).collect();
+    let bodies: Vec<(&str, String)> = key
+        .bodies
+        .iter()
+        .map(|(path, body)| (*path, body.text()))
+        .collect();
     let longest = bodies.iter().map(|(_, body)| body.len()).max().unwrap_or(0);
     let name = mesh_view.naming.dynamic_config();
-    let routes: Vec<Route> = bodies.iter().flat_map(|(path, body)| routes(mesh_view, &name, path, body)).collect();
+    let routes: Vec<Route> = bodies
+        .iter()
+        .flat_map(|(path, body)| routes(mesh_view, &name, path, body))
+        .collect();
     let mut hcm = manager(&name, &mesh_view.loopback(), &name, &name, routes);
     hcm.routes.name.clear();
     hcm.routes.validate_clusters = None;
     // Envoy's default is 4096.
-    hcm.routes.max_direct_response_body_size_bytes = u32v(u32::try_from(longest).unwrap_or(u32::MAX));
+    hcm.routes.max_direct_response_body_size_bytes =
+        u32v(u32::try_from(longest).unwrap_or(u32::MAX));
     let address = pipe(&key.socket);
     let item = ListenerItem {
-        listener: Listener { stat_prefix: mesh_view.naming.stat_prefix(&name), name: name.clone(), address, ..Default::default() },
-        chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }],
+        listener: Listener {
+            stat_prefix: mesh_view.naming.stat_prefix(&name),
+            name: name.clone(),
+            address,
+            ..Default::default()
+        },
+        chains: vec![Chain {
+            filters: vec![http(hcm)],
+            ..Default::default()
+        }],
         part: ProxyPart::System,
     };
     encoded(type_urls::LISTENER, &name, &item.finish())
 }
 
 fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [Route; 2] {
-    let etag: String = sha256(body.as_bytes()).iter().map(|b| format!("{b:02x}")).collect();
-    let at =
-        |headers: Vec<HeaderMatcher>| Some(RouteMatch { path_specifier: Some(PathSpecifier::Path(path.to_owned())), headers, ..Default::default() });
+    let etag: String = sha256(body.as_bytes())
+        .iter()
+        .map(|b| format!("{b:02x}"))
+        .collect();
+    let at = |headers: Vec<HeaderMatcher>| {
+        Some(RouteMatch {
+            path_specifier: Some(PathSpecifier::Path(path.to_owned())),
+            headers,
+            ..Default::default()
+        })
+    };
     let answer = |status: u32, body: Option<&str>| {
-        let body = body.map(|b| DataSource { specifier: Some(data_source::Specifier::InlineString(b.to_owned())), ..Default::default() });
-        Some(route::Action::DirectResponse(DirectResponseAction { status, body, ..Default::default() }))
+        let body = body.map(|b| DataSource {
+            specifier: Some(data_source::Specifier::InlineString(b.to_owned())),
+            ..Default::default()
+        });
+        Some(route::Action::DirectResponse(DirectResponseAction {
+            status,
+            body,
+            ..Default::default()
+        }))
     };
     let unified = format!("{listener}_{}", path.trim_start_matches('/'));
     let (unchanged, changed) = match mesh_view.naming.unified {
@@ -119,14 +168,26 @@ fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(&etag))),
         ..Default::default()
     };
-    let header = HeaderValue { key: "Etag".to_owned(), value: etag, ..Default::default() };
+    let header = HeaderValue {
+        key: "Etag".to_owned(),
+        value: etag,
+        ..Default::default()
+    };
     [
-        Route { name: unchanged, r#match: at(vec![known]), action: answer(304, None), ..Default::default() },
+        Route {
+            name: unchanged,
+            r#match: at(vec![known]),
+            action: answer(304, None),
+            ..Default::default()
+        },
         Route {
             name: changed,
             r#match: at(Vec::new()),
             action: answer(200, Some(body)),
-            response_headers_to_add: vec![HeaderValueOption { header: Some(header), ..Default::default() }],
+            response_headers_to_add: vec![HeaderValueOption {
+                header: Some(header),
+                ..Default::default()
+            }],
             ..Default::default()
         },
     ]

@@ -1,4 +1,5 @@
-//! The parts that proxies are made of, before policies edit them. Nothing here knows a policy or the type of its proxy.
+//! The parts that proxies are made of, before policies edit them. Nothing here knows a policy or
+//! the type of its proxy.
 
 pub(crate) mod admin;
 pub(crate) mod api_server;

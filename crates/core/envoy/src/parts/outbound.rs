@@ -31,18 +31,37 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// Its address, if that is the ClusterIP of a Service. A headless Service has the addresses of its Pods instead.
+    /// Its address, if that is the ClusterIP of a Service. A headless Service has the addresses of
+    /// its Pods instead.
     pub(crate) fn cluster_ip(&self) -> Option<SocketAddr> {
-        let Target::Resource { resource, .. } = &self.destination.target else { return None };
-        if self.bind || !resource.is_derived_from_kubernetes() || resource.view::<MeshService>()?.selector.dataplane_ref.is_some() {
+        let Target::Resource { resource, .. } = &self.destination.target else {
+            return None;
+        };
+        if self.bind
+            || !resource.is_derived_from_kubernetes()
+            || resource
+                .view::<MeshService>()?
+                .selector
+                .dataplane_ref
+                .is_some()
+        {
             return None;
         }
-        Some(SocketAddr::new(self.address.parse().ok()?, self.port.try_into().ok()?))
+        Some(SocketAddr::new(
+            self.address.parse().ok()?,
+            self.port.try_into().ok()?,
+        ))
     }
 
     /// All that its resources are made from.
     fn identity(&self) -> (&str, u32, *const Destination, bool, &Arc<Tags>) {
-        (&self.address, self.port, Arc::as_ptr(&self.destination), self.bind, &self.tags)
+        (
+            &self.address,
+            self.port,
+            Arc::as_ptr(&self.destination),
+            self.bind,
+            &self.tags,
+        )
     }
 }
 
@@ -72,8 +91,13 @@ pub(crate) fn listener(mesh_view: &MeshView<'_>, outbound: &Outbound) -> Listene
         }
     };
     Listener {
-        name: mesh_view.naming.outbound_listener(&outbound.address, outbound.port, kri),
-        stat_prefix: kri.filter(|_| mesh_view.naming.unified).map(Kri::to_string).unwrap_or_default(),
+        name: mesh_view
+            .naming
+            .outbound_listener(&outbound.address, outbound.port, kri),
+        stat_prefix: kri
+            .filter(|_| mesh_view.naming.unified)
+            .map(Kri::to_string)
+            .unwrap_or_default(),
         address: socket(&outbound.address, outbound.port),
         metadata: Some(metadata),
         traffic_direction: TrafficDirection::Outbound as i32,

@@ -1,4 +1,5 @@
-//! The services that permissions leave to a transparent proxy without lists (`experimental.autoReachableServices`).
+//! The services that permissions leave to a transparent proxy without lists
+//! (`experimental.autoReachableServices`).
 
 use crate::{
     memo::reach::{Client, Read},
@@ -11,7 +12,8 @@ use ikada_policy::{
 };
 use std::sync::Arc;
 
-/// A proxy that keeps more services than this is indexed as reading all of them. The planner then needs one entry for it instead of thousands.
+/// A proxy that keeps more services than this is indexed as reading all of them. The planner then
+/// needs one entry for it instead of thousands.
 const MAX_NAMED: usize = 256;
 
 /// A client whose outbounds follow from the permissions.
@@ -21,30 +23,66 @@ pub(crate) struct Permissions {
 }
 
 impl Permissions {
-    /// It is `None` if the setting is off, if lists decide everything, or if the proxy has no certificate to be judged by.
+    /// It is `None` if the setting is off, if lists decide everything, or if the proxy has no
+    /// certificate to be judged by.
     pub(crate) fn of(proxy: &ProxyView<'_>, lists: &TransparentProxying) -> Option<Permissions> {
         let (context, mode) = (proxy.context, proxy.mesh.mesh_services.mode);
-        if !context.settings.auto_reachable_services || !lists.reachable_services.is_empty() || proxy.dataplane.is_builtin_gateway() {
+        if !context.settings.auto_reachable_services
+            || !lists.reachable_services.is_empty()
+            || proxy.dataplane.is_builtin_gateway()
+        {
             return None;
         }
         let for_legacy = mode != MeshServicesMode::Exclusive;
-        let for_resources = lists.reachable_backends.is_none() && mode != MeshServicesMode::ReachableBackends;
+        let for_resources =
+            lists.reachable_backends.is_none() && mode != MeshServicesMode::ReachableBackends;
         if !for_legacy && !for_resources {
             return None;
         }
-        let (select, zone) = (if context.secrets.redacted { shown_identity } else { selected_identity }, &context.settings.zone);
-        let names = match select(context.world, proxy.mesh, context.dataplane, zone, !context.secrets.unbound) {
-            Selected::Identity(identity, terms) => vec![terms.spec.spiffe_id(identity, context.dataplane, zone).ok()?],
-            Selected::None if proxy.mesh.mtls_enabled() => certificate_names(context.dataplane, proxy.dataplane),
+        let (select, zone) = (
+            if context.secrets.redacted {
+                shown_identity
+            } else {
+                selected_identity
+            },
+            &context.settings.zone,
+        );
+        let names = match select(
+            context.world,
+            proxy.mesh,
+            context.dataplane,
+            zone,
+            !context.secrets.unbound,
+        ) {
+            Selected::Identity(identity, terms) => vec![
+                terms
+                    .spec
+                    .spiffe_id(identity, context.dataplane, zone)
+                    .ok()?,
+            ],
+            Selected::None if proxy.mesh.mtls_enabled() => {
+                certificate_names(context.dataplane, proxy.dataplane)
+            }
             _ => return None,
         };
-        let client = Arc::new(Client { zone: zone.clone(), names, for_legacy, for_resources });
+        let client = Arc::new(Client {
+            zone: zone.clone(),
+            names,
+            for_legacy,
+            for_resources,
+        });
         proxy.world.reader.read(Read::Permitted(client.clone()));
-        Some(Permissions { table: proxy.memo.graphs.table(context, proxy.tick), client })
+        Some(Permissions {
+            table: proxy.memo.graphs.table(context, proxy.tick),
+            client,
+        })
     }
 
     pub(super) fn services(&self) -> Permitted<'_> {
-        Permitted { client: &self.client, kept: self.table.kept(&self.client.names) }
+        Permitted {
+            client: &self.client,
+            kept: self.table.kept(&self.client.names),
+        }
     }
 }
 
@@ -56,16 +94,26 @@ pub(super) struct Permitted<'a> {
 
 impl Permitted<'_> {
     pub(super) fn keeps(&self, resource: &Resource) -> bool {
-        !self.client.for_resources || self.kept.contains(&(Some(resource.kind()), resource.name()))
+        !self.client.for_resources
+            || self
+                .kept
+                .contains(&(Some(resource.kind()), resource.name()))
     }
 
     pub(super) fn keeps_legacy(&self, service: &str) -> bool {
         self.kept.contains(&(None, service))
     }
 
-    /// The services, if they are few enough to be recorded one by one. A legacy service has no kind.
+    /// The services, if they are few enough to be recorded one by one. A legacy service has no
+    /// kind.
     pub(super) fn few(&self) -> Option<impl Iterator<Item = (Option<Kind>, &str)>> {
-        let applies = move |(kind, _): &(Option<Kind>, &str)| if kind.is_some() { self.client.for_resources } else { self.client.for_legacy };
+        let applies = move |(kind, _): &(Option<Kind>, &str)| {
+            if kind.is_some() {
+                self.client.for_resources
+            } else {
+                self.client.for_legacy
+            }
+        };
         let all = self.kept.iter().copied().filter(applies);
         (all.clone().count() <= MAX_NAMED).then_some(all)
     }

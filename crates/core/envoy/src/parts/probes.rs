@@ -15,7 +15,8 @@ use envoy_types::pb::envoy::{
         core::v3::TrafficDirection,
         listener::v3::Listener,
         route::v3::{
-            RedirectAction, Route, RouteAction, RouteMatch, redirect_action::PathRewriteSpecifier, route::Action, route_match::PathSpecifier,
+            RedirectAction, Route, RouteAction, RouteMatch, redirect_action::PathRewriteSpecifier,
+            route::Action, route_match::PathSpecifier,
         },
     },
     r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher},
@@ -25,19 +26,49 @@ use ikada_model::dataplane::ProbeEndpoint;
 pub(crate) const LISTENER: &str = "probe:listener";
 
 /// Adds the listener, unless the launcher answers probes itself.
-pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, transparent: bool) -> Result<(), GenerateError> {
-    let Some(probes) = proxy.dataplane.probes.as_ref().filter(|_| !proxy.context.metadata.app_probe_proxy) else { return Ok(()) };
+pub(crate) fn generate(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    transparent: bool,
+) -> Result<(), GenerateError> {
+    let Some(probes) = proxy
+        .dataplane
+        .probes
+        .as_ref()
+        .filter(|_| !proxy.context.metadata.app_probe_proxy)
+    else {
+        return Ok(());
+    };
     let address = &proxy.dataplane.networking.address;
-    let ip =
-        proxy.world.resolve(address).ok_or_else(|| proxy.invalid(format!("address {address:?} is not an IP address and could not be resolved")))?;
+    let ip = proxy.world.resolve(address).ok_or_else(|| {
+        proxy.invalid(format!(
+            "address {address:?} is not an IP address and could not be resolved"
+        ))
+    })?;
     let inbounds = inbounds(proxy)?;
-    if inbounds.iter().any(|i| i.inbound.port == probes.port && i.address == ip) {
-        return Err(proxy.invalid(format!("probes.port {} is the port of an inbound", probes.port)));
+    if inbounds
+        .iter()
+        .any(|i| i.inbound.port == probes.port && i.address == ip)
+    {
+        return Err(proxy.invalid(format!(
+            "probes.port {} is the port of an inbound",
+            probes.port
+        )));
     }
     ikada_policy::budget::steps(probes.endpoints.len() * inbounds.len() / 8);
     ikada_policy::budget::bytes(probes.endpoints.len() * size_of::<Route>());
-    let routes = probes.endpoints.iter().map(|endpoint| route(endpoint, &inbounds)).collect();
-    let hcm = manager(LISTENER, &proxy.known_internal(), "probe:route_configuration", "probe", routes);
+    let routes = probes
+        .endpoints
+        .iter()
+        .map(|endpoint| route(endpoint, &inbounds))
+        .collect();
+    let hcm = manager(
+        LISTENER,
+        &proxy.known_internal(),
+        "probe:route_configuration",
+        "probe",
+        routes,
+    );
     let listener = Listener {
         name: LISTENER.to_owned(),
         address: socket(ip, probes.port),
@@ -46,7 +77,14 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, transparent
         bind_to_port: if transparent { boolv(false) } else { None },
         ..Default::default()
     };
-    set.add_listener(ListenerItem { listener, chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }], part: ProxyPart::System });
+    set.add_listener(ListenerItem {
+        listener,
+        chains: vec![Chain {
+            filters: vec![http(hcm)],
+            ..Default::default()
+        }],
+        part: ProxyPart::System,
+    });
     Ok(())
 }
 
@@ -55,14 +93,27 @@ fn without_query(path: &str) -> &str {
     path.split_once('?').map_or(path, |(path, _)| path)
 }
 
-/// To the inbound in front of that port. A port without one is open anyway: the checker is sent there.
+/// To the inbound in front of that port. A port without one is open anyway: the checker is sent
+/// there.
 fn route(endpoint: &ProbeEndpoint, inbounds: &[Inb<'_>]) -> Route {
     let target = without_query(&endpoint.inbound_path);
-    let action = match inbounds.iter().find(|i| i.inbound.workload_port() == endpoint.inbound_port) {
+    let action = match inbounds
+        .iter()
+        .find(|i| i.inbound.workload_port() == endpoint.inbound_port)
+    {
         Some(inbound) => {
-            let pattern = Some(RegexMatcher { regex: ".*".to_owned(), ..Default::default() });
-            let regex_rewrite = Some(RegexMatchAndSubstitute { pattern, substitution: target.replace('\\', r"\\") });
-            Action::Route(RouteAction { regex_rewrite, ..to_cluster(&inbound.cluster) })
+            let pattern = Some(RegexMatcher {
+                regex: ".*".to_owned(),
+                ..Default::default()
+            });
+            let regex_rewrite = Some(RegexMatchAndSubstitute {
+                pattern,
+                substitution: target.replace('\\', r"\\"),
+            });
+            Action::Route(RouteAction {
+                regex_rewrite,
+                ..to_cluster(&inbound.cluster)
+            })
         }
         None => Action::Redirect(RedirectAction {
             port_redirect: endpoint.inbound_port,
@@ -70,6 +121,15 @@ fn route(endpoint: &ProbeEndpoint, inbounds: &[Inb<'_>]) -> Route {
             ..Default::default()
         }),
     };
-    let path_specifier = Some(PathSpecifier::Path(without_query(&endpoint.path).to_owned()));
-    Route { r#match: Some(RouteMatch { path_specifier, ..Default::default() }), action: Some(action), ..Default::default() }
+    let path_specifier = Some(PathSpecifier::Path(
+        without_query(&endpoint.path).to_owned(),
+    ));
+    Route {
+        r#match: Some(RouteMatch {
+            path_specifier,
+            ..Default::default()
+        }),
+        action: Some(action),
+        ..Default::default()
+    }
 }

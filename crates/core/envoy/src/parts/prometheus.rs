@@ -37,13 +37,27 @@ impl Endpoint {
     pub(crate) fn in_mesh(world: &World, mesh: &str) -> Option<Endpoint> {
         let spec = world.mesh(mesh)?.spec.value();
         let metrics = spec.get("metrics")?;
-        let backend = metrics["backends"].as_array()?.iter().find(|backend| Some(&backend["name"]) == metrics.get("enabledBackend"))?;
-        Some(Endpoint { layers: vec![conf(backend)?] })
+        let backend = metrics["backends"]
+            .as_array()?
+            .iter()
+            .find(|backend| Some(&backend["name"]) == metrics.get("enabledBackend"))?;
+        Some(Endpoint {
+            layers: vec![conf(backend)?],
+        })
     }
 
     /// With what a Dataplane says.
     pub(crate) fn of(&self, dataplane: &Resource) -> Endpoint {
-        Endpoint { layers: dataplane.spec.parsed().get("metrics").and_then(conf).into_iter().chain(self.layers.iter().cloned()).collect() }
+        Endpoint {
+            layers: dataplane
+                .spec
+                .parsed()
+                .get("metrics")
+                .and_then(conf)
+                .into_iter()
+                .chain(self.layers.iter().cloned())
+                .collect(),
+        }
     }
 
     fn field(&self, pointer: &str) -> Option<&Value> {
@@ -56,7 +70,9 @@ impl Endpoint {
 
     /// `None`: it is no port.
     pub(crate) fn port(&self) -> Option<u32> {
-        u16::try_from(self.field("/port").and_then(Value::as_u64).unwrap_or(5670)).ok().map(u32::from)
+        u16::try_from(self.field("/port").and_then(Value::as_u64).unwrap_or(5670))
+            .ok()
+            .map(u32::from)
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -70,31 +86,71 @@ impl Endpoint {
 
     /// `None`: that of the mesh.
     pub(crate) fn tls_mode(&self) -> Option<&str> {
-        self.layers.iter().find_map(|layer| layer["tls"]["mode"].as_str().or((layer["skipMTLS"] == true).then_some("disabled")))
+        self.layers.iter().find_map(|layer| {
+            layer["tls"]["mode"]
+                .as_str()
+                .or((layer["skipMTLS"] == true).then_some("disabled"))
+        })
     }
 
     /// What the sidecar is asked for.
     fn rewrite(&self) -> String {
-        let escaped = |b: u8| if b.is_ascii_graphic() && !b"%&#+;\"<>".contains(&b) { char::from(b).to_string() } else { format!("%{b:02X}") };
-        let filter = self.text("/envoy/filterRegex").map(|regex| format!("filter={}&", regex.bytes().map(escaped).collect::<String>()));
-        let used_only = if self.field("/envoy/usedOnly") == Some(&Value::Bool(true)) { "usedonly" } else { "" };
+        let escaped = |b: u8| {
+            if b.is_ascii_graphic() && !b"%&#+;\"<>".contains(&b) {
+                char::from(b).to_string()
+            } else {
+                format!("%{b:02X}")
+            }
+        };
+        let filter = self
+            .text("/envoy/filterRegex")
+            .map(|regex| format!("filter={}&", regex.bytes().map(escaped).collect::<String>()));
+        let used_only = if self.field("/envoy/usedOnly") == Some(&Value::Bool(true)) {
+            "usedonly"
+        } else {
+            ""
+        };
         let query = filter.unwrap_or_default() + used_only;
-        if query.is_empty() { "/".to_owned() } else { format!("/?{query}") }
+        if query.is_empty() {
+            "/".to_owned()
+        } else {
+            format!("/?{query}")
+        }
     }
 }
 
 /// Without the fields that have their empty value.
 fn conf(backend: &Value) -> Option<Value> {
-    ikada_model::mesh::prometheus_conf(backend.get("conf")).ok().filter(|_| backend["type"] == "prometheus")
+    ikada_model::mesh::prometheus_conf(backend.get("conf"))
+        .ok()
+        .filter(|_| backend["type"] == "prometheus")
 }
 
-/// The tags of a proxy as Prometheus labels. Each tag gives its first value, and under its name with an `s` all values, as `,a,b,`.
+/// The tags of a proxy as Prometheus labels. Each tag gives its first value, and under its name
+/// with an `s` all values, as `,a,b,`.
 pub(crate) fn tag_labels(dataplane: &Dataplane) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     for (tag, values) in dataplane.tag_set() {
-        let name: String = tag.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '_' }).collect();
-        labels.extend(values.first().filter(|first| !first.is_empty()).map(|first| (name.clone(), first.clone())));
-        labels.insert(format!("{name}s"), format!(",{},", values.into_iter().collect::<Vec<_>>().join(",")));
+        let name: String = tag
+            .chars()
+            .map(|c| {
+                if c.is_ascii_alphanumeric() || c == '_' {
+                    c
+                } else {
+                    '_'
+                }
+            })
+            .collect();
+        labels.extend(
+            values
+                .first()
+                .filter(|first| !first.is_empty())
+                .map(|first| (name.clone(), first.clone())),
+        );
+        labels.insert(
+            format!("{name}s"),
+            format!(",{},", values.into_iter().collect::<Vec<_>>().join(",")),
+        );
     }
     labels
 }
@@ -102,36 +158,90 @@ pub(crate) fn tag_labels(dataplane: &Dataplane) -> BTreeMap<String, String> {
 /// Whether the proxy or its application has the port on the proxy's address.
 pub(crate) fn is_taken(dataplane: &Dataplane, port: u32) -> bool {
     let networking = &dataplane.networking;
-    let inbounds =
-        networking.inbound.iter().flat_map(|i| [(networking.inbound_address(i), i.port), (networking.workload_address(i), i.workload_port())]);
-    let outbounds = networking.outbound.iter().map(|o| (if o.address.is_empty() { "127.0.0.1" } else { &o.address }, o.port));
-    inbounds.chain(outbounds).any(|(address, used)| used == port && [networking.address.as_str(), "0.0.0.0", "::"].contains(&address))
+    let inbounds = networking.inbound.iter().flat_map(|i| {
+        [
+            (networking.inbound_address(i), i.port),
+            (networking.workload_address(i), i.workload_port()),
+        ]
+    });
+    let outbounds = networking.outbound.iter().map(|o| {
+        (
+            if o.address.is_empty() {
+                "127.0.0.1"
+            } else {
+                &o.address
+            },
+            o.port,
+        )
+    });
+    inbounds.chain(outbounds).any(|(address, used)| {
+        used == port && [networking.address.as_str(), "0.0.0.0", "::"].contains(&address)
+    })
 }
 
 /// Adds the listener that Prometheus asks, and the way to the sidecar behind it.
 pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     let (meta, resource) = (proxy.context.metadata, proxy.context.dataplane);
-    let Some(endpoint) = Endpoint::of_mesh(proxy).map(|of_mesh| of_mesh.of(resource)) else { return };
-    let Some(port) = endpoint.port().filter(|port| ![0, *port].contains(&meta.admin_port) && !is_taken(proxy.dataplane, *port)) else { return };
-    let Some(address) = proxy.world.resolve(&proxy.dataplane.networking.address) else { return };
-    let sidecar_socket = socket_path(&meta.workdir, &format!("kuma-mh-{}-{}", resource.name(), proxy.mesh_name));
+    let Some(endpoint) = Endpoint::of_mesh(proxy).map(|of_mesh| of_mesh.of(resource)) else {
+        return;
+    };
+    let Some(port) = endpoint
+        .port()
+        .filter(|port| ![0, *port].contains(&meta.admin_port) && !is_taken(proxy.dataplane, *port))
+    else {
+        return;
+    };
+    let Some(address) = proxy.world.resolve(&proxy.dataplane.networking.address) else {
+        return;
+    };
+    let sidecar_socket = socket_path(
+        &meta.workdir,
+        &format!("kuma-mh-{}-{}", resource.name(), proxy.mesh_name),
+    );
     let mut cluster = static_cluster(CLUSTER, pipe(&sidecar_socket), ProxyPart::System);
     cluster.track();
     set.add_cluster(cluster);
     let mut action = to_cluster(CLUSTER);
     action.prefix_rewrite = endpoint.rewrite();
     let route = prefix_route(endpoint.path(), action);
-    let plain = Chain { filters: vec![http(manager(LISTENER, &proxy.loopback(), "", LISTENER, vec![route]))], ..Default::default() };
+    let plain = Chain {
+        filters: vec![http(manager(
+            LISTENER,
+            &proxy.loopback(),
+            "",
+            LISTENER,
+            vec![route],
+        ))],
+        ..Default::default()
+    };
     let chains = match endpoint.tls_mode() {
         Some("providedTLS") if !meta.metrics_cert.is_empty() && !meta.metrics_key.is_empty() => {
-            vec![Chain { transport_socket: Some(tls::from_files(&meta.metrics_cert, &meta.metrics_key)), ..plain }]
+            vec![Chain {
+                transport_socket: Some(tls::from_files(&meta.metrics_cert, &meta.metrics_key)),
+                ..plain
+            }]
         }
         None if proxy.inbound_tls().is_some() => {
             set.uses_mesh_secrets = true;
             // A Prometheus beside the proxy does not go through the mesh.
-            let own = CidrRange { address_prefix: address.to_owned(), prefix_len: u32v(if address.contains(':') { 128 } else { 32 }) };
-            let filter_chain_match = Some(FilterChainMatch { source_prefix_ranges: vec![own], ..Default::default() });
-            vec![Chain { filter_chain_match, ..plain.clone() }, Chain { transport_socket: Some(tls::downstream(proxy.membership)), ..plain }]
+            let own = CidrRange {
+                address_prefix: address.to_owned(),
+                prefix_len: u32v(if address.contains(':') { 128 } else { 32 }),
+            };
+            let filter_chain_match = Some(FilterChainMatch {
+                source_prefix_ranges: vec![own],
+                ..Default::default()
+            });
+            vec![
+                Chain {
+                    filter_chain_match,
+                    ..plain.clone()
+                },
+                Chain {
+                    transport_socket: Some(tls::downstream(proxy.membership)),
+                    ..plain
+                },
+            ]
         }
         _ => vec![plain],
     };
@@ -142,5 +252,9 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
         enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
         ..Default::default()
     };
-    set.add_listener(ListenerItem { listener, chains, part: ProxyPart::System });
+    set.add_listener(ListenerItem {
+        listener,
+        chains,
+        part: ProxyPart::System,
+    });
 }

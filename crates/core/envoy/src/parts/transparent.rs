@@ -15,13 +15,17 @@ use crate::{
         hcm::tcp_proxy,
         inspectors,
         proto::{boolv, seconds, socket, socket_address, u32v},
-        resources::{Chain, ClusterItem, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, encoded},
+        resources::{
+            Chain, ClusterItem, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, encoded,
+        },
     },
 };
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::cluster::{DiscoveryType, LbPolicy},
-        core::v3::{Address, BindConfig, TrafficDirection, address, socket_address::Protocol as Transport},
+        core::v3::{
+            Address, BindConfig, TrafficDirection, address, socket_address::Protocol as Transport,
+        },
         listener::v3::{FilterChainMatch, Listener, ListenerFilter, listener_filter},
     },
     data::dns::v3::{
@@ -66,16 +70,36 @@ impl Transparent {
         let (meta, networking) = (proxy.context.metadata, &proxy.dataplane.networking);
         let found = if meta.has_feature("feature-transparent-proxy-in-dataplane-metadata") {
             match &meta.transparent_proxy {
-                Some(t) => Transparent { inbound_port: t.inbound_port, outbound_port: t.outbound_port, ipv6: t.ip_family_mode != "ipv4" },
-                None => Transparent { inbound_port: 15006, outbound_port: 15001, ipv6: true },
+                Some(t) => Transparent {
+                    inbound_port: t.inbound_port,
+                    outbound_port: t.outbound_port,
+                    ipv6: t.ip_family_mode != "ipv4",
+                },
+                None => Transparent {
+                    inbound_port: 15006,
+                    outbound_port: 15001,
+                    ipv6: true,
+                },
             }
         } else {
-            let Some(t) = &networking.transparent_proxying else { return Ok(None) };
-            Transparent { inbound_port: t.redirect_port_inbound, outbound_port: t.redirect_port_outbound, ipv6: t.ip_family_mode != "IPv4" }
+            let Some(t) = &networking.transparent_proxying else {
+                return Ok(None);
+            };
+            Transparent {
+                inbound_port: t.redirect_port_inbound,
+                outbound_port: t.redirect_port_outbound,
+                ipv6: t.ip_family_mode != "IPv4",
+            }
         };
-        let reachable = found.ipv6 || proxy.world.resolve(&networking.address).is_some_and(|a| a.parse::<Ipv4Addr>().is_ok());
+        let reachable = found.ipv6
+            || proxy
+                .world
+                .resolve(&networking.address)
+                .is_some_and(|a| a.parse::<Ipv4Addr>().is_ok());
         if found.inbound_port.max(found.outbound_port) > 65535 {
-            return Err(proxy.invalid("redirect ports of transparent proxying must be in [0, 65535]"));
+            return Err(
+                proxy.invalid("redirect ports of transparent proxying must be in [0, 65535]")
+            );
         }
         Ok((found.inbound_port.max(found.outbound_port) > 0 && reachable).then_some(found))
     }
@@ -86,7 +110,14 @@ impl Transparent {
             return;
         }
         let is_strict = proxy.inbound_tls() == Some(TlsMode::Strict);
-        let strict: BTreeSet<u32> = proxy.dataplane.networking.inbound.iter().filter(|_| is_strict).map(|i| i.port).collect();
+        let strict: BTreeSet<u32> = proxy
+            .dataplane
+            .networking
+            .inbound
+            .iter()
+            .filter(|_| is_strict)
+            .map(|i| i.port)
+            .collect();
         for (family, any, loopback) in [("ipv4", "0.0.0.0", "127.0.0.6"), ("ipv6", "::", "::6")] {
             if family == "ipv6" && !self.ipv6 {
                 continue;
@@ -95,38 +126,74 @@ impl Transparent {
             if proxy.mesh.passthrough() {
                 set.add_cluster(original_dst(&name));
             }
-            set.add_listener(passthrough(proxy, &name, any, self.outbound_port, TrafficDirection::Outbound, vec![to(&name)]));
+            set.add_listener(passthrough(
+                proxy,
+                &name,
+                any,
+                self.outbound_port,
+                TrafficDirection::Outbound,
+                vec![to(&name)],
+            ));
             if self.inbound_port == 0 {
                 continue;
             }
             let name = proxy.naming.passthrough("inbound", family);
             let mut cluster = original_dst(&name);
             // From this address the redirection rules let traffic through.
-            cluster.cluster.upstream_bind_config = Some(BindConfig { source_address: Some(socket_address(loopback, 0)), ..Default::default() });
+            cluster.cluster.upstream_bind_config = Some(BindConfig {
+                source_address: Some(socket_address(loopback, 0)),
+                ..Default::default()
+            });
             set.add_cluster(cluster);
-            set.add_listener(inbound_passthrough(proxy, &name, any, self.inbound_port, &strict));
+            set.add_listener(inbound_passthrough(
+                proxy,
+                &name,
+                any,
+                self.inbound_port,
+                &strict,
+            ));
         }
-        let mut nowhere = ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
+        let mut nowhere =
+            ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
         nowhere.cluster.alt_stat_name = NO_DESTINATION.to_owned();
         set.add_cluster(nowhere);
     }
 }
 
-/// Redirected connections pass the inspectors of a MeshPassthrough before they reach their outbound, which may lead to a server that speaks first.
+/// Redirected connections pass the inspectors of a MeshPassthrough before they reach their
+/// outbound, which may lead to a server that speaks first.
 ///
-/// A connection that was held for a first use stays on this listener, and is drained if the wait changes. So there it must not depend on the services.
-pub(crate) fn limit_wait_of_handoffs(proxy: &ProxyView<'_>, set: &mut ResourceSet, outbounds: &[Outbound]) {
+/// A connection that was held for a first use stays on this listener, and is drained if the wait
+/// changes. So there it must not depend on the services.
+pub(crate) fn limit_wait_of_handoffs(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    outbounds: &[Outbound],
+) {
     let holds_connections = proxy.context.metadata.has_feature(ikada_first_use::FEATURE);
-    let direct = set.listeners.keys().filter(|name| name.starts_with("direct_access_"));
-    let direct: Vec<u32> = direct.filter_map(|name| name.rsplit(':').next()?.parse().ok()).collect();
+    let direct = set
+        .listeners
+        .keys()
+        .filter(|name| name.starts_with("direct_access_"));
+    let direct: Vec<u32> = direct
+        .filter_map(|name| name.rsplit(':').next()?.parse().ok())
+        .collect();
     for family in ["ipv4", "ipv6"] {
-        let item = set.listeners.get_mut(&proxy.naming.passthrough("outbound", family));
+        let item = set
+            .listeners
+            .get_mut(&proxy.naming.passthrough("outbound", family));
         if let Some(item) = item.filter(|item| !item.listener.listener_filters.is_empty()) {
             if holds_connections {
                 inspectors::limit_wait_for_any_handoff(&mut item.listener);
             } else {
-                let tcp = outbounds.iter().filter(|o| !o.destination.protocol.is_http()).map(|o| o.port);
-                inspectors::limit_wait_for_handoff(&mut item.listener, tcp.chain(direct.iter().copied()));
+                let tcp = outbounds
+                    .iter()
+                    .filter(|o| !o.destination.protocol.is_http())
+                    .map(|o| o.port);
+                inspectors::limit_wait_for_handoff(
+                    &mut item.listener,
+                    tcp.chain(direct.iter().copied()),
+                );
             }
         }
     }
@@ -140,7 +207,12 @@ pub(crate) fn original_dst(name: &str) -> ClusterItem {
 }
 
 pub(crate) fn to(cluster: &str) -> Chain {
-    Chain { filters: vec![NetworkFilter::TcpProxy(Box::new(tcp_proxy(cluster, cluster)))], ..Default::default() }
+    Chain {
+        filters: vec![NetworkFilter::TcpProxy(Box::new(tcp_proxy(
+            cluster, cluster,
+        )))],
+        ..Default::default()
+    }
 }
 
 pub(crate) fn passthrough(
@@ -165,43 +237,98 @@ pub(crate) fn passthrough(
     }
 }
 
-fn inbound_passthrough(proxy: &ProxyView<'_>, name: &str, address: &str, port: u32, strict: &BTreeSet<u32>) -> ListenerItem {
-    let mut item = passthrough(proxy, name, address, port, TrafficDirection::Inbound, inbound_chains(proxy, name, strict));
-    item.listener.enable_reuse_port = boolv(proxy.context.metadata.has_feature("feature-reuse-port"));
+fn inbound_passthrough(
+    proxy: &ProxyView<'_>,
+    name: &str,
+    address: &str,
+    port: u32,
+    strict: &BTreeSet<u32>,
+) -> ListenerItem {
+    let mut item = passthrough(
+        proxy,
+        name,
+        address,
+        port,
+        TrafficDirection::Inbound,
+        inbound_chains(proxy, name, strict),
+    );
+    item.listener.enable_reuse_port =
+        boolv(proxy.context.metadata.has_feature("feature-reuse-port"));
     item
 }
 
-/// The inbound passthrough listeners that Kuma 2.14 gives a proxy without redirected traffic. The kernel chooses their ports, and their cluster does
-/// not exist, so they close every connection.
-pub(crate) fn add_idle_passthrough(proxy: &ProxyView<'_>, set: &mut ResourceSet, strict: &BTreeSet<u32>) {
+/// The inbound passthrough listeners that Kuma 2.14 gives a proxy without redirected traffic. The
+/// kernel chooses their ports, and their cluster does not exist, so they close every connection.
+pub(crate) fn add_idle_passthrough(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    strict: &BTreeSet<u32>,
+) {
     let metadata = proxy.context.metadata;
-    if metadata.has_feature("feature-bind-outbounds") || !matches!(Transparent::of(proxy), Ok(None)) {
+    if metadata.has_feature("feature-bind-outbounds") || !matches!(Transparent::of(proxy), Ok(None))
+    {
         return;
     }
-    for (family, any) in [("ipv4", "0.0.0.0")].into_iter().chain(metadata.ipv6_enabled.then_some(("ipv6", "::"))) {
-        set.add_listener(inbound_passthrough(proxy, &proxy.naming.passthrough("inbound", family), any, 0, strict));
+    for (family, any) in [("ipv4", "0.0.0.0")]
+        .into_iter()
+        .chain(metadata.ipv6_enabled.then_some(("ipv6", "::")))
+    {
+        set.add_listener(inbound_passthrough(
+            proxy,
+            &proxy.naming.passthrough("inbound", family),
+            any,
+            0,
+            strict,
+        ));
     }
 }
 
-/// `strict` has the ports of the inbounds that take mTLS alone. If there are any, only declared ports pass, so that plain text cannot get around it.
-/// Kuma passes a declared port on the machine's other addresses, where the same application usually listens. `ikada-dp` asks to close those too.
-pub(crate) fn inbound_chains(proxy: &ProxyView<'_>, name: &str, strict: &BTreeSet<u32>) -> Vec<Chain> {
-    let ports: BTreeSet<u32> = proxy.dataplane.networking.inbound.iter().map(|i| i.port).collect();
-    if strict.is_empty() || !proxy.context.metadata.has_feature("feature-strict-inbound-ports") {
+/// `strict` has the ports of the inbounds that take mTLS alone. If there are any, only declared
+/// ports pass, so that plain text cannot get around it. Kuma passes a declared port on the
+/// machine's other addresses, where the same application usually listens. `ikada-dp` asks to close
+/// those too.
+pub(crate) fn inbound_chains(
+    proxy: &ProxyView<'_>,
+    name: &str,
+    strict: &BTreeSet<u32>,
+) -> Vec<Chain> {
+    let ports: BTreeSet<u32> = proxy
+        .dataplane
+        .networking
+        .inbound
+        .iter()
+        .map(|i| i.port)
+        .collect();
+    if strict.is_empty()
+        || !proxy
+            .context
+            .metadata
+            .has_feature("feature-strict-inbound-ports")
+    {
         return vec![to(name)];
     }
-    let closes_other_addresses = proxy.context.metadata.has_feature("feature-strict-inbound-addresses");
+    let closes_other_addresses = proxy
+        .context
+        .metadata
+        .has_feature("feature-strict-inbound-addresses");
     ports
         .into_iter()
         .map(|port| {
-            let mut chain = if port == PLACEHOLDER_PORT || closes_other_addresses && strict.contains(&port) {
-                let mut tcp = tcp_proxy(name, NO_DESTINATION);
-                tcp.stat_prefix = crate::wire::proto::sanitize(name);
-                Chain { filters: vec![NetworkFilter::TcpProxy(Box::new(tcp))], ..Default::default() }
-            } else {
-                to(name)
-            };
-            chain.filter_chain_match = Some(FilterChainMatch { destination_port: u32v(port), ..Default::default() });
+            let mut chain =
+                if port == PLACEHOLDER_PORT || closes_other_addresses && strict.contains(&port) {
+                    let mut tcp = tcp_proxy(name, NO_DESTINATION);
+                    tcp.stat_prefix = crate::wire::proto::sanitize(name);
+                    Chain {
+                        filters: vec![NetworkFilter::TcpProxy(Box::new(tcp))],
+                        ..Default::default()
+                    }
+                } else {
+                    to(name)
+                };
+            chain.filter_chain_match = Some(FilterChainMatch {
+                destination_port: u32v(port),
+                ..Default::default()
+            });
             chain
         })
         .collect()
@@ -229,15 +356,26 @@ pub(crate) struct VirtualKey {
     pub(crate) taken: BTreeSet<(IpAddr, u32)>,
 }
 
-/// Everything that the mesh gave a virtual address and such a proxy may reach, and the names of those addresses.
-pub(crate) fn virtual_outbounds(mesh_view: &MeshView<'_>, key: &VirtualKey, permissions: Option<&Permissions>) -> (Vec<Outbound>, Domains) {
+/// Everything that the mesh gave a virtual address and such a proxy may reach, and the names of
+/// those addresses.
+pub(crate) fn virtual_outbounds(
+    mesh_view: &MeshView<'_>,
+    key: &VirtualKey,
+    permissions: Option<&Permissions>,
+) -> (Vec<Outbound>, Domains) {
     let (mut out, mut domains) = (Vec::new(), Domains::new());
     let (reach, binds) = (&key.lists, key.binds);
     let permitted = permissions.map(Permissions::services);
     let reads_each = read_virtual(mesh_view, reach, permitted.as_ref());
-    // Two headless Services have the address of a Pod that both select, and a ClusterIP can also lead to a legacy service. The first one wins.
+    // Two headless Services have the address of a Pod that both select, and a ClusterIP can also
+    // lead to a legacy service. The first one wins.
     let mut used = HashSet::new();
-    let mut add = |ip: IpAddr, address: &str, port: u32, (destination, protocol): (Arc<Destination>, _), tags: Arc<Tags>, names: &[String]| {
+    let mut add = |ip: IpAddr,
+                   address: &str,
+                   port: u32,
+                   (destination, protocol): (Arc<Destination>, _),
+                   tags: Arc<Tags>,
+                   names: &[String]| {
         if port == 0 || port > 65535 || key.taken.contains(&(ip, port)) {
             return;
         }
@@ -247,66 +385,143 @@ pub(crate) fn virtual_outbounds(mesh_view: &MeshView<'_>, key: &VirtualKey, perm
             domains.entry(name.clone()).or_default().insert(ip);
         }
         if used.insert((ip, port)) {
-            out.push(Outbound { address: address.to_owned(), port, destination, bind: binds, tags, protocol });
+            out.push(Outbound {
+                address: address.to_owned(),
+                port,
+                destination,
+                bind: binds,
+                tags,
+                protocol,
+            });
         }
     };
     let no_tags = Arc::<Tags>::default();
-    for service in virtual_services::of_mesh(mesh_view).named(resource_names(reach, permitted.as_ref())) {
-        if permitted.as_ref().is_some_and(|permitted| !permitted.keeps(&service.resource)) {
+    for service in
+        virtual_services::of_mesh(mesh_view).named(resource_names(reach, permitted.as_ref()))
+    {
+        if permitted
+            .as_ref()
+            .is_some_and(|permitted| !permitted.keeps(&service.resource))
+        {
             continue;
         }
-        // The addresses of a cluster are not the machine's own, so Envoy would reject a listener that binds one.
+        // The addresses of a cluster are not the machine's own, so Envoy would reject a listener
+        // that binds one.
         if binds && service.resource.is_derived_from_kubernetes() {
             continue;
         }
         for (ip, address, port, destination) in &service.ports {
-            budget::steps(reach.reachable_backends.as_ref().map_or(0, |backends| backends.refs.len() / 8));
+            budget::steps(
+                reach
+                    .reachable_backends
+                    .as_ref()
+                    .map_or(0, |backends| backends.refs.len() / 8),
+            );
             if !reach.reaches(mesh_view.mesh.mesh_services.mode, &service.resource, *port) {
                 continue;
             }
             if reach.reachable_backends.is_some() || reads_each {
                 mesh_view.world.reader.found(&service.resource);
             }
-            add(*ip, address, *port, (destination.clone(), None), no_tags.clone(), &service.names);
+            add(
+                *ip,
+                address,
+                *port,
+                (destination.clone(), None),
+                no_tags.clone(),
+                &service.names,
+            );
         }
     }
     if mesh_view.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
         // A proxy that binds its outbounds cannot take the real address of an ExternalService.
         let vips = legacy_vips(mesh_view);
-        let candidates = virtual_services::pick(&vips.all, &vips.by_service, legacy_names(reach, permitted.as_ref()));
-        for address in candidates.into_iter().filter(|address| address.is_virtual || !binds) {
+        let candidates = virtual_services::pick(
+            &vips.all,
+            &vips.by_service,
+            legacy_names(reach, permitted.as_ref()),
+        );
+        for address in candidates
+            .into_iter()
+            .filter(|address| address.is_virtual || !binds)
+        {
             let is_reachable = |service: &String| match &permitted {
                 Some(permitted) => permitted.keeps_legacy(service),
-                None => reach.reachable_services.is_empty() || reach.reachable_services.contains(service),
+                None => {
+                    reach.reachable_services.is_empty()
+                        || reach.reachable_services.contains(service)
+                }
             };
-            for (port, tags) in address.ports.iter().filter(|(_, tags)| tags.get(TAG_SERVICE).is_some_and(is_reachable)) {
-                add(address.ip, &address.ip.to_string(), *port, Destination::legacy_traced(mesh_view, tags.clone()), tags.clone(), &address.names);
+            for (port, tags) in address
+                .ports
+                .iter()
+                .filter(|(_, tags)| tags.get(TAG_SERVICE).is_some_and(is_reachable))
+            {
+                add(
+                    address.ip,
+                    &address.ip.to_string(),
+                    *port,
+                    Destination::legacy_traced(mesh_view, tags.clone()),
+                    tags.clone(),
+                    &address.names,
+                );
             }
         }
     }
     (out, domains)
 }
 
-/// The names of all destination resources that a proxy may reach, so that it need not look at the others. `None` if it may reach any.
-fn resource_names<'a>(reach: &'a TransparentProxying, permitted: Option<&'a Permitted<'_>>) -> Option<Vec<&'a str>> {
+/// The names of all destination resources that a proxy may reach, so that it need not look at the
+/// others. `None` if it may reach any.
+fn resource_names<'a>(
+    reach: &'a TransparentProxying,
+    permitted: Option<&'a Permitted<'_>>,
+) -> Option<Vec<&'a str>> {
     match &reach.reachable_backends {
-        Some(backends) => backends.refs.iter().map(|r| r.labels.is_empty().then_some(r.name.as_str())).collect(),
+        Some(backends) => backends
+            .refs
+            .iter()
+            .map(|r| r.labels.is_empty().then_some(r.name.as_str()))
+            .collect(),
         None if !reach.reachable_services.is_empty() => Some(Vec::new()),
-        None => Some(permitted?.few()?.filter_map(|(kind, name)| kind.map(|_| name)).collect()),
+        None => Some(
+            permitted?
+                .few()?
+                .filter_map(|(kind, name)| kind.map(|_| name))
+                .collect(),
+        ),
     }
 }
 
 /// The same for legacy services.
-fn legacy_names<'a>(reach: &'a TransparentProxying, permitted: Option<&'a Permitted<'_>>) -> Option<Vec<&'a str>> {
+fn legacy_names<'a>(
+    reach: &'a TransparentProxying,
+    permitted: Option<&'a Permitted<'_>>,
+) -> Option<Vec<&'a str>> {
     match permitted {
-        Some(permitted) => Some(permitted.few()?.filter_map(|(kind, name)| kind.is_none().then_some(name)).collect()),
-        None => (!reach.reachable_services.is_empty()).then(|| reach.reachable_services.iter().map(String::as_str).collect()),
+        Some(permitted) => Some(
+            permitted
+                .few()?
+                .filter_map(|(kind, name)| kind.is_none().then_some(name))
+                .collect(),
+        ),
+        None => (!reach.reachable_services.is_empty()).then(|| {
+            reach
+                .reachable_services
+                .iter()
+                .map(String::as_str)
+                .collect()
+        }),
     }
 }
 
-/// Leaves the traces of [`virtual_outbounds`]: of lists what they name, without one everything. Returns whether it has recorded the permitted
-/// services one by one instead.
-fn read_virtual(mesh_view: &MeshView<'_>, reach: &TransparentProxying, permitted: Option<&Permitted<'_>>) -> bool {
+/// Leaves the traces of [`virtual_outbounds`]: of lists what they name, without one everything.
+/// Returns whether it has recorded the permitted services one by one instead.
+fn read_virtual(
+    mesh_view: &MeshView<'_>,
+    reach: &TransparentProxying,
+    permitted: Option<&Permitted<'_>>,
+) -> bool {
     let (reader, mode) = (&mesh_view.world.reader, mesh_view.mesh.mesh_services.mode);
     reader.read(Read::VirtualAddresses);
     let few = permitted.and_then(Permitted::few);
@@ -323,11 +538,17 @@ fn read_virtual(mesh_view: &MeshView<'_>, reach: &TransparentProxying, permitted
     match &reach.reachable_backends {
         Some(backends) => {
             for r in &backends.refs {
-                service_kind(&r.kind).into_iter().for_each(|kind| reader.destination(kind, &r.name, &r.labels));
+                service_kind(&r.kind)
+                    .into_iter()
+                    .for_each(|kind| reader.destination(kind, &r.name, &r.labels));
             }
         }
         None if reads_each => {}
-        None if reach.reachable_services.is_empty() && mode != MeshServicesMode::ReachableBackends => reader.read(Read::EveryMeshService),
+        None if reach.reachable_services.is_empty()
+            && mode != MeshServicesMode::ReachableBackends =>
+        {
+            reader.read(Read::EveryMeshService)
+        }
         None => {}
     }
     if mode == MeshServicesMode::Exclusive || reads_each {
@@ -349,7 +570,12 @@ pub(crate) fn own_ports(proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
     networking
         .inbound
         .iter()
-        .flat_map(|i| [(networking.inbound_address(i), i.port), (networking.workload_address(i), i.workload_port())])
+        .flat_map(|i| {
+            [
+                (networking.inbound_address(i), i.port),
+                (networking.workload_address(i), i.workload_port()),
+            ]
+        })
         .filter_map(|(address, port)| Some((proxy.world.resolve(address)?.parse().ok()?, port)))
         .collect()
 }
@@ -377,19 +603,39 @@ impl Remembered for LegacyVipsKey {
 
 /// Services of the stored view of legacy virtual addresses.
 fn legacy_vips(mesh_view: &MeshView<'_>) -> Arc<LegacyVips> {
-    let key = LegacyVipsKey { mesh: mesh_view.mesh_name.to_owned() };
-    mesh_view.remembered(key, |mesh_view| Ok(Arc::new(read_legacy_vips(mesh_view)))).unwrap_or_default()
+    let key = LegacyVipsKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+    };
+    mesh_view
+        .remembered(key, |mesh_view| Ok(Arc::new(read_legacy_vips(mesh_view))))
+        .unwrap_or_default()
 }
 
 fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
-    let (records, settings) =
-        (addresses::records(mesh_view.mesh_name, |name| mesh_view.world.find(Kind::Config, "", name)), mesh_view.world.settings());
+    let (records, settings) = (
+        addresses::records(mesh_view.mesh_name, |name| {
+            mesh_view.world.find(Kind::Config, "", name)
+        }),
+        mesh_view.world.settings(),
+    );
     let mut entries = addresses::Entries::new();
-    records.into_iter().for_each(|record| entries.extend(addresses::entries(record)));
-    let (all, mut by_service) = (addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port), HashMap::<_, Vec<_>>::new());
+    records
+        .into_iter()
+        .for_each(|record| entries.extend(addresses::entries(record)));
+    let (all, mut by_service) = (
+        addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port),
+        HashMap::<_, Vec<_>>::new(),
+    );
     for (position, address) in all.iter().enumerate() {
-        for service in address.ports.values().filter_map(|tags| tags.get(TAG_SERVICE)) {
-            by_service.entry(service.clone()).or_default().push(position);
+        for service in address
+            .ports
+            .values()
+            .filter_map(|tags| tags.get(TAG_SERVICE))
+        {
+            by_service
+                .entry(service.clone())
+                .or_default()
+                .push(position);
         }
     }
     LegacyVips { all, by_service }
@@ -398,7 +644,11 @@ fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
 /// An IPv4 address as IPv6 clients get it: `::ffff:f100:1`, halves without zero padding.
 fn mapped(ip: Ipv4Addr) -> String {
     let [a, b, c, d] = ip.octets();
-    format!("::ffff:{:x}:{:x}", u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]))
+    format!(
+        "::ffff:{:x}:{:x}",
+        u16::from_be_bytes([a, b]),
+        u16::from_be_bytes([c, d])
+    )
 }
 
 fn answers(ips: &BTreeSet<IpAddr>, ipv6: bool) -> Vec<String> {
@@ -414,16 +664,32 @@ fn answers(ips: &BTreeSet<IpAddr>, ipv6: bool) -> Vec<String> {
 
 impl Transparent {
     /// Adds the DNS listener, or hands the records to the sidecar's own DNS server.
-    pub(crate) fn dns(self, proxy: &ProxyView<'_>, set: &mut ResourceSet, dynamic: &mut DynamicConfig, domains: &Arc<Domains>) {
+    pub(crate) fn dns(
+        self,
+        proxy: &ProxyView<'_>,
+        set: &mut ResourceSet,
+        dynamic: &mut DynamicConfig,
+        domains: &Arc<Domains>,
+    ) {
         let meta = proxy.context.metadata;
         if meta.dns_port == 0 {
             return;
         }
         if meta.has_feature("feature-embedded-dns") {
-            let records = proxy.derived(RecordsKey { domains: ByPtr(domains.clone()), ipv6: self.ipv6 }, |_| true, records);
+            let records = proxy.derived(
+                RecordsKey {
+                    domains: ByPtr(domains.clone()),
+                    ipv6: self.ipv6,
+                },
+                |_| true,
+                records,
+            );
             let dp = proxy.context.dataplane;
             let extra_labels: BTreeMap<&str, &str> = [
-                ("kuma_workload", dp.label(labels::WORKLOAD).unwrap_or_default()),
+                (
+                    "kuma_workload",
+                    dp.label(labels::WORKLOAD).unwrap_or_default(),
+                ),
                 ("k8s_kuma_io_namespace", dp.namespace()),
                 ("mesh", proxy.mesh_name),
                 ("kuma_io_zone", dp.zone()),
@@ -432,14 +698,32 @@ impl Transparent {
             .filter(|(_, v)| !v.is_empty())
             .collect();
             // The fields are in Kuma's order, so the ETag is the same as Kuma's.
-            let own = format!(r#","ttl":{DNS_TTL},"extraLabels":{}}}"#, serde_json::to_string(&extra_labels).unwrap_or_default());
-            dynamic.add("/dns", Body { shared: Some(ByPtr(records)), own });
+            let own = format!(
+                r#","ttl":{DNS_TTL},"extraLabels":{}}}"#,
+                serde_json::to_string(&extra_labels).unwrap_or_default()
+            );
+            dynamic.add(
+                "/dns",
+                Body {
+                    shared: Some(ByPtr(records)),
+                    own,
+                },
+            );
             return;
         }
-        let key = DnsKey { domains: ByPtr(domains.clone()), ipv6: self.ipv6, port: meta.dns_port, unified: proxy.naming.unified };
+        let key = DnsKey {
+            domains: ByPtr(domains.clone()),
+            ipv6: self.ipv6,
+            port: meta.dns_port,
+            unified: proxy.naming.unified,
+        };
         set.add_ready_listener(proxy.memo.intern(key, || {
             let name = proxy.naming.dns();
-            encoded(type_urls::LISTENER, &name, &dns_listener(&name, self.ipv6, meta.dns_port, domains))
+            encoded(
+                type_urls::LISTENER,
+                &name,
+                &dns_listener(&name, self.ipv6, meta.dns_port, domains),
+            )
         }));
     }
 }
@@ -461,8 +745,20 @@ impl Remembered for RecordsKey {
 
 /// The beginning of the JSON object that the sidecar's DNS server reads.
 fn records(_: &MeshView<'_>, key: &RecordsKey) -> Arc<str> {
-    let all: Vec<_> = key.domains.0.iter().map(|(name, ips)| DnsRecord { name, ips: answers(ips, key.ipv6) }).collect();
-    format!(r#"{{"records":{}"#, serde_json::to_string(&all).unwrap_or_default()).into()
+    let all: Vec<_> = key
+        .domains
+        .0
+        .iter()
+        .map(|(name, ips)| DnsRecord {
+            name,
+            ips: answers(ips, key.ipv6),
+        })
+        .collect();
+    format!(
+        r#"{{"records":{}"#,
+        serde_json::to_string(&all).unwrap_or_default()
+    )
+    .into()
 }
 
 #[derive(Serialize)]
@@ -492,22 +788,31 @@ fn dns_listener(name: &str, ipv6: bool, port: u32, domains: &Domains) -> Listene
         .map(|(name, ips)| DnsVirtualDomain {
             name: name.clone(),
             endpoint: Some(DnsEndpoint {
-                endpoint_config: Some(dns_endpoint::EndpointConfig::AddressList(AddressList { address: answers(ips, ipv6) })),
+                endpoint_config: Some(dns_endpoint::EndpointConfig::AddressList(AddressList {
+                    address: answers(ips, ipv6),
+                })),
             }),
             answer_ttl: seconds(DNS_TTL),
         })
         .collect();
-    let table = DnsTable { virtual_domains, ..Default::default() };
+    let table = DnsTable {
+        virtual_domains,
+        ..Default::default()
+    };
     let config = DnsFilterConfig {
         stat_prefix: "kuma_dns".to_owned(),
-        server_config: Some(ServerContextConfig { config_source: Some(server_context_config::ConfigSource::InlineDnsTable(table)) }),
+        server_config: Some(ServerContextConfig {
+            config_source: Some(server_context_config::ConfigSource::InlineDnsTable(table)),
+        }),
         ..Default::default()
     };
     let mut at = socket_address("127.0.0.1", port);
     at.protocol = Transport::Udp as i32;
     Listener {
         name: name.to_owned(),
-        address: Some(Address { address: Some(address::Address::SocketAddress(at)) }),
+        address: Some(Address {
+            address: Some(address::Address::SocketAddress(at)),
+        }),
         listener_filters: vec![ListenerFilter {
             name: "envoy.filters.udp.dns_filter".to_owned(),
             config_type: Some(listener_filter::ConfigType::TypedConfig(pack(&config))),
@@ -529,7 +834,10 @@ mod tests {
         assert_eq!(mapped(Ipv4Addr::new(240, 0, 0, 1)), "::ffff:f000:1");
         assert_eq!(mapped(Ipv4Addr::new(241, 0, 0, 0)), "::ffff:f100:0");
         let ips = BTreeSet::from(["240.0.0.1".parse().unwrap(), "2001:db8::1".parse().unwrap()]);
-        assert_eq!(answers(&ips, true), ["240.0.0.1", "2001:db8::1", "::ffff:f000:1"]);
+        assert_eq!(
+            answers(&ips, true),
+            ["240.0.0.1", "2001:db8::1", "::ffff:f000:1"]
+        );
         assert_eq!(answers(&ips, false), ["240.0.0.1", "2001:db8::1"]);
     }
 }

@@ -1,6 +1,7 @@
 //! WebSockets through HTTP services, in meshes that set `networking.webSockets`.
 //!
-//! Proxies speak HTTP/2 to each other, so Envoy carries an upgrade between them as an extended CONNECT (RFC 8441). Both ends must allow that.
+//! Proxies speak HTTP/2 to each other, so Envoy carries an upgrade between them as an extended
+//! CONNECT (RFC 8441). Both ends must allow that.
 
 use crate::{
     view::MeshView,
@@ -8,24 +9,40 @@ use crate::{
 };
 use envoy_types::pb::envoy::extensions::{
     filters::network::http_connection_manager::v3::http_connection_manager::UpgradeConfig,
-    upstreams::http::v3::http_protocol_options::{ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
+    upstreams::http::v3::http_protocol_options::{
+        ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+    },
 };
 
 fn are_enabled(mesh_view: &MeshView<'_>) -> bool {
-    mesh_view.mesh.networking.as_ref().is_some_and(|networking| networking.web_sockets)
+    mesh_view
+        .mesh
+        .networking
+        .as_ref()
+        .is_some_and(|networking| networking.web_sockets)
 }
 
-/// Makes a connection manager accept upgrades. They pass the same HTTP filters as other requests, including RBAC.
+/// Makes a connection manager accept upgrades. They pass the same HTTP filters as other requests,
+/// including RBAC.
 pub(crate) fn accept(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     if are_enabled(mesh_view) {
-        hcm.manager.upgrade_configs = vec![UpgradeConfig { upgrade_type: "websocket".to_owned(), ..Default::default() }];
-        hcm.manager.http2_protocol_options.get_or_insert_default().allow_connect = true;
+        hcm.manager.upgrade_configs = vec![UpgradeConfig {
+            upgrade_type: "websocket".to_owned(),
+            ..Default::default()
+        }];
+        hcm.manager
+            .http2_protocol_options
+            .get_or_insert_default()
+            .allow_connect = true;
     }
 }
 
 /// Lets an HTTP/2 cluster carry upgrades.
 pub(crate) fn carry(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
-    let options = item.http.as_mut().and_then(|http| http.upstream_protocol_options.as_mut());
+    let options = item
+        .http
+        .as_mut()
+        .and_then(|http| http.upstream_protocol_options.as_mut());
     if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
         protocol_config: Some(ProtocolConfig::Http2ProtocolOptions(http2)),
     })) = options

@@ -1,5 +1,5 @@
-//! What policies say about traffic of clients with a certain identity: routes of inbounds that match on what the TLS handshake left in the filter
-//! state.
+//! What policies say about traffic of clients with a certain identity: routes of inbounds that
+//! match on what the TLS handshake left in the filter state.
 
 use super::conf;
 use crate::wire::{
@@ -17,7 +17,10 @@ use envoy_types::pb::envoy::{
         common::set_filter_state::v3::{FilterStateValue, filter_state_value},
         network::set_filter_state::v3::Config,
     },
-    r#type::matcher::v3::{FilterStateMatcher, RegexMatcher, StringMatcher, filter_state_matcher, string_matcher::MatchPattern},
+    r#type::matcher::v3::{
+        FilterStateMatcher, RegexMatcher, StringMatcher, filter_state_matcher,
+        string_matcher::MatchPattern,
+    },
 };
 use ikada_model::{Match, MatchType, ValueMatch};
 use ikada_policy::{InboundRule, budget, merge};
@@ -47,9 +50,15 @@ struct Effective<'a, C> {
 }
 
 impl<C: DeserializeOwned + Default> ByClient<C> {
-    /// Adds the routes to every chain of an inbound, and tells whether there are any. `rules`: most specific first. `common`: what all of them
-    /// start from.
-    pub(super) fn apply(&self, mesh: &str, inbound: &mut ListenerItem, rules: &[InboundRule], common: Option<&Arc<Value>>) -> bool {
+    /// Adds the routes to every chain of an inbound, and tells whether there are any. `rules`: most
+    /// specific first. `common`: what all of them start from.
+    pub(super) fn apply(
+        &self,
+        mesh: &str,
+        inbound: &mut ListenerItem,
+        rules: &[InboundRule],
+        common: Option<&Arc<Value>>,
+    ) -> bool {
         let effective = self.effective(rules, common);
         if effective.is_empty() {
             return false;
@@ -60,8 +69,13 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
             // Without it Envoy does not know the name.
             inbound.inspect_tls();
         }
-        // A chain without filters closes its connections, and Envoy rejects one that has only this filter.
-        for chain in inbound.chains.iter_mut().filter(|chain| !chain.filters.is_empty()) {
+        // A chain without filters closes its connections, and Envoy rejects one that has only this
+        // filter.
+        for chain in inbound
+            .chains
+            .iter_mut()
+            .filter(|chain| !chain.filters.is_empty())
+        {
             remember(chain, &values);
             for host in chain.hcms_mut().flat_map(|h| &mut h.routes.virtual_hosts) {
                 self.condition(mesh, host, &effective);
@@ -70,7 +84,11 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
         true
     }
 
-    fn effective<'r>(&self, rules: &'r [InboundRule], common: Option<&Arc<Value>>) -> Vec<Effective<'r, C>> {
+    fn effective<'r>(
+        &self,
+        rules: &'r [InboundRule],
+        common: Option<&Arc<Value>>,
+    ) -> Vec<Effective<'r, C>> {
         let mut kept: Vec<(&ValueMatch, &Match, &InboundRule)> = rules
             .iter()
             .filter_map(|r| {
@@ -78,9 +96,14 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
                 Some((m.spiffe_id.as_ref()?, m, r)).filter(|_| (self.speaks)(&conf::read(&r.conf)))
             })
             .collect();
-        // By specificity as all inbound rules; where that is equal, the longer prefix is the more specific.
+        // By specificity as all inbound rules; where that is equal, the longer prefix is the more
+        // specific.
         kept.sort_by_key(|(id, m, _)| {
-            let length = if id.kind == MatchType::Prefix { id.value.len() } else { 0 };
+            let length = if id.kind == MatchType::Prefix {
+                id.value.len()
+            } else {
+                0
+            };
             (id.kind, m.sni.is_none(), std::cmp::Reverse(length))
         });
         // Each match is compared with all others.
@@ -91,9 +114,17 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
                 continue;
             }
             // Least specific first, so that the most specific has the last word.
-            let of_clients = kept.iter().rev().filter(|(_, other, _)| subsumes(other, m)).map(|(_, _, rule)| rule.conf.clone());
+            let of_clients = kept
+                .iter()
+                .rev()
+                .filter(|(_, other, _)| subsumes(other, m))
+                .map(|(_, _, rule)| rule.conf.clone());
             let confs: Vec<Arc<Value>> = common.cloned().into_iter().chain(of_clients).collect();
-            out.push(Effective { id, sni: m.sni.as_ref(), conf: conf::read(&merge(&confs)) });
+            out.push(Effective {
+                id,
+                sni: m.sni.as_ref(),
+                conf: conf::read(&merge(&confs)),
+            });
         }
         out
     }
@@ -102,7 +133,11 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
         let originals = std::mem::take(&mut host.routes);
         for original in originals {
             if leads_somewhere(&original) {
-                host.routes.extend(effective.iter().map(|e| self.conditioned(mesh, &original, e)));
+                host.routes.extend(
+                    effective
+                        .iter()
+                        .map(|e| self.conditioned(mesh, &original, e)),
+                );
             }
             host.routes.push(original);
         }
@@ -119,15 +154,23 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
     }
 }
 
-/// The filter state has all names of a certificate with commas between them, and certificates of this mesh have several: one of them has to fit.
-/// Those of other trust domains have one.
+/// The filter state has all names of a certificate with commas between them, and certificates of
+/// this mesh have several: one of them has to fit. Those of other trust domains have one.
 fn identity(mesh: &str, id: &ValueMatch) -> StringMatcher {
-    let of_mesh = id.value.strip_prefix("spiffe://").and_then(|r| r.strip_prefix(mesh)).is_some_and(|r| r.starts_with('/'));
+    let of_mesh = id
+        .value
+        .strip_prefix("spiffe://")
+        .and_then(|r| r.strip_prefix(mesh))
+        .is_some_and(|r| r.starts_with('/'));
     match (of_mesh, id.kind) {
         (false, MatchType::Exact) => exact(&id.value),
         (false, MatchType::Prefix) => prefix(&id.value),
         (true, kind) => {
-            let end = if kind == MatchType::Exact { "(,.*)?" } else { ".*" };
+            let end = if kind == MatchType::Exact {
+                "(,.*)?"
+            } else {
+                ".*"
+            };
             let mut regex = "(.*,)?".to_owned();
             for c in id.value.chars() {
                 if c.is_ascii_punctuation() && !matches!(c, '/' | ':' | '-' | '_') {
@@ -135,8 +178,14 @@ fn identity(mesh: &str, id: &ValueMatch) -> StringMatcher {
                 }
                 regex.push(c);
             }
-            let pattern = MatchPattern::SafeRegex(RegexMatcher { regex: regex + end, ..Default::default() });
-            StringMatcher { match_pattern: Some(pattern), ..Default::default() }
+            let pattern = MatchPattern::SafeRegex(RegexMatcher {
+                regex: regex + end,
+                ..Default::default()
+            });
+            StringMatcher {
+                match_pattern: Some(pattern),
+                ..Default::default()
+            }
         }
     }
 }
@@ -148,14 +197,24 @@ fn remember(chain: &mut Chain, values: &[FilterStateValue]) {
         _ => None,
     });
     let Some(filter) = known else {
-        let config = Config { on_downstream_tls_handshake: values.to_vec(), ..Default::default() };
-        return chain.filters.insert(0, NetworkFilter::Other(Box::new(network_filter(SET_FILTER_STATE, &config))));
+        let config = Config {
+            on_downstream_tls_handshake: values.to_vec(),
+            ..Default::default()
+        };
+        return chain.filters.insert(
+            0,
+            NetworkFilter::Other(Box::new(network_filter(SET_FILTER_STATE, &config))),
+        );
     };
     if let Some(ConfigType::TypedConfig(any)) = &mut filter.config_type
         && let Some(mut config) = unpack::<Config>(any)
     {
         let all = &mut config.on_downstream_tls_handshake;
-        let missing: Vec<_> = values.iter().filter(|v| all.iter().all(|known| known.key != v.key)).cloned().collect();
+        let missing: Vec<_> = values
+            .iter()
+            .filter(|v| all.iter().all(|known| known.key != v.key))
+            .cloned()
+            .collect();
         all.extend(missing);
         *any = pack(&config);
     }
@@ -171,11 +230,18 @@ fn subsumes(wide: &Match, narrow: &Match) -> bool {
     ids && (wide.sni.is_none() || wide.sni == narrow.sni)
 }
 
-// Envoy deprecates read_only, as filter state becomes read-only by itself; proxies of the supported versions still need it.
+// Envoy deprecates read_only, as filter state becomes read-only by itself; proxies of the supported
+// versions still need it.
 #[expect(deprecated)]
 pub(super) fn state_value(key: &str, format: &str) -> FilterStateValue {
-    let source = DataSource { specifier: Some(data_source::Specifier::InlineString(format.to_owned())), ..Default::default() };
-    let format = SubstitutionFormatString { format: Some(substitution_format_string::Format::TextFormatSource(source)), ..Default::default() };
+    let source = DataSource {
+        specifier: Some(data_source::Specifier::InlineString(format.to_owned())),
+        ..Default::default()
+    };
+    let format = SubstitutionFormatString {
+        format: Some(substitution_format_string::Format::TextFormatSource(source)),
+        ..Default::default()
+    };
     FilterStateValue {
         key: Some(filter_state_value::Key::ObjectKey(key.to_owned())),
         value: Some(filter_state_value::Value::FormatString(format)),
@@ -187,13 +253,20 @@ pub(super) fn state_value(key: &str, format: &str) -> FilterStateValue {
 }
 
 fn matcher(key: &str, value: StringMatcher) -> FilterStateMatcher {
-    FilterStateMatcher { key: key.to_owned(), matcher: Some(filter_state_matcher::Matcher::StringMatch(value)) }
+    FilterStateMatcher {
+        key: key.to_owned(),
+        matcher: Some(filter_state_matcher::Matcher::StringMatch(value)),
+    }
 }
 
 fn leads_somewhere(r: &Route) -> bool {
-    let Some(route::Action::Route(action)) = &r.action else { return false };
+    let Some(route::Action::Route(action)) = &r.action else {
+        return false;
+    };
     match &action.cluster_specifier {
-        Some(ClusterSpecifier::Cluster(name) | ClusterSpecifier::ClusterHeader(name)) => !name.is_empty(),
+        Some(ClusterSpecifier::Cluster(name) | ClusterSpecifier::ClusterHeader(name)) => {
+            !name.is_empty()
+        }
         Some(ClusterSpecifier::WeightedClusters(w)) => !w.clusters.is_empty(),
         _ => false,
     }
@@ -212,10 +285,19 @@ mod tests {
     use serde_json::json;
 
     fn rule(id: (MatchType, &str), sni: Option<&str>, conf: Value) -> InboundRule {
-        let value = |kind, text: &str| ValueMatch { kind, value: text.to_owned() };
-        let policy = Arc::new(Resource::new(Key::new(Kind::MeshTimeout, "default", "t"), Json::default()));
+        let value = |kind, text: &str| ValueMatch {
+            kind,
+            value: text.to_owned(),
+        };
+        let policy = Arc::new(Resource::new(
+            Key::new(Kind::MeshTimeout, "default", "t"),
+            Json::default(),
+        ));
         InboundRule {
-            r#match: Some(Match { spiffe_id: Some(value(id.0, id.1)), sni: sni.map(|s| value(MatchType::Exact, s)) }),
+            r#match: Some(Match {
+                spiffe_id: Some(value(id.0, id.1)),
+                sni: sni.map(|s| value(MatchType::Exact, s)),
+            }),
             conf: Arc::new(json!({ "http": conf })),
             origin: RuleOrigin { policy, index: 0 },
         }
@@ -224,49 +306,143 @@ mod tests {
     #[test]
     fn a_server_name_goes_before_the_length_of_a_prefix() {
         let rules = [
-            rule((MatchType::Prefix, "spiffe://a/long"), None, json!({"requestTimeout": "1s"})),
-            rule((MatchType::Prefix, "spiffe://a"), Some("s"), json!({"requestTimeout": "2s"})),
-            rule((MatchType::Prefix, "spiffe://a/l"), None, json!({"requestTimeout": "3s"})),
+            rule(
+                (MatchType::Prefix, "spiffe://a/long"),
+                None,
+                json!({"requestTimeout": "1s"}),
+            ),
+            rule(
+                (MatchType::Prefix, "spiffe://a"),
+                Some("s"),
+                json!({"requestTimeout": "2s"}),
+            ),
+            rule(
+                (MatchType::Prefix, "spiffe://a/l"),
+                None,
+                json!({"requestTimeout": "3s"}),
+            ),
         ];
-        let ids: Vec<_> = BY_CLIENT.effective(&rules, None).iter().map(|e| (e.id.value.clone(), e.sni.is_some())).collect();
-        assert_eq!(ids, [("spiffe://a".into(), true), ("spiffe://a/long".into(), false), ("spiffe://a/l".into(), false)]);
+        let ids: Vec<_> = BY_CLIENT
+            .effective(&rules, None)
+            .iter()
+            .map(|e| (e.id.value.clone(), e.sni.is_some()))
+            .collect();
+        assert_eq!(
+            ids,
+            [
+                ("spiffe://a".into(), true),
+                ("spiffe://a/long".into(), false),
+                ("spiffe://a/l".into(), false)
+            ]
+        );
     }
 
     #[test]
     fn narrow_rules_inherit_from_wide_ones() {
         let rules = [
-            rule((MatchType::Exact, "spiffe://a/b"), Some("s"), json!({"streamIdleTimeout": "6s"})),
-            rule((MatchType::Prefix, "spiffe://"), None, json!({"requestTimeout": "1s", "streamIdleTimeout": "1s"})),
-            rule((MatchType::Prefix, "spiffe://a/"), None, json!({"requestTimeout": "7s"})),
-            rule((MatchType::Prefix, "spiffe://a/long"), None, json!({"maxStreamDuration": "7s"})),
+            rule(
+                (MatchType::Exact, "spiffe://a/b"),
+                Some("s"),
+                json!({"streamIdleTimeout": "6s"}),
+            ),
+            rule(
+                (MatchType::Prefix, "spiffe://"),
+                None,
+                json!({"requestTimeout": "1s", "streamIdleTimeout": "1s"}),
+            ),
+            rule(
+                (MatchType::Prefix, "spiffe://a/"),
+                None,
+                json!({"requestTimeout": "7s"}),
+            ),
+            rule(
+                (MatchType::Prefix, "spiffe://a/long"),
+                None,
+                json!({"maxStreamDuration": "7s"}),
+            ),
         ];
-        let hcm: Hcm = manager("x", &[], "", "", vec![prefix_route("/", to_cluster("local"))]);
-        let chains = vec![Chain { filters: vec![http(hcm)], ..Default::default() }];
-        let mut item = ListenerItem { listener: Default::default(), chains, part: ProxyPart::System };
+        let hcm: Hcm = manager(
+            "x",
+            &[],
+            "",
+            "",
+            vec![prefix_route("/", to_cluster("local"))],
+        );
+        let chains = vec![Chain {
+            filters: vec![http(hcm)],
+            ..Default::default()
+        }];
+        let mut item = ListenerItem {
+            listener: Default::default(),
+            chains,
+            part: ProxyPart::System,
+        };
         assert!(BY_CLIENT.apply("default", &mut item, &rules, None));
-        assert_eq!(item.listener.listener_filters.len(), 1, "server names are looked at");
+        assert_eq!(
+            item.listener.listener_filters.len(),
+            1,
+            "server names are looked at"
+        );
         let chains = &mut item.chains;
         assert_eq!(chains[0].filters.len(), 2);
-        let routes: Vec<_> = chains[0].hcms_mut().flat_map(|h| h.routes.virtual_hosts[0].routes.clone()).collect();
+        let routes: Vec<_> = chains[0]
+            .hcms_mut()
+            .flat_map(|h| h.routes.virtual_hosts[0].routes.clone())
+            .collect();
         let seen: Vec<_> = routes
             .iter()
             .map(|r| {
-                let Some(route::Action::Route(a)) = &r.action else { panic!("{r:?}") };
-                (r.r#match.as_ref().unwrap().filter_state.len(), a.timeout, a.idle_timeout)
+                let Some(route::Action::Route(a)) = &r.action else {
+                    panic!("{r:?}")
+                };
+                (
+                    r.r#match.as_ref().unwrap().filter_state.len(),
+                    a.timeout,
+                    a.idle_timeout,
+                )
             })
             .collect();
-        assert_eq!(seen, [(2, seconds(7), seconds(6)), (1, seconds(7), seconds(1)), (1, seconds(1), seconds(1)), (0, None, None)]);
+        assert_eq!(
+            seen,
+            [
+                (2, seconds(7), seconds(6)),
+                (1, seconds(7), seconds(1)),
+                (1, seconds(1), seconds(1)),
+                (0, None, None)
+            ]
+        );
     }
 
     #[test]
     fn ids_of_the_mesh_are_looked_for_among_all_names() {
-        let of = |kind, id: &str| match identity("m", &ValueMatch { kind, value: id.to_owned() }).match_pattern.unwrap() {
+        let of = |kind, id: &str| match identity(
+            "m",
+            &ValueMatch {
+                kind,
+                value: id.to_owned(),
+            },
+        )
+        .match_pattern
+        .unwrap()
+        {
             MatchPattern::SafeRegex(r) => r.regex,
             other => format!("{other:?}"),
         };
-        assert_eq!(of(MatchType::Exact, "spiffe://m/a.b"), r"(.*,)?spiffe://m/a\.b(,.*)?");
-        assert_eq!(of(MatchType::Prefix, "spiffe://m/a"), "(.*,)?spiffe://m/a.*");
-        assert_eq!(of(MatchType::Exact, "spiffe://mother/a"), "Exact(\"spiffe://mother/a\")");
-        assert_eq!(of(MatchType::Prefix, "spiffe://m"), "Prefix(\"spiffe://m\")");
+        assert_eq!(
+            of(MatchType::Exact, "spiffe://m/a.b"),
+            r"(.*,)?spiffe://m/a\.b(,.*)?"
+        );
+        assert_eq!(
+            of(MatchType::Prefix, "spiffe://m/a"),
+            "(.*,)?spiffe://m/a.*"
+        );
+        assert_eq!(
+            of(MatchType::Exact, "spiffe://mother/a"),
+            "Exact(\"spiffe://mother/a\")"
+        );
+        assert_eq!(
+            of(MatchType::Prefix, "spiffe://m"),
+            "Prefix(\"spiffe://m\")"
+        );
     }
 }

@@ -20,7 +20,11 @@ use envoy_types::pb::envoy::{
 use ikada_model::kinds::mesh_circuit_breaker::{self, Conf, Consecutive};
 use ikada_policy::TypedMatch;
 
-pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Compute, chain: None, cluster: Some(outbound_cluster) };
+pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
+    found: Lookup::Compute,
+    chain: None,
+    cluster: Some(outbound_cluster),
+};
 
 /// The `maxRetries` of Envoy and of a mesh's default policy.
 const DEFAULT_MAX_RETRIES: u32 = 3;
@@ -30,7 +34,10 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
     for item in set.clusters.values_mut() {
         item.track();
         if let ProxyPart::Inbound(key, _) = item.part.clone()
-            && let Some(conf) = rules.inbound.get(&key).and_then(|r| conf::of_all_traffic(proxy, r))
+            && let Some(conf) = rules
+                .inbound
+                .get(&key)
+                .and_then(|r| conf::of_all_traffic(proxy, r))
         {
             configure(item, &conf);
         }
@@ -57,16 +64,28 @@ pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
         ] {
             *slot = wrapped(limit).or(*slot);
         }
-        if limits.max_retries.is_some_and(|limit| limit != DEFAULT_MAX_RETRIES) {
+        if limits
+            .max_retries
+            .is_some_and(|limit| limit != DEFAULT_MAX_RETRIES)
+        {
             // The unlimited budget of an egress with standby endpoints would override the limit.
-            t.retry_budget.take_if(|budget| budget.min_retry_concurrency == u32v(u32::MAX));
+            t.retry_budget
+                .take_if(|budget| budget.min_retry_concurrency == u32v(u32::MAX));
         }
         if let Some(budget) = &limits.retry_budget {
-            let budget_percent = budget.percent.map(|percent| Percent { value: percent.min(100).into() });
-            t.retry_budget = Some(RetryBudget { budget_percent, min_retry_concurrency: wrapped(budget.min_concurrency), ..Default::default() });
+            let budget_percent = budget.percent.map(|percent| Percent {
+                value: percent.min(100).into(),
+            });
+            t.retry_budget = Some(RetryBudget {
+                budget_percent,
+                min_retry_concurrency: wrapped(budget.min_concurrency),
+                ..Default::default()
+            });
         }
     }
-    let Some(outliers) = &conf.outlier_detection else { return };
+    let Some(outliers) = &conf.outlier_detection else {
+        return;
+    };
     failover::restore_panic_threshold(item);
     if outliers.disabled == Some(true) {
         // Also that of ways through zone proxies.
@@ -74,7 +93,10 @@ pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
         return;
     }
     if let Some(value) = decimal(outliers.healthy_panic_threshold.as_ref()) {
-        item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(Percent { value });
+        item.cluster
+            .common_lb_config
+            .get_or_insert_default()
+            .healthy_panic_threshold = Some(Percent { value });
     }
     item.cluster.outlier_detection = Some(outlier_detection(outliers));
 }
@@ -84,7 +106,10 @@ fn outlier_detection(conf: &mesh_circuit_breaker::OutlierDetection) -> OutlierDe
     let enforce = |configured: bool| u32v(if configured { 100 } else { 0 });
     let detectors = conf.detectors.clone().unwrap_or_default();
     let consecutive = |d: &Option<Consecutive>| wrapped(d.as_ref().and_then(|d| d.consecutive));
-    let (total, gateway) = (consecutive(&detectors.total_failures), consecutive(&detectors.gateway_failures));
+    let (total, gateway) = (
+        consecutive(&detectors.total_failures),
+        consecutive(&detectors.gateway_failures),
+    );
     let local = consecutive(&detectors.local_origin_failures);
     let mut out = OutlierDetection {
         interval: duration(conf.interval),
@@ -107,8 +132,10 @@ fn outlier_detection(conf: &mesh_circuit_breaker::OutlierDetection) -> OutlierDe
     if let Some(rate) = &detectors.success_rate {
         out.success_rate_minimum_hosts = wrapped(rate.minimum_hosts);
         out.success_rate_request_volume = wrapped(rate.request_volume);
-        // A float would turn 1.9 · 1000 into 1899.999…; half a unit of the last digit makes the truncation exact.
-        out.success_rate_stdev_factor = decimal(rate.standard_deviation_factor.as_ref()).and_then(|f| u32v((f * 1000.0 + 1e-6) as u32));
+        // A float would turn 1.9 · 1000 into 1899.999…; half a unit of the last digit makes the
+        // truncation exact.
+        out.success_rate_stdev_factor = decimal(rate.standard_deviation_factor.as_ref())
+            .and_then(|f| u32v((f * 1000.0 + 1e-6) as u32));
     }
     out.enforcing_failure_percentage = enforce(detectors.failure_percentage.is_some());
     out.enforcing_failure_percentage_local_origin = enforce(detectors.failure_percentage.is_some());

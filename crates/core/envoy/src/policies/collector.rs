@@ -45,9 +45,14 @@ pub(super) struct Target {
 
 /// `host[:port]`; several colons without brackets are those of an IPv6 address.
 fn split(endpoint: &str) -> (&str, u32) {
-    let (host, port) = match endpoint.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+    let (host, port) = match endpoint
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once(']'))
+    {
         Some((host, rest)) => (host, rest.strip_prefix(':')),
-        None if endpoint.matches(':').count() == 1 => endpoint.split_once(':').map_or((endpoint, None), |(host, port)| (host, Some(port))),
+        None if endpoint.matches(':').count() == 1 => endpoint
+            .split_once(':')
+            .map_or((endpoint, None), |(host, port)| (host, Some(port))),
         None => (endpoint, None),
     };
     (host, port.and_then(|p| p.parse().ok()).unwrap_or(OTLP))
@@ -57,46 +62,113 @@ fn split(endpoint: &str) -> (&str, u32) {
 pub(super) fn resolve(proxy: &ProxyView<'_>, given: &Collector) -> Option<Target> {
     if let Some(endpoint) = given.endpoint() {
         let (host, port) = split(endpoint);
-        return Some(Target { name: endpoint.to_owned(), host: host.to_owned(), port, ..Target::default() });
+        return Some(Target {
+            name: endpoint.to_owned(),
+            host: host.to_owned(),
+            port,
+            ..Target::default()
+        });
     }
     let wanted = given.backend_ref.as_ref()?.labels.as_ref()?;
-    let resource = oldest_with_labels(proxy.world.list_in(Kind::MeshOpenTelemetryBackend, proxy.mesh_name).inspect(|_| budget::steps(1)), wanted)?;
+    let resource = oldest_with_labels(
+        proxy
+            .world
+            .list_in(Kind::MeshOpenTelemetryBackend, proxy.mesh_name)
+            .inspect(|_| budget::steps(1)),
+        wanted,
+    )?;
     let backend = resource.view::<MeshOpenTelemetryBackend>()?;
     let endpoint = backend.endpoint.clone().unwrap_or_default();
-    let here = || proxy.context.metadata.dynamic.get("HOST_IP").and_then(Value::as_str).unwrap_or("127.0.0.1").to_owned();
-    let (port, http) = (if endpoint.port == 0 { OTLP } else { endpoint.port }, backend.protocol == Protocol::Http);
-    let (name, tls, path) = (resource.display_name().to_owned(), http && port == 443, endpoint.path.unwrap_or_default());
-    let (host, meta) = (endpoint.address.filter(|a| !a.is_empty()), proxy.context.metadata);
+    let here = || {
+        proxy
+            .context
+            .metadata
+            .dynamic
+            .get("HOST_IP")
+            .and_then(Value::as_str)
+            .unwrap_or("127.0.0.1")
+            .to_owned()
+    };
+    let (port, http) = (
+        if endpoint.port == 0 {
+            OTLP
+        } else {
+            endpoint.port
+        },
+        backend.protocol == Protocol::Http,
+    );
+    let (name, tls, path) = (
+        resource.display_name().to_owned(),
+        http && port == 443,
+        endpoint.path.unwrap_or_default(),
+    );
+    let (host, meta) = (
+        endpoint.address.filter(|a| !a.is_empty()),
+        proxy.context.metadata,
+    );
     let is_own = meta.has_feature(relay::OWN_FEATURE);
     if !is_own && !meta.has_feature(relay::FEATURE) {
-        return Some(Target { name, host: host.unwrap_or_else(here), port, http, tls, path, relay: None });
+        return Some(Target {
+            name,
+            host: host.unwrap_or_else(here),
+            port,
+            http,
+            tls,
+            path,
+            relay: None,
+        });
     }
-    let (socket, endpoint) = (socket_path(&meta.workdir, &format!("kuma-otel-{name}")), host_port(&host.unwrap_or_default(), port));
+    let (socket, endpoint) = (
+        socket_path(&meta.workdir, &format!("kuma-otel-{name}")),
+        host_port(&host.unwrap_or_default(), port),
+    );
     let authority = if is_own { "localhost" } else { "" };
-    let relay = Relay { name: name.clone(), socket, authority, endpoint, http, tls, path, env: backend.env.clone().unwrap_or_default() };
-    Some(Target { name, relay: Some(relay), ..Target::default() })
+    let relay = Relay {
+        name: name.clone(),
+        socket,
+        authority,
+        endpoint,
+        http,
+        tls,
+        path,
+        env: backend.env.clone().unwrap_or_default(),
+    };
+    Some(Target {
+        name,
+        relay: Some(relay),
+        ..Target::default()
+    })
 }
 
 impl Target {
     /// As names of resources have it.
     pub(super) fn clean_name(&self) -> String {
-        self.name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect()
+        self.name
+            .chars()
+            .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+            .collect()
     }
 
     /// Its cluster.
     pub(super) fn cluster(&self, proxy: &ProxyView<'_>, name: &str) -> ClusterItem {
-        let address = self.relay.as_ref().map_or_else(|| socket(&self.host, self.port), |relay| pipe(&relay.socket));
+        let address = self.relay.as_ref().map_or_else(
+            || socket(&self.host, self.port),
+            |relay| pipe(&relay.socket),
+        );
         let mut item = static_cluster(name, address, ProxyPart::System);
         if self.relay.is_none() && self.host.parse::<IpAddr>().is_err() {
-            item.cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns as i32));
-            // By default Envoy prefers IPv6 addresses, which a machine with an IPv4 address may be unable to reach.
+            item.cluster.cluster_discovery_type =
+                Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns as i32));
+            // By default Envoy prefers IPv6 addresses, which a machine with an IPv4 address may be
+            // unable to reach.
             let own = &proxy.dataplane.networking.address;
             if !proxy.world.resolve(own).unwrap_or(own).contains(':') {
                 item.cluster.dns_lookup_family = DnsLookupFamily::V4Only as i32;
             }
         }
         if self.tls {
-            item.cluster.transport_socket = Some(tls::external(&self.host, &proxy.context.metadata.system_ca));
+            item.cluster.transport_socket =
+                Some(tls::external(&self.host, &proxy.context.metadata.system_ca));
         }
         item.track();
         item
@@ -112,17 +184,49 @@ impl Target {
     }
 
     /// How a signal gets to it: over gRPC, or by HTTP to its path.
-    pub(super) fn otlp(&self, cluster: &str, signal: &str) -> (Option<GrpcService>, Option<HttpService>) {
+    pub(super) fn otlp(
+        &self,
+        cluster: &str,
+        signal: &str,
+    ) -> (Option<GrpcService>, Option<HttpService>) {
         if !self.http {
-            let authority = self.relay.as_ref().map_or("", |relay| relay.authority).to_owned();
-            let envoy = grpc_service::EnvoyGrpc { cluster_name: cluster.to_owned(), authority, ..Default::default() };
+            let authority = self
+                .relay
+                .as_ref()
+                .map_or("", |relay| relay.authority)
+                .to_owned();
+            let envoy = grpc_service::EnvoyGrpc {
+                cluster_name: cluster.to_owned(),
+                authority,
+                ..Default::default()
+            };
             let target = Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy));
-            return (Some(GrpcService { target_specifier: target, ..Default::default() }), None);
+            return (
+                Some(GrpcService {
+                    target_specifier: target,
+                    ..Default::default()
+                }),
+                None,
+            );
         }
         let scheme = if self.tls { "https" } else { "http" };
-        let uri = format!("{scheme}://{}{}/v1/{signal}", host_port(&self.host, self.port), self.path.trim_end_matches('/'));
-        let uri = HttpUri { uri, timeout: seconds(10), http_upstream_type: Some(HttpUpstreamType::Cluster(cluster.to_owned())) };
-        (None, Some(HttpService { http_uri: Some(uri), ..Default::default() }))
+        let uri = format!(
+            "{scheme}://{}{}/v1/{signal}",
+            host_port(&self.host, self.port),
+            self.path.trim_end_matches('/')
+        );
+        let uri = HttpUri {
+            uri,
+            timeout: seconds(10),
+            http_upstream_type: Some(HttpUpstreamType::Cluster(cluster.to_owned())),
+        };
+        (
+            None,
+            Some(HttpService {
+                http_uri: Some(uri),
+                ..Default::default()
+            }),
+        )
     }
 }
 

@@ -1,4 +1,5 @@
-//! Merged confs as the types of their kinds (`ikada_model::kinds`), and their values as Envoy has them.
+//! Merged confs as the types of their kinds (`ikada_model::kinds`), and their values as Envoy has
+//! them.
 
 pub(crate) use crate::wire::proto::duration;
 use crate::{
@@ -23,22 +24,31 @@ use std::{
 /// Odd parts of one conf that are looked for.
 const MOST_ODD: usize = 64;
 
-/// Reads a conf. Specs are checked before they are stored; in what came from somewhere else, a part that cannot be read counts as not written, and
-/// all others hold.
+/// Reads a conf. Specs are checked before they are stored; in what came from somewhere else, a part
+/// that cannot be read counts as not written, and all others hold.
 pub(crate) fn read<C: DeserializeOwned + Default>(conf: &Value) -> C {
     budget::copy(conf);
     C::deserialize(conf).unwrap_or_else(|_| without_odd_parts(conf.clone()))
 }
 
-/// What rules of an inbound say about traffic that no match speaks about. `None` when every rule has one.
+/// What rules of an inbound say about traffic that no match speaks about. `None` when every rule
+/// has one.
 ///
 /// Merged and read once for all inbounds that have these rules.
-pub(crate) fn of_all_traffic<C>(mesh_view: &MeshView<'_>, rules: &Arc<Vec<InboundRule>>) -> Option<Arc<C>>
+pub(crate) fn of_all_traffic<C>(
+    mesh_view: &MeshView<'_>,
+    rules: &Arc<Vec<InboundRule>>,
+) -> Option<Arc<C>>
 where
     C: DeserializeOwned + Default + Send + Sync + 'static,
 {
-    let key = AllTraffic::<C> { rules: ByPtr(rules.clone()), conf: PhantomData };
-    mesh_view.memo.intern(key, || InboundRule::all_traffic(rules).map(|conf| Arc::new(read(&conf))))
+    let key = AllTraffic::<C> {
+        rules: ByPtr(rules.clone()),
+        conf: PhantomData,
+    };
+    mesh_view.memo.intern(key, || {
+        InboundRule::all_traffic(rules).map(|conf| Arc::new(read(&conf)))
+    })
 }
 
 struct AllTraffic<C> {
@@ -77,8 +87,13 @@ fn without_odd_parts<C: DeserializeOwned + Default>(mut conf: Value) -> C {
 
 /// Takes out what a path leads to, as far as it is known.
 fn remove(conf: &mut Value, path: &Path) -> bool {
-    let steps: Vec<&Segment> = path.iter().take_while(|s| matches!(s, Segment::Seq { .. } | Segment::Map { .. })).collect();
-    let Some((last, above)) = steps.split_last() else { return false };
+    let steps: Vec<&Segment> = path
+        .iter()
+        .take_while(|s| matches!(s, Segment::Seq { .. } | Segment::Map { .. }))
+        .collect();
+    let Some((last, above)) = steps.split_last() else {
+        return false;
+    };
     let parent = above.iter().try_fold(conf, |at, step| match step {
         Segment::Seq { index } => at.get_mut(*index),
         Segment::Map { key } => at.get_mut(key),
@@ -102,7 +117,11 @@ pub(crate) fn wrapped(n: Option<u32>) -> Option<UInt32Value> {
 /// A number that may be written as text.
 pub(crate) fn decimal(n: Option<&IntOrString>) -> Option<f64> {
     match n? {
-        IntOrString::Text(text) => text.trim_end_matches('%').parse().ok().filter(|f: &f64| f.is_finite()),
+        IntOrString::Text(text) => text
+            .trim_end_matches('%')
+            .parse()
+            .ok()
+            .filter(|f: &f64| f.is_finite()),
         n @ IntOrString::Int(_) => n.as_f64(),
     }
 }
@@ -118,7 +137,10 @@ pub(crate) fn fraction(p: f64) -> FractionalPercent {
     } else {
         (10_000.0, DenominatorType::Million)
     };
-    FractionalPercent { numerator: (p * factor).round() as u32, denominator: denominator as i32 }
+    FractionalPercent {
+        numerator: (p * factor).round() as u32,
+        denominator: denominator as i32,
+    }
 }
 
 #[cfg(test)]
@@ -129,27 +151,60 @@ mod tests {
 
     #[test]
     fn one_odd_part_of_a_route_leaves_the_others() {
-        let matches = json!([{"path": {"type": "PathPrefix", "value": "/"}, "headers": [{"name": "x", "type": "Present", "value": null}]}]);
-        let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "a", "port": "x"}});
-        let rules = json!([{"matches": matches, "default": null}, {"matches": [], "default": {"filters": [{"type": "Nonsense"}, redirect]}}]);
+        let matches = json!([{
+            "path": {"type": "PathPrefix", "value": "/"},
+            "headers": [{"name": "x", "type": "Present", "value": null}],
+        }]);
+        let redirect =
+            json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "a", "port": "x"}});
+        let rules = json!([
+            {"matches": matches, "default": null},
+            {"matches": [], "default": {"filters": [{"type": "Nonsense"}, redirect]}},
+        ]);
         let conf: ikada_model::kinds::mesh_http_route::Conf = read(&json!({ "rules": rules }));
         assert_eq!(conf.rules.len(), 2);
-        assert_eq!(conf.rules[0].matches[0].headers.as_ref().map(Vec::len), Some(1));
+        assert_eq!(
+            conf.rules[0].matches[0].headers.as_ref().map(Vec::len),
+            Some(1)
+        );
         let filters = conf.rules[1].default.filters.as_deref().unwrap();
-        assert_eq!(filters.iter().map(|f| f.request_redirect.as_ref().unwrap().hostname.as_deref()).collect::<Vec<_>>(), [Some("a")]);
+        assert_eq!(
+            filters
+                .iter()
+                .map(|f| f.request_redirect.as_ref().unwrap().hostname.as_deref())
+                .collect::<Vec<_>>(),
+            [Some("a")]
+        );
     }
 
     #[test]
     fn values() {
-        let conf: Conf = read(&json!({"connectionTimeout": "1.5s", "http": {"requestTimeout": "-1s"}}));
+        let conf: Conf =
+            read(&json!({"connectionTimeout": "1.5s", "http": {"requestTimeout": "-1s"}}));
         let of = |d| duration(d).map(|d| (d.seconds, d.nanos));
         assert_eq!(of(conf.connection_timeout), Some((1, 500_000_000)));
-        assert_eq!(of(conf.http.unwrap_or_default().request_timeout), Some((-1, 0)));
+        assert_eq!(
+            of(conf.http.unwrap_or_default().request_timeout),
+            Some((-1, 0))
+        );
         assert_eq!(read::<Conf>(&json!({"idleTimeout": 5})), Conf::default());
-        let odd = json!({"idleTimeout": 5, "connectionTimeout": "1s", "http": {"requestTimeout": null, "maxStreamDuration": [], "streamIdleTimeout": "2s"}});
+        let odd = json!({
+            "idleTimeout": 5,
+            "connectionTimeout": "1s",
+            "http": {"requestTimeout": null, "maxStreamDuration": [], "streamIdleTimeout": "2s"},
+        });
         let conf: Conf = read(&odd);
-        assert_eq!((of(conf.connection_timeout), of(conf.http.unwrap_or_default().stream_idle_timeout)), (Some((1, 0)), Some((2, 0))));
-        assert_eq!(decimal(Some(&IntOrString::Text("12.5%".to_owned()))), Some(12.5));
+        assert_eq!(
+            (
+                of(conf.connection_timeout),
+                of(conf.http.unwrap_or_default().stream_idle_timeout)
+            ),
+            (Some((1, 0)), Some((2, 0)))
+        );
+        assert_eq!(
+            decimal(Some(&IntOrString::Text("12.5%".to_owned()))),
+            Some(12.5)
+        );
         assert_eq!(decimal(Some(&IntOrString::Text("x".to_owned()))), None);
     }
 }

@@ -1,4 +1,5 @@
-//! What policies do on a builtin gateway. They select its listeners, and their `to` items concern what a listener forwards.
+//! What policies do on a builtin gateway. They select its listeners, and their `to` items concern
+//! what a listener forwards.
 
 use super::{OnOutbounds, Outgoing, POLICIES, Policy, conf, outbound_rules::Effective};
 use crate::{
@@ -11,7 +12,10 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::route::v3::Route;
 use ikada_model::{Kind, Tags, kinds::mesh_load_balancing_strategy};
-use ikada_policy::{InboundKey, InboundRule, ListenerKey, Matched, ToRules, TypedMatch, budget, http_route::RULE_MATCHES_HASH_TAG};
+use ikada_policy::{
+    InboundKey, InboundRule, ListenerKey, Matched, ToRules, TypedMatch, budget,
+    http_route::RULE_MATCHES_HASH_TAG,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{array, collections::HashMap, sync::Arc};
@@ -20,19 +24,29 @@ use std::{array, collections::HashMap, sync::Arc};
 pub(super) struct OnGateways {
     /// Edits the listener of a port, and its routes.
     pub(super) listener: Option<fn(&mut ListenerItem, &Listening<'_>)>,
-    /// Which rules shape the clusters of backends, in the way in which they shape those of outbounds.
+    /// Which rules shape the clusters of backends, in the way in which they shape those of
+    /// outbounds.
     pub(super) backends: Option<Scope>,
 }
 
 impl OnGateways {
-    pub(super) const NOTHING: OnGateways = OnGateways { listener: None, backends: None };
+    pub(super) const NOTHING: OnGateways = OnGateways {
+        listener: None,
+        backends: None,
+    };
 
     pub(super) const fn listener(edit: fn(&mut ListenerItem, &Listening<'_>)) -> OnGateways {
-        OnGateways { listener: Some(edit), backends: None }
+        OnGateways {
+            listener: Some(edit),
+            backends: None,
+        }
     }
 
     pub(super) const fn backends(self, scope: Scope) -> OnGateways {
-        OnGateways { backends: Some(scope), ..self }
+        OnGateways {
+            backends: Some(scope),
+            ..self
+        }
     }
 }
 
@@ -43,7 +57,8 @@ pub(super) enum Scope {
     Port,
     /// The same, but for a backend that is a resource, those that select any listener.
     PortOrProxy,
-    /// The same with its host name in place of the port. A legacy service is taken to speak the protocol of the listener.
+    /// The same with its host name in place of the port. A legacy service is taken to speak the
+    /// protocol of the listener.
     HostOrProxy,
 }
 
@@ -63,7 +78,15 @@ impl Listening<'_> {
     }
 
     fn rule(&self, element: &Tags) -> Option<&Arc<Value>> {
-        Some(&self.rules.gateway.by_listener.get(self.key)?.for_tags(element)?.conf)
+        Some(
+            &self
+                .rules
+                .gateway
+                .by_listener
+                .get(self.key)?
+                .for_tags(element)?
+                .conf,
+        )
     }
 
     /// The conf for everything that it forwards.
@@ -71,31 +94,69 @@ impl Listening<'_> {
         self.rule(&Tags::new()).map(|conf| &**conf)
     }
 
-    /// Edits each route that has a conf: that of a policy on its MeshHTTPRoute, or else that of the listener.
-    pub(super) fn edit_routes<C: DeserializeOwned + Default>(&self, item: &mut ListenerItem, edit: impl Fn(&mut Route, &C)) {
+    /// Edits each route that has a conf: that of a policy on its MeshHTTPRoute, or else that of the
+    /// listener.
+    pub(super) fn edit_routes<C: DeserializeOwned + Default>(
+        &self,
+        item: &mut ListenerItem,
+        edit: impl Fn(&mut Route, &C),
+    ) {
         if self.rules.policies.is_empty() {
             return;
         }
         let mut read: HashMap<*const Value, C> = HashMap::new();
-        for route in item.chains.iter_mut().flat_map(|chain| chain.hcms_mut()).flat_map(|hcm| hcm.routes_mut()) {
-            if let Some(found) = self.rule(&Tags::from([(RULE_MATCHES_HASH_TAG.to_owned(), route.name.clone())])) {
-                edit(route, read.entry(Arc::as_ptr(found)).or_insert_with(|| conf::read(found)));
+        for route in item
+            .chains
+            .iter_mut()
+            .flat_map(|chain| chain.hcms_mut())
+            .flat_map(|hcm| hcm.routes_mut())
+        {
+            if let Some(found) = self.rule(&Tags::from([(
+                RULE_MATCHES_HASH_TAG.to_owned(),
+                route.name.clone(),
+            )])) {
+                edit(
+                    route,
+                    read.entry(Arc::as_ptr(found))
+                        .or_insert_with(|| conf::read(found)),
+                );
             }
         }
     }
 }
 
 /// Edits the listener of a port, whose routes are still inside it.
-pub(crate) fn edit_listener(proxy: &ProxyView<'_>, item: &mut ListenerItem, key: &InboundKey, is_http: bool, matched: &Matched) {
+pub(crate) fn edit_listener(
+    proxy: &ProxyView<'_>,
+    item: &mut ListenerItem,
+    key: &InboundKey,
+    is_http: bool,
+    matched: &Matched,
+) {
     for policy in POLICIES {
         if let Some(edit) = policy.gateway.listener {
-            budget::for_kind(policy.kind, || edit(item, &Listening { proxy, rules: matched.of(policy.kind), key, is_http }));
+            budget::for_kind(policy.kind, || {
+                edit(
+                    item,
+                    &Listening {
+                        proxy,
+                        rules: matched.of(policy.kind),
+                        key,
+                        is_http,
+                    },
+                )
+            });
         }
     }
 }
 
 /// The rules of one kind that count for a backend of a listener.
-pub(super) fn rules_of_backend<'m>(policy: &Policy, matched: &'m Matched, listener: &ListenerKey, destination: &Destination) -> Option<&'m ToRules> {
+pub(super) fn rules_of_backend<'m>(
+    policy: &Policy,
+    matched: &'m Matched,
+    listener: &ListenerKey,
+    destination: &Destination,
+) -> Option<&'m ToRules> {
     let all = matched.of(policy.kind);
     let rules: &Arc<ToRules> = match (policy.gateway.backends?, &destination.section_kri) {
         (Scope::PortOrProxy | Scope::HostOrProxy, Some(_)) => &all.to,
@@ -109,39 +170,101 @@ pub(super) fn rules_of_backend<'m>(policy: &Policy, matched: &'m Matched, listen
 pub(crate) struct BackendPolicies(Effective);
 
 impl BackendPolicies {
-    pub(crate) fn of(mesh: &str, matched: &Matched, listener: &ListenerKey, destination: &Destination) -> Self {
+    pub(crate) fn of(
+        mesh: &str,
+        matched: &Matched,
+        listener: &ListenerKey,
+        destination: &Destination,
+    ) -> Self {
         let conf = |i: usize| {
             let policy = &POLICIES[i];
             let rules = rules_of_backend(policy, matched, listener, destination)?;
-            budget::for_kind(policy.kind, || match (&destination.section_kri, policy.lookup()?) {
-                (None, _) => Some(rules.for_service(destination.label())?.conf.clone()),
-                (Some(kri), lookup) => lookup.rule(rules, kri, mesh)?.conf.first().cloned(),
+            budget::for_kind(policy.kind, || {
+                match (&destination.section_kri, policy.lookup()?) {
+                    (None, _) => Some(rules.for_service(destination.label())?.conf.clone()),
+                    (Some(kri), lookup) => lookup.rule(rules, kri, mesh)?.conf.first().cloned(),
+                }
             })
         };
-        BackendPolicies(Effective { confs: array::from_fn(conf), routes: None })
+        BackendPolicies(Effective {
+            confs: array::from_fn(conf),
+            routes: None,
+        })
     }
 
-    /// Edits the cluster. A legacy service keeps what legacy policies set where a kind says nothing. `client`: the gateway's tags, as a header.
-    pub(crate) fn edit_cluster(&self, mesh: &str, item: &mut ClusterItem, destination: &Destination, client: &str) {
+    /// Edits the cluster. A legacy service keeps what legacy policies set where a kind says
+    /// nothing. `client`: the gateway's tags, as a header.
+    pub(crate) fn edit_cluster(
+        &self,
+        mesh: &str,
+        item: &mut ClusterItem,
+        destination: &Destination,
+        client: &str,
+    ) {
         let is_legacy = destination.kri.is_none();
-        for (kind, policy) in POLICIES.iter().enumerate().filter(|(kind, _)| !is_legacy || self.0.confs[*kind].is_some()) {
-            let (Some(scope), OnOutbounds::Edits { cluster: Some(edit), .. }) = (policy.gateway.backends, &policy.outbound) else { continue };
+        for (kind, policy) in POLICIES
+            .iter()
+            .enumerate()
+            .filter(|(kind, _)| !is_legacy || self.0.confs[*kind].is_some())
+        {
+            let (
+                Some(scope),
+                OnOutbounds::Edits {
+                    cluster: Some(edit),
+                    ..
+                },
+            ) = (policy.gateway.backends, &policy.outbound)
+            else {
+                continue;
+            };
             let protocol = match item.http {
                 // A cluster of a TCP route gets no HTTP options, even if the service speaks HTTP.
                 None => Protocol::Tcp,
                 Some(_) if is_legacy && scope == Scope::HostOrProxy => Protocol::Http,
                 Some(_) => destination.protocol,
             };
-            let destination = &Destination { protocol, ..destination.clone() };
-            budget::for_kind(policy.kind, || edit(item, &Outgoing { kind, destination, rules: &self.0, mesh, client, reporter: None }));
+            let destination = &Destination {
+                protocol,
+                ..destination.clone()
+            };
+            budget::for_kind(policy.kind, || {
+                edit(
+                    item,
+                    &Outgoing {
+                        kind,
+                        destination,
+                        rules: &self.0,
+                        mesh,
+                        client,
+                        reporter: None,
+                    },
+                )
+            });
         }
     }
 
     /// How the gateway groups the endpoints; `None` where no policy says anything about it.
-    pub(crate) fn spread(&self, proxy: &ProxyView<'_>, matched: &Matched, destination: &Destination) -> Option<Spread> {
+    pub(crate) fn spread(
+        &self,
+        proxy: &ProxyView<'_>,
+        matched: &Matched,
+        destination: &Destination,
+    ) -> Option<Spread> {
         let kind = Kind::MeshLoadBalancingStrategy;
-        let found = POLICIES.iter().zip(&self.0.confs).find(|(policy, _)| policy.kind == kind)?.1.as_deref()?;
+        let found = POLICIES
+            .iter()
+            .zip(&self.0.confs)
+            .find(|(policy, _)| policy.kind == kind)?
+            .1
+            .as_deref()?;
         let conf: mesh_load_balancing_strategy::Conf = budget::for_kind(kind, || conf::read(found));
-        Some(Spread::of(proxy, &spread::whereabouts(proxy, matched.of(kind)), conf.locality_awareness.as_ref()).towards(proxy, destination))
+        Some(
+            Spread::of(
+                proxy,
+                &spread::whereabouts(proxy, matched.of(kind)),
+                conf.locality_awareness.as_ref(),
+            )
+            .towards(proxy, destination),
+        )
     }
 }

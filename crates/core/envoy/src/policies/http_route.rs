@@ -17,25 +17,33 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
+        core::v3::{
+            HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
+        },
         route::v3::{
-            DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch, WeightedCluster,
+            DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route,
+            RouteAction, RouteMatch, WeightedCluster,
             header_matcher::HeaderMatchSpecifier,
             query_parameter_matcher::QueryParameterMatchSpecifier,
             redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier},
             route,
-            route_action::{ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy},
+            route_action::{
+                ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier,
+                RequestMirrorPolicy,
+            },
             route_match::PathSpecifier,
             weighted_cluster::ClusterWeight,
         },
     },
-    r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+    r#type::matcher::v3::{
+        RegexMatchAndSubstitute, RegexMatcher, StringMatcher, string_matcher::MatchPattern,
+    },
 };
 use ikada_model::{
     Kind, Kri, Resource,
     kinds::mesh_http_route::{
-        self as model, Conf, Filter, FilterType, HeaderModifier, Match, PathMatch, PathMatchType, PathRewrite, PathRewriteType, QueryParamMatchType,
-        RequestRedirect, RuleConf,
+        self as model, Conf, Filter, FilterType, HeaderModifier, Match, PathMatch, PathMatchType,
+        PathRewrite, PathRewriteType, QueryParamMatchType, RequestRedirect, RuleConf,
     },
     labels::TAG_SERVICE,
     policy::common::{HeaderMatch, HeaderMatchType},
@@ -51,7 +59,8 @@ use std::{
 /// Hash of the matches of the route that takes what no rule takes.
 const CATCH_ALL: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
 /// Body of the answer to a request whose rule has no backend left.
-const NO_BACKEND: &str = "No backendRef of the matching MeshHTTPRoute rule exists, speaks HTTP and has a weight above 0.\n";
+const NO_BACKEND: &str = "No backendRef of the matching MeshHTTPRoute rule exists, speaks HTTP \
+                          and has a weight above 0.\n";
 
 /// `kuma.io/service` of a legacy destination.
 pub(crate) fn service_of(destination: &Destination) -> Option<&str> {
@@ -86,12 +95,20 @@ struct Origin<'a> {
 }
 
 fn conf_of<'a>(rules: &'a ToRules, destination: &Destination) -> Option<RouteConf<'a>> {
-    let origin = |o: &'a RuleOrigin| Origin { policy: &o.policy, index: o.index };
-    // The outbound's own KRI: a rule for a named port meets only outbounds that are known by that name.
+    let origin = |o: &'a RuleOrigin| Origin {
+        policy: &o.policy,
+        index: o.index,
+    };
+    // The outbound's own KRI: a rule for a named port meets only outbounds that are known by that
+    // name.
     if let Some(rule) = destination.kri.as_ref().and_then(|kri| rules.compute(kri)) {
         return Some(RouteConf {
             conf: rule.first(),
-            origins: rule.origin_by_matches.iter().map(|(hash, o)| (hash.as_str(), origin(o))).collect(),
+            origins: rule
+                .origin_by_matches
+                .iter()
+                .map(|(hash, o)| (hash.as_str(), origin(o)))
+                .collect(),
             last: rule.origins.last().map(origin),
         });
     }
@@ -100,7 +117,11 @@ fn conf_of<'a>(rules: &'a ToRules, destination: &Destination) -> Option<RouteCon
     // A conf may be one per hostname; outbounds have no hostnames, so the first counts.
     Some(RouteConf {
         conf: rule.conf.get(0).unwrap_or(&rule.conf),
-        origins: rule.origin_by_matches.iter().map(|(hash, policy)| (hash.as_str(), origin(policy))).collect(),
+        origins: rule
+            .origin_by_matches
+            .iter()
+            .map(|(hash, policy)| (hash.as_str(), origin(policy)))
+            .collect(),
         last: rule.origins.last().map(origin),
     })
 }
@@ -108,12 +129,18 @@ fn conf_of<'a>(rules: &'a ToRules, destination: &Destination) -> Option<RouteCon
 impl RouteConf<'_> {
     /// The rules as they were written: names of routes are hashes of their text.
     fn rules(&self) -> &[Value] {
-        self.conf.get("rules").and_then(Value::as_array).map_or(&[], Vec::as_slice)
+        self.conf
+            .get("rules")
+            .and_then(Value::as_array)
+            .map_or(&[], Vec::as_slice)
     }
 }
 
 fn conf_for<'a>(rules: &'a Effective, destination: &Destination) -> Option<RouteConf<'a>> {
-    conf_of(rules.routes.as_ref()?.of_kind(Kind::MeshHTTPRoute)?, destination)
+    conf_of(
+        rules.routes.as_ref()?.of_kind(Kind::MeshHTTPRoute)?,
+        destination,
+    )
 }
 
 /// Some MeshHTTPRoute speaks about the destination.
@@ -121,7 +148,8 @@ pub(crate) fn speaks_about(rules: &Effective, destination: &Destination) -> bool
     conf_for(rules, destination).is_some()
 }
 
-/// The filter chain of an outbound to this destination, if it is HTTP or some rule makes it so. What it leads to is added to `needed`.
+/// The filter chain of an outbound to this destination, if it is HTTP or some rule makes it so.
+/// What it leads to is added to `needed`.
 pub(crate) fn make(
     mesh_view: &MeshView<'_>,
     rules: &Effective,
@@ -143,16 +171,29 @@ pub(crate) fn make(
         Some(kri) => kri.to_string(),
         None => format!("outbound:{}", service_of(destination).unwrap_or_default()),
     };
-    let mut hcm = manager(virtual_host, &mesh_view.known_internal(), &route_config, virtual_host, routes);
+    let mut hcm = manager(
+        virtual_host,
+        &mesh_view.known_internal(),
+        &route_config,
+        virtual_host,
+        routes,
+    );
     crate::parts::web_sockets::accept(mesh_view, &mut hcm);
     hcm.manager.normalize_path = boolv(true);
     if destination.protocol == Protocol::Grpc {
         hcm.manager.http_filters.insert(0, grpc_stats());
     }
-    Ok(Some(Chain { filters: vec![http(hcm)], ..Default::default() }))
+    Ok(Some(Chain {
+        filters: vec![http(hcm)],
+        ..Default::default()
+    }))
 }
 
-fn table<'a>(conf: Option<&RouteConf<'a>>, destination: &Destination, unified: bool) -> Vec<Entry<'a>> {
+fn table<'a>(
+    conf: Option<&RouteConf<'a>>,
+    destination: &Destination,
+    unified: bool,
+) -> Vec<Entry<'a>> {
     let mut entries = Vec::new();
     if let Some(c) = conf {
         let rules = conf::read::<Conf>(c.conf).rules;
@@ -160,14 +201,23 @@ fn table<'a>(conf: Option<&RouteConf<'a>>, destination: &Destination, unified: b
             let hash = matches_hash(written.get("matches").unwrap_or(&Value::Null));
             let origin = c.origins.get(hash.as_str()).copied().or(c.last);
             let name = match (&destination.kri, origin) {
-                (Some(_), Some(o)) if unified => Kri::of(o.policy).with_section(format!("rule_{}", o.index)).to_string(),
+                (Some(_), Some(o)) if unified => Kri::of(o.policy)
+                    .with_section(format!("rule_{}", o.index))
+                    .to_string(),
                 (Some(_), Some(o)) => Kri::of(o.policy).to_string(),
                 _ => hash,
             };
             // Each match gets a copy of the conf and becomes up to two routes.
-            budget::bytes(rule.matches.len().saturating_mul(2 * size_of::<Route>() + 3 * written.get("default").map_or(0, budget::weight)));
+            budget::bytes(rule.matches.len().saturating_mul(
+                2 * size_of::<Route>() + 3 * written.get("default").map_or(0, budget::weight),
+            ));
             for matcher in rule.matches {
-                entries.push(Entry { name: name.clone(), matcher, conf: rule.default.clone(), origin: origin.map(|o| o.policy) });
+                entries.push(Entry {
+                    name: name.clone(),
+                    matcher,
+                    conf: rule.default.clone(),
+                    origin: origin.map(|o| o.policy),
+                });
             }
         }
     }
@@ -175,21 +225,43 @@ fn table<'a>(conf: Option<&RouteConf<'a>>, destination: &Destination, unified: b
     let parameters = |m: &Match| m.query_params.as_ref().map_or(0, Vec::len);
     entries.sort_by_key(|Entry { matcher: m, .. }| {
         let (class, longer) = match &m.path {
-            Some(PathMatch { match_type: PathMatchType::Exact, .. }) => (0, Reverse(0)),
-            Some(PathMatch { match_type: PathMatchType::PathPrefix, value }) => (1, Reverse(value.len())),
-            Some(PathMatch { match_type: PathMatchType::RegularExpression, value }) => (2, Reverse(value.len())),
+            Some(PathMatch {
+                match_type: PathMatchType::Exact,
+                ..
+            }) => (0, Reverse(0)),
+            Some(PathMatch {
+                match_type: PathMatchType::PathPrefix,
+                value,
+            }) => (1, Reverse(value.len())),
+            Some(PathMatch {
+                match_type: PathMatchType::RegularExpression,
+                value,
+            }) => (2, Reverse(value.len())),
             None => (3, Reverse(0)),
         };
-        (class, longer, m.method.is_none(), Reverse(headers(m)), Reverse(parameters(m)))
+        (
+            class,
+            longer,
+            m.method.is_none(),
+            Reverse(headers(m)),
+            Reverse(parameters(m)),
+        )
     });
     let takes_all = |Entry { matcher: m, .. }: &Entry<'_>| {
-        m.path.as_ref().is_some_and(|path| path.match_type == PathMatchType::PathPrefix && path.value == "/")
+        m.path
+            .as_ref()
+            .is_some_and(|path| path.match_type == PathMatchType::PathPrefix && path.value == "/")
             && m.method.is_none()
             && headers(m) == 0
             && parameters(m) == 0
     };
     if !entries.iter().any(takes_all) {
-        entries.push(Entry { name: CATCH_ALL.to_owned(), matcher: Match::default(), conf: RuleConf::default(), origin: None });
+        entries.push(Entry {
+            name: CATCH_ALL.to_owned(),
+            matcher: Match::default(),
+            conf: RuleConf::default(),
+            origin: None,
+        });
     }
     entries
 }
@@ -212,10 +284,15 @@ fn entry_routes(
     let value = entry.matcher.path.as_ref().map_or("/", |path| &path.value);
     let forms = match entry.matcher.path.as_ref().map(|path| path.match_type) {
         Some(PathMatchType::Exact) => vec![(Form::Whole, PathSpecifier::Path(value.to_owned()))],
-        Some(PathMatchType::RegularExpression) => vec![(Form::Whole, PathSpecifier::SafeRegex(regex(value)))],
+        Some(PathMatchType::RegularExpression) => {
+            vec![(Form::Whole, PathSpecifier::SafeRegex(regex(value)))]
+        }
         _ if value == "/" => vec![(Form::Prefix, PathSpecifier::Prefix("/".to_owned()))],
         // Envoy's path_separated_prefix breaks when it is rewritten to "/".
-        _ => vec![(Form::Whole, PathSpecifier::Path(value.to_owned())), (Form::Prefix, PathSpecifier::Prefix(format!("{value}/")))],
+        _ => vec![
+            (Form::Whole, PathSpecifier::Path(value.to_owned())),
+            (Form::Prefix, PathSpecifier::Prefix(format!("{value}/"))),
+        ],
     };
     let action = action(mesh_view, entry, own, needed)?;
     let mut out = Vec::with_capacity(forms.len());
@@ -239,40 +316,76 @@ fn entry_routes(
     Ok(out)
 }
 
-/// Forwards to the backends of a rule, or to the outbound's own destination if it names none. Requests for a missing backend get status 500.
-fn action(mesh_view: &MeshView<'_>, entry: &Entry<'_>, own: &Arc<Destination>, needed: &mut Vec<Arc<Destination>>) -> Result<route::Action, Refusal> {
+/// Forwards to the backends of a rule, or to the outbound's own destination if it names none.
+/// Requests for a missing backend get status 500.
+fn action(
+    mesh_view: &MeshView<'_>,
+    entry: &Entry<'_>,
+    own: &Arc<Destination>,
+    needed: &mut Vec<Arc<Destination>>,
+) -> Result<route::Action, Refusal> {
     let split = match (entry.conf.backend_refs.as_deref(), entry.origin) {
-        (Some(refs @ [_, ..]), Some(origin)) => Split::of(mesh_view, origin, refs, |destination| destination.protocol.is_http())?,
+        (Some(refs @ [_, ..]), Some(origin)) => {
+            Split::of(mesh_view, origin, refs, |destination| {
+                destination.protocol.is_http()
+            })?
+        }
         _ if own.protocol.is_http() => Split::all_to(own),
         _ => Split::default(),
     };
     if split.found.is_empty() {
-        return Ok(route::Action::DirectResponse(DirectResponseAction { status: 500, body: inline(NO_BACKEND), ..Default::default() }));
+        return Ok(route::Action::DirectResponse(DirectResponseAction {
+            status: 500,
+            body: inline(NO_BACKEND),
+            ..Default::default()
+        }));
     }
     let cluster_specifier = match split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
-            clusters: many.iter().map(|(name, w)| ClusterWeight { name: name.clone(), weight: u32v(*w), ..Default::default() }).collect(),
+            clusters: many
+                .iter()
+                .map(|(name, w)| ClusterWeight {
+                    name: name.clone(),
+                    weight: u32v(*w),
+                    ..Default::default()
+                })
+                .collect(),
             ..Default::default()
         }),
     };
-    let mut action = RouteAction { timeout: seconds(0), cluster_specifier: Some(cluster_specifier), ..Default::default() };
-    if split.found.iter().any(|(d, _)| d.is_external(mesh_view) || !d.direct_servers(mesh_view).is_empty()) {
+    let mut action = RouteAction {
+        timeout: seconds(0),
+        cluster_specifier: Some(cluster_specifier),
+        ..Default::default()
+    };
+    if split
+        .found
+        .iter()
+        .any(|(d, _)| d.is_external(mesh_view) || !d.direct_servers(mesh_view).is_empty())
+    {
         action.host_rewrite_specifier = boolv(true).map(HostRewriteSpecifier::AutoHostRewrite);
     }
     if split.unresolved > 0 {
-        action.cluster_not_found_response_code = ClusterNotFoundResponseCode::InternalServerError as i32;
+        action.cluster_not_found_response_code =
+            ClusterNotFoundResponseCode::InternalServerError as i32;
     }
     needed.extend(split.into_destinations());
     Ok(route::Action::Route(action))
 }
 
 pub(crate) fn regex(text: &str) -> RegexMatcher {
-    RegexMatcher { regex: text.to_owned(), ..Default::default() }
+    RegexMatcher {
+        regex: text.to_owned(),
+        ..Default::default()
+    }
 }
 
 pub(crate) fn matching(text: &str) -> StringMatcher {
-    StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex(text))), ..Default::default() }
+    StringMatcher {
+        match_pattern: Some(MatchPattern::SafeRegex(regex(text))),
+        ..Default::default()
+    }
 }
 
 /// A header condition as policies write it.
@@ -285,7 +398,11 @@ pub(crate) fn header(h: &HeaderMatch) -> HeaderMatcher {
         HeaderMatchType::RegularExpression => HeaderMatchSpecifier::StringMatch(matching(&h.value)),
         HeaderMatchType::Exact => HeaderMatchSpecifier::StringMatch(exact(&h.value)),
     };
-    HeaderMatcher { name: h.name.clone(), header_match_specifier: Some(specifier), ..Default::default() }
+    HeaderMatcher {
+        name: h.name.clone(),
+        header_match_specifier: Some(specifier),
+        ..Default::default()
+    }
 }
 
 /// Only the first condition on a header counts.
@@ -296,31 +413,64 @@ fn headers(m: &Match) -> Vec<HeaderMatcher> {
         ..Default::default()
     });
     let mut seen = BTreeSet::new();
-    method.into_iter().chain(m.headers.iter().flatten().filter(|h| seen.insert(&h.name)).map(header)).collect()
+    method
+        .into_iter()
+        .chain(
+            m.headers
+                .iter()
+                .flatten()
+                .filter(|h| seen.insert(&h.name))
+                .map(header),
+        )
+        .collect()
 }
 
 /// Only the first condition on a parameter counts.
 fn query_parameters(m: &Match) -> Vec<QueryParameterMatcher> {
     let mut seen = BTreeSet::new();
-    let first = m.query_params.iter().flatten().filter(|q| seen.insert(&q.name));
+    let first = m
+        .query_params
+        .iter()
+        .flatten()
+        .filter(|q| seen.insert(&q.name));
     first
         .map(|q| {
             let value = match q.match_type {
                 QueryParamMatchType::RegularExpression => matching(&q.value),
                 QueryParamMatchType::Exact => exact(&q.value),
             };
-            QueryParameterMatcher { name: q.name.clone(), query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(value)) }
+            QueryParameterMatcher {
+                name: q.name.clone(),
+                query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(
+                    value,
+                )),
+            }
         })
         .collect()
 }
 
-fn header_options(list: Option<&Vec<model::HeaderValue>>, action: HeaderAppendAction) -> impl Iterator<Item = HeaderValueOption> {
-    list.into_iter().flatten().filter_map(move |h| crate::wire::headers::option(&h.name, &h.value, action))
+fn header_options(
+    list: Option<&Vec<model::HeaderValue>>,
+    action: HeaderAppendAction,
+) -> impl Iterator<Item = HeaderValueOption> {
+    list.into_iter()
+        .flatten()
+        .filter_map(move |h| crate::wire::headers::option(&h.name, &h.value, action))
 }
 
-fn modify_headers(conf: &HeaderModifier, add: &mut Vec<HeaderValueOption>, remove: &mut Vec<String>) {
-    add.extend(header_options(conf.set.as_ref(), HeaderAppendAction::OverwriteIfExistsOrAdd));
-    add.extend(header_options(conf.add.as_ref(), HeaderAppendAction::AppendIfExistsOrAdd));
+fn modify_headers(
+    conf: &HeaderModifier,
+    add: &mut Vec<HeaderValueOption>,
+    remove: &mut Vec<String>,
+) {
+    add.extend(header_options(
+        conf.set.as_ref(),
+        HeaderAppendAction::OverwriteIfExistsOrAdd,
+    ));
+    add.extend(header_options(
+        conf.add.as_ref(),
+        HeaderAppendAction::AppendIfExistsOrAdd,
+    ));
     add.truncate(ikada_model::envoy_rules::MAX_HEADERS);
     remove.extend(conf.remove.iter().flatten().cloned());
 }
@@ -340,19 +490,31 @@ fn absolute(path: &str) -> String {
 
 /// Replaces the whole path. In a substitution, a backslash would start a reference to a group.
 pub(crate) fn replace_path(by: &str) -> RegexMatchAndSubstitute {
-    RegexMatchAndSubstitute { pattern: Some(regex(".*")), substitution: absolute(by).replace('\\', "\\\\") }
+    RegexMatchAndSubstitute {
+        pattern: Some(regex(".*")),
+        substitution: absolute(by).replace('\\', "\\\\"),
+    }
 }
 
-/// Replaces whole segments, as the Gateway API defines it: with `/old` replaced by `/v2`, `/old/items` becomes `/v2/items`.
+/// Replaces whole segments, as the Gateway API defines it: with `/old` replaced by `/v2`,
+/// `/old/items` becomes `/v2/items`.
 fn rewrite(path: Option<&PathRewrite>, form: Form) -> Rewrite {
     let whole = |by: &str| Rewrite::Whole(replace_path(by));
-    let Some(path) = path else { return Rewrite::None };
+    let Some(path) = path else {
+        return Rewrite::None;
+    };
     match path.rewrite_type {
-        PathRewriteType::ReplaceFullPath => whole(path.replace_full_path.as_deref().unwrap_or_default()),
+        PathRewriteType::ReplaceFullPath => {
+            whole(path.replace_full_path.as_deref().unwrap_or_default())
+        }
         PathRewriteType::ReplacePrefixMatch => {
             let by = absolute(path.replace_prefix_match.as_deref().unwrap_or_default());
             // The matched prefix ends with a slash, so its replacement must too.
-            if form == Form::Prefix { Rewrite::Prefix(format!("{}/", by.trim_end_matches('/'))) } else { whole(&by) }
+            if form == Form::Prefix {
+                Rewrite::Prefix(format!("{}/", by.trim_end_matches('/')))
+            } else {
+                whole(&by)
+            }
         }
     }
 }
@@ -368,38 +530,60 @@ fn apply_filter(
     match filter.filter_type {
         FilterType::RequestHeaderModifier => {
             if let Some(conf) = &filter.request_header_modifier {
-                modify_headers(conf, &mut r.request_headers_to_add, &mut r.request_headers_to_remove);
+                modify_headers(
+                    conf,
+                    &mut r.request_headers_to_add,
+                    &mut r.request_headers_to_remove,
+                );
             }
         }
         FilterType::ResponseHeaderModifier => {
             if let Some(conf) = &filter.response_header_modifier {
-                modify_headers(conf, &mut r.response_headers_to_add, &mut r.response_headers_to_remove);
+                modify_headers(
+                    conf,
+                    &mut r.response_headers_to_add,
+                    &mut r.response_headers_to_remove,
+                );
             }
         }
         FilterType::RequestRedirect => {
-            r.action = Some(route::Action::Redirect(redirect(&filter.request_redirect.clone().unwrap_or_default(), form)));
+            r.action = Some(route::Action::Redirect(redirect(
+                &filter.request_redirect.clone().unwrap_or_default(),
+                form,
+            )));
         }
         FilterType::UrlRewrite => {
-            if let (Some(route::Action::Route(action)), Some(conf)) = (&mut r.action, &filter.url_rewrite) {
+            if let (Some(route::Action::Route(action)), Some(conf)) =
+                (&mut r.action, &filter.url_rewrite)
+            {
                 if let Some(host) = &conf.hostname {
-                    action.host_rewrite_specifier = Some(HostRewriteSpecifier::HostRewriteLiteral(host.clone()));
+                    action.host_rewrite_specifier =
+                        Some(HostRewriteSpecifier::HostRewriteLiteral(host.clone()));
                 }
                 match rewrite(conf.path.as_ref(), form) {
                     Rewrite::None => {}
                     // Envoy rejects a route that has both, so the last filter wins.
                     Rewrite::Prefix(p) => (action.prefix_rewrite, action.regex_rewrite) = (p, None),
-                    Rewrite::Whole(w) => (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(w)),
+                    Rewrite::Whole(w) => {
+                        (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(w))
+                    }
                 }
             }
         }
         FilterType::RequestMirror => {
-            let (Some(origin), Some(conf)) = (entry.origin, &filter.request_mirror) else { return Ok(()) };
+            let (Some(origin), Some(conf)) = (entry.origin, &filter.request_mirror) else {
+                return Ok(());
+            };
             let mirror = Destination::of_backend_ref(mesh_view, origin, &conf.backend_ref)?;
             if let (Some(route::Action::Route(action)), Some(d)) = (&mut r.action, mirror) {
                 action.request_mirror_policies.push(RequestMirrorPolicy {
                     cluster: d.cluster.clone(),
-                    runtime_fraction: decimal(conf.percentage.as_ref())
-                        .map(|p| RuntimeFractionalPercent { default_value: Some(fraction(p)), ..Default::default() }),
+                    runtime_fraction: decimal(conf.percentage.as_ref()).map(|p| {
+                        RuntimeFractionalPercent {
+                            default_value: Some(fraction(p)),
+                            ..Default::default()
+                        }
+                    }),
                     ..Default::default()
                 });
                 needed.push(d);
@@ -426,7 +610,10 @@ fn redirect(conf: &RequestRedirect, form: Form) -> RedirectAction {
         host_redirect: conf.hostname.clone().unwrap_or_default(),
         port_redirect: conf.port.unwrap_or(0),
         response_code: redirect_code(conf.status_code) as i32,
-        scheme_rewrite_specifier: conf.scheme.clone().map(SchemeRewriteSpecifier::SchemeRedirect),
+        scheme_rewrite_specifier: conf
+            .scheme
+            .clone()
+            .map(SchemeRewriteSpecifier::SchemeRedirect),
         path_rewrite_specifier: match rewrite(conf.path.as_ref(), form) {
             Rewrite::None => None,
             Rewrite::Prefix(p) => Some(PathRewriteSpecifier::PrefixRewrite(p)),

@@ -7,21 +7,35 @@ use crate::{
 };
 use ikada_model::{Kind, Resource, TargetRefKind, labels};
 use ikada_policy::{
-    Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing, PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules,
-    TypedMatch, budget, match_with, spec::is_shadow,
+    Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing,
+    PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget, match_with,
+    spec::is_shadow,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
 /// What policies say about a proxy, without warnings.
-pub(crate) fn matched(mesh_view: &MeshView<'_>, dataplane: &Resource, options: &MatchOptions) -> Matched {
+pub(crate) fn matched(
+    mesh_view: &MeshView<'_>,
+    dataplane: &Resource,
+    options: &MatchOptions,
+) -> Matched {
     let mut matched = Matched::default();
     let world = mesh_view.world.unrecorded();
-    mesh_view.world.note(Input::All(Kind::MeshGateway, dataplane.key.mesh.clone()));
+    mesh_view
+        .world
+        .note(Input::All(Kind::MeshGateway, dataplane.key.mesh.clone()));
     // A policy may select proxies by way of a route.
-    mesh_view.world.note(Input::All(Kind::MeshHTTPRoute, dataplane.key.mesh.clone()));
-    let Some(proxy) = Proxy::new(world, dataplane) else { return matched };
+    mesh_view
+        .world
+        .note(Input::All(Kind::MeshHTTPRoute, dataplane.key.mesh.clone()));
+    let Some(proxy) = Proxy::new(world, dataplane) else {
+        return matched;
+    };
     for (kind, index) in indices(mesh_view).iter() {
-        matched.insert(*kind, budget::for_kind(*kind, || of_kind(mesh_view, &proxy, *kind, index, options)));
+        matched.insert(
+            *kind,
+            budget::for_kind(*kind, || of_kind(mesh_view, &proxy, *kind, index, options)),
+        );
     }
     matched
 }
@@ -32,7 +46,8 @@ struct SelectedKey {
     mesh: String,
     kind: Kind,
     include_shadow: bool,
-    /// Classes of the [`PolicyIndex`], each with the places of its inbounds among all that are selected.
+    /// Classes of the [`PolicyIndex`], each with the places of its inbounds among all that are
+    /// selected.
     classes: Vec<(usize, Vec<usize>)>,
 }
 
@@ -44,9 +59,23 @@ impl Remembered for SelectedKey {
     }
 }
 
-fn of_kind(mesh_view: &MeshView<'_>, proxy: &Proxy<'_>, kind: Kind, index: &PolicyIndex, options: &MatchOptions) -> TypedMatch {
+fn of_kind(
+    mesh_view: &MeshView<'_>,
+    proxy: &Proxy<'_>,
+    kind: Kind,
+    index: &PolicyIndex,
+    options: &MatchOptions,
+) -> TypedMatch {
     let world = mesh_view.world.unrecorded();
-    let make = |mesh_view: &MeshView<'_>| match_with(world, proxy, index.candidates(proxy), options, &Source { mesh_view, options });
+    let make = |mesh_view: &MeshView<'_>| {
+        match_with(
+            world,
+            proxy,
+            index.candidates(proxy),
+            options,
+            &Source { mesh_view, options },
+        )
+    };
     if proxy.gateway.is_some() {
         return make(mesh_view);
     }
@@ -58,20 +87,41 @@ fn of_kind(mesh_view: &MeshView<'_>, proxy: &Proxy<'_>, kind: Kind, index: &Poli
     inbounds.sort_unstable();
     inbounds.dedup();
     let place = |key: &InboundKey| inbounds.partition_point(|other| *other < key);
-    let classes = selections.iter().map(|(class, s)| (*class, s.inbounds.iter().map(place).collect())).collect();
-    let key = SelectedKey { mesh: mesh_view.mesh_name.to_owned(), kind, include_shadow: options.include_shadow, classes };
+    let classes = selections
+        .iter()
+        .map(|(class, s)| (*class, s.inbounds.iter().map(place).collect()))
+        .collect();
+    let key = SelectedKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        kind,
+        include_shadow: options.include_shadow,
+        classes,
+    };
     let shared = mesh_view.remembered(key, |mesh_view| {
-        mesh_view.world.note(Input::All(kind, mesh_view.mesh_name.into()));
+        mesh_view
+            .world
+            .note(Input::All(kind, mesh_view.mesh_name.into()));
         // An inbound is remembered with its place for a port.
-        Ok(Arc::new(renamed(&make(mesh_view), |key| InboundKey { address: String::new(), port: place(key) as u32 })))
+        Ok(Arc::new(renamed(&make(mesh_view), |key| InboundKey {
+            address: String::new(),
+            port: place(key) as u32,
+        })))
     });
-    renamed(&shared.unwrap_or_default(), |key| inbounds[key.port as usize].clone())
+    renamed(&shared.unwrap_or_default(), |key| {
+        inbounds[key.port as usize].clone()
+    })
 }
 
 /// The same rules for other inbounds.
 fn renamed(matched: &TypedMatch, name: impl Fn(&InboundKey) -> InboundKey) -> TypedMatch {
-    fn keys<T>(rules: &BTreeMap<InboundKey, Arc<T>>, name: impl Fn(&InboundKey) -> InboundKey) -> BTreeMap<InboundKey, Arc<T>> {
-        rules.iter().map(|(key, rules)| (name(key), rules.clone())).collect()
+    fn keys<T>(
+        rules: &BTreeMap<InboundKey, Arc<T>>,
+        name: impl Fn(&InboundKey) -> InboundKey,
+    ) -> BTreeMap<InboundKey, Arc<T>> {
+        rules
+            .iter()
+            .map(|(key, rules)| (name(key), rules.clone()))
+            .collect()
     }
     TypedMatch {
         policies: matched.policies.clone(),
@@ -94,8 +144,16 @@ impl Remembered for IndicesKey {
 
 fn indices(mesh_view: &MeshView<'_>) -> Arc<[(Kind, Arc<PolicyIndex>)]> {
     let made = mesh_view.remembered(IndicesKey(mesh_view.mesh_name.to_owned()), |mesh_view| {
-        let present = POLICIES.iter().filter(|p| mesh_view.world.list_in(p.kind, mesh_view.mesh_name).next().is_some());
-        Ok(present.map(|p| (p.kind, index(mesh_view, p.kind))).collect())
+        let present = POLICIES.iter().filter(|p| {
+            mesh_view
+                .world
+                .list_in(p.kind, mesh_view.mesh_name)
+                .next()
+                .is_some()
+        });
+        Ok(present
+            .map(|p| (p.kind, index(mesh_view, p.kind)))
+            .collect())
     });
     made.unwrap_or_default()
 }
@@ -157,19 +215,35 @@ impl Remembered for ToRulesKey {
 }
 
 fn index(mesh_view: &MeshView<'_>, kind: Kind) -> Arc<PolicyIndex> {
-    let key = IndexKey { mesh: mesh_view.mesh_name.to_owned(), kind };
-    let made = mesh_view.remembered(key, |mesh_view| Ok(Arc::new(PolicyIndex::new(mesh_view.world.list_in(kind, mesh_view.mesh_name)))));
+    let key = IndexKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        kind,
+    };
+    let made = mesh_view.remembered(key, |mesh_view| {
+        Ok(Arc::new(PolicyIndex::new(
+            mesh_view.world.list_in(kind, mesh_view.mesh_name),
+        )))
+    });
     made.unwrap_or_default()
 }
 
 /// A policy whose absence may open what it closes, and which cannot be read.
 pub(crate) fn unreadable(mesh_view: &MeshView<'_>, include_shadow: bool) -> Option<Arc<Resource>> {
     let tls = mesh_view.inbound_tls().is_some();
-    let key = UnreadableKey { mesh: mesh_view.mesh_name.to_owned(), tls, include_shadow };
+    let key = UnreadableKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        tls,
+        include_shadow,
+    };
     let found = mesh_view.remembered(key, |mesh_view| {
         let in_force = |p: &&Policy| p.guards && (!p.needs_mtls || tls);
-        let mut all = POLICIES.iter().filter(in_force).flat_map(|p| mesh_view.world.list_in(p.kind, mesh_view.mesh_name));
-        Ok(all.find(|p| (include_shadow || !is_shadow(p)) && p.view::<PolicySpec>().is_none()).cloned())
+        let mut all = POLICIES
+            .iter()
+            .filter(in_force)
+            .flat_map(|p| mesh_view.world.list_in(p.kind, mesh_view.mesh_name));
+        Ok(all
+            .find(|p| (include_shadow || !is_shadow(p)) && p.view::<PolicySpec>().is_none())
+            .cloned())
     });
     found.unwrap_or_default()
 }
@@ -179,58 +253,93 @@ struct Source<'p, 'a> {
     options: &'p MatchOptions,
 }
 
-/// Those that say something in this respect: the rules of the others would be the same without them.
-fn speaking<'p>(policies: &[&'p Arc<Resource>], speaks: impl Fn(&PolicySpec) -> bool) -> (Vec<&'p Arc<Resource>>, Policies) {
-    let all = policies.iter().filter(|p| p.view::<PolicySpec>().is_some_and(&speaks)).copied();
+/// Those that say something in this respect: the rules of the others would be the same without
+/// them.
+fn speaking<'p>(
+    policies: &[&'p Arc<Resource>],
+    speaks: impl Fn(&PolicySpec) -> bool,
+) -> (Vec<&'p Arc<Resource>>, Policies) {
+    let all = policies
+        .iter()
+        .filter(|p| p.view::<PolicySpec>().is_some_and(&speaks))
+        .copied();
     all.map(|p| (p, ByPtr(p.clone()))).unzip()
 }
 
 impl Source<'_, '_> {
     fn build(&self) -> Build<'_> {
-        Build { world: self.mesh_view.world.unrecorded(), options: self.options }
+        Build {
+            world: self.mesh_view.world.unrecorded(),
+            options: self.options,
+        }
     }
 }
 
 impl RuleSource for Source<'_, '_> {
     fn from(&self, policies: &[&Arc<Resource>]) -> Built<ClientRules> {
         let (policies, key) = speaking(policies, |s| !s.from.is_empty());
-        self.mesh_view.memo.intern(FromRulesKey(key), || self.build().from(&policies))
+        self.mesh_view
+            .memo
+            .intern(FromRulesKey(key), || self.build().from(&policies))
     }
     fn inbound(&self, policies: &[&Arc<Resource>]) -> Built<Vec<InboundRule>> {
         let (policies, key) = speaking(policies, |s| !s.rules.is_empty() || !s.from.is_empty());
-        self.mesh_view.memo.intern(InboundRulesKey(key), || self.build().inbound(&policies))
+        self.mesh_view
+            .memo
+            .intern(InboundRulesKey(key), || self.build().inbound(&policies))
     }
     fn to(&self, policies: &[&Arc<Resource>], what: Outgoing) -> Built<ToRules> {
         let (policies, key) = speaking(policies, |s| !s.to.is_empty());
-        let made = self.mesh_view.remembered(ToRulesKey(key, what), |mesh_view| {
-            policies.iter().for_each(|p| note_references(mesh_view, p));
-            Ok(self.build().to(&policies, what))
-        });
+        let made = self
+            .mesh_view
+            .remembered(ToRulesKey(key, what), |mesh_view| {
+                policies.iter().for_each(|p| note_references(mesh_view, p));
+                Ok(self.build().to(&policies, what))
+            });
         made.unwrap_or_default()
     }
 }
 
 /// What the `to` items of a policy refer to.
 fn note_references(mesh_view: &MeshView<'_>, policy: &Resource) {
-    let Some(spec) = policy.view::<PolicySpec>() else { return };
+    let Some(spec) = policy.view::<PolicySpec>() else {
+        return;
+    };
     if spec.target_ref.kind == TargetRefKind::MeshHTTPRoute {
-        mesh_view.world.note(Input::All(Kind::MeshHTTPRoute, policy.key.mesh.clone()));
+        mesh_view
+            .world
+            .note(Input::All(Kind::MeshHTTPRoute, policy.key.mesh.clone()));
     }
     for t in spec.to.iter().map(|i| &i.target_ref) {
-        let Some(kind) = t.kind.resource() else { continue };
+        let Some(kind) = t.kind.resource() else {
+            continue;
+        };
         if kind == Kind::Mesh {
             mesh_view.world.mesh(policy.mesh());
             continue;
         }
-        // A name that is a resource's own is found under it, whatever others there are. A text with underscores may stand for labels.
+        // A name that is a resource's own is found under it, whatever others there are. A text with
+        // underscores may stand for labels.
         let plain = t.labels.is_empty() && !t.name.contains('_');
-        let own = mesh_view.world.unrecorded().find(kind, policy.mesh(), &t.name).filter(|r| {
-            let namespace = if t.namespace.is_empty() { policy.namespace() } else { t.namespace.as_str() };
-            r.display_name() == t.name && r.zone() == policy.zone() && r.label(labels::NAMESPACE).unwrap_or_default() == namespace
-        });
+        let own = mesh_view
+            .world
+            .unrecorded()
+            .find(kind, policy.mesh(), &t.name)
+            .filter(|r| {
+                let namespace = if t.namespace.is_empty() {
+                    policy.namespace()
+                } else {
+                    t.namespace.as_str()
+                };
+                r.display_name() == t.name
+                    && r.zone() == policy.zone()
+                    && r.label(labels::NAMESPACE).unwrap_or_default() == namespace
+            });
         match own.filter(|_| plain) {
             Some(r) => mesh_view.world.note(Input::Resource(r.key.clone())),
-            None => mesh_view.world.note(Input::All(kind, policy.key.mesh.clone())),
+            None => mesh_view
+                .world
+                .note(Input::All(kind, policy.key.mesh.clone())),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Policies as edits of the resources made so far, in the order of their kinds.
 //!
-//! Each kind is a row of [`POLICIES`], from which everything else follows: what is matched, which rules proxies share, and what the planner
-//! looks at. A new one takes its module and its row.
+//! Each kind is a row of [`POLICIES`], from which everything else follows: what is matched, which
+//! rules proxies share, and what the planner looks at. A new one takes its module and its row.
 
 mod access_log;
 mod by_client;
@@ -62,11 +62,13 @@ pub struct Policy {
     pub kind: Kind,
     /// The legacy kind that it replaces, whose edits come first.
     predecessor: Option<&'static legacy::Legacy>,
-    /// They close something. While one cannot be read, the proxies of its mesh keep what they have: it may close what others open.
+    /// They close something. While one cannot be read, the proxies of its mesh keep what they have:
+    /// it may close what others open.
     pub guards: bool,
     /// They have no effect in a mesh without mTLS.
     pub needs_mtls: bool,
-    /// While there is one in a mesh, requests there say who sends them, whomever it selects: servers tell clients apart by it.
+    /// While there is one in a mesh, requests there say who sends them, whomever it selects:
+    /// servers tell clients apart by it.
     pub marks_requests: bool,
     /// Edits what a proxy has beside its outbounds.
     own: Option<fn(&ProxyView<'_>, &mut ResourceSet, &TypedMatch)>,
@@ -82,7 +84,8 @@ pub struct Policy {
     gateway: OnGateways,
     /// Fields of a conf that no listener depends on, of a kind that edits both.
     cluster_fields: &'static [&'static str],
-    /// Whether a conf has destinations told who the client is: what is made for them is not the same for all proxies.
+    /// Whether a conf has destinations told who the client is: what is made for them is not the
+    /// same for all proxies.
     names_client: Option<fn(&Value) -> bool>,
 }
 
@@ -135,15 +138,31 @@ const fn policy(kind: Kind) -> Policy {
 
 /// Kinds that a generation applies, in the order of their edits. Others are not looked at.
 pub const POLICIES: &[Policy] = &[
-    Policy { guards: true, needs_mtls: true, own: Some(tls::own), ..policy(Kind::MeshTLS) },
+    Policy {
+        guards: true,
+        needs_mtls: true,
+        own: Some(tls::own),
+        ..policy(Kind::MeshTLS)
+    },
     Policy {
         outbound: load_balancing::OUTBOUND,
         gateway: OnGateways::listener(load_balancing::gateway).backends(Scope::Port),
         ..policy(Kind::MeshLoadBalancingStrategy)
     },
-    Policy { guards: true, own: Some(passthrough::own), ..policy(Kind::MeshPassthrough) },
-    Policy { outbound: OnOutbounds::Routes, predecessor: Some(&legacy::route::LEGACY), ..policy(Kind::MeshHTTPRoute) },
-    Policy { outbound: OnOutbounds::Routes, ..policy(Kind::MeshTCPRoute) },
+    Policy {
+        guards: true,
+        own: Some(passthrough::own),
+        ..policy(Kind::MeshPassthrough)
+    },
+    Policy {
+        outbound: OnOutbounds::Routes,
+        predecessor: Some(&legacy::route::LEGACY),
+        ..policy(Kind::MeshHTTPRoute)
+    },
+    Policy {
+        outbound: OnOutbounds::Routes,
+        ..policy(Kind::MeshTCPRoute)
+    },
     Policy {
         own: Some(access_log::own),
         adds: Some(access_log::clusters),
@@ -179,7 +198,11 @@ pub const POLICIES: &[Policy] = &[
         predecessor: Some(&legacy::rate_limit::LEGACY),
         ..policy(Kind::MeshRateLimit)
     },
-    Policy { own: Some(global_rate_limit::own), gateway: OnGateways::listener(global_rate_limit::gateway), ..policy(Kind::MeshGlobalRateLimit) },
+    Policy {
+        own: Some(global_rate_limit::own),
+        gateway: OnGateways::listener(global_rate_limit::gateway),
+        ..policy(Kind::MeshGlobalRateLimit)
+    },
     Policy {
         own: Some(timeout::own),
         outbound: timeout::OUTBOUND,
@@ -225,9 +248,15 @@ pub const POLICIES: &[Policy] = &[
         predecessor: Some(&legacy::retry::LEGACY),
         ..policy(Kind::MeshRetry)
     },
-    Policy { adds: Some(metric::add), ..policy(Kind::MeshMetric) },
+    Policy {
+        adds: Some(metric::add),
+        ..policy(Kind::MeshMetric)
+    },
     // Has the last word, see `proxy_patch::patch`.
-    Policy { predecessor: Some(&proxy_patch::template::LEGACY), ..policy(Kind::MeshProxyPatch) },
+    Policy {
+        predecessor: Some(&proxy_patch::template::LEGACY),
+        ..policy(Kind::MeshProxyPatch)
+    },
 ];
 
 impl Policy {
@@ -239,7 +268,8 @@ impl Policy {
     pub(crate) fn edits_own(&self) -> bool {
         self.own.is_some()
     }
-    /// What it says of any destination adds something to a proxy, also to one that does not reach the destination.
+    /// What it says of any destination adds something to a proxy, also to one that does not reach
+    /// the destination.
     pub fn adds(&self) -> bool {
         self.adds.is_some()
     }
@@ -265,11 +295,20 @@ impl Policy {
     }
     /// The listeners of outbounds depend on it.
     fn shapes_chains(&self) -> bool {
-        matches!(self.outbound, OnOutbounds::Routes | OnOutbounds::Edits { chain: Some(_), .. })
+        matches!(
+            self.outbound,
+            OnOutbounds::Routes | OnOutbounds::Edits { chain: Some(_), .. }
+        )
     }
     /// The clusters of destinations depend on it.
     fn shapes_clusters(&self) -> bool {
-        matches!(self.outbound, OnOutbounds::Edits { cluster: Some(_), .. })
+        matches!(
+            self.outbound,
+            OnOutbounds::Edits {
+                cluster: Some(_),
+                ..
+            }
+        )
     }
     /// How its conf for a destination is found, where it edits one.
     pub(crate) fn lookup(&self) -> Option<Lookup> {
@@ -298,24 +337,38 @@ impl<'a> Outgoing<'a> {
     fn conf<C: DeserializeOwned + Default>(&self) -> Option<C> {
         self.rules.confs[self.kind].as_deref().map(conf::read)
     }
-    /// What it says about one route, where MeshHTTPRoutes speak about the destination: policies may be attached to them.
+    /// What it says about one route, where MeshHTTPRoutes speak about the destination: policies may
+    /// be attached to them.
     fn conf_of_route<C: DeserializeOwned + Default>(&self, route: &str) -> Option<C> {
         let rules = self.rules.routes.as_ref()?.at(self.kind);
         match &self.destination.section_kri {
             Some(service) => {
-                let route = Kri::parse_existing(route, |kri| rules.resource.contains_key(&kri.without_section())).ok()?;
-                rules.resource_context(Some(&route), Some(service), self.mesh).map(|rule| conf::read(rule.first()))
+                let route = Kri::parse_existing(route, |kri| {
+                    rules.resource.contains_key(&kri.without_section())
+                })
+                .ok()?;
+                rules
+                    .resource_context(Some(&route), Some(service), self.mesh)
+                    .map(|rule| conf::read(rule.first()))
             }
-            None => rules.for_route(service_of(self.destination)?, route).map(|rule| conf::read(&rule.conf)),
+            None => rules
+                .for_route(service_of(self.destination)?, route)
+                .map(|rule| conf::read(&rule.conf)),
         }
     }
 }
 
 /// Edits what a proxy has beside its outbounds.
 pub(crate) fn edit_own(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched) {
-    // The rate limit service gets the questions of all services. If a policy for the whole mesh denied some, their requests would pass uncounted.
-    let is_limiter = proxy.context.metadata.has_feature(ikada_model::kinds::mesh_global_rate_limit::FEATURE);
-    for policy in POLICIES.iter().filter(|policy| !is_limiter || !matches!(policy.kind, Kind::MeshRateLimit | Kind::MeshFaultInjection)) {
+    // The rate limit service gets the questions of all services. If a policy for the whole mesh
+    // denied some, their requests would pass uncounted.
+    let is_limiter = proxy
+        .context
+        .metadata
+        .has_feature(ikada_model::kinds::mesh_global_rate_limit::FEATURE);
+    for policy in POLICIES.iter().filter(|policy| {
+        !is_limiter || !matches!(policy.kind, Kind::MeshRateLimit | Kind::MeshFaultInjection)
+    }) {
         if let Some(edit) = policy.own {
             budget::for_kind(policy.kind, || edit(proxy, set, matched.of(policy.kind)));
         }
@@ -339,10 +392,23 @@ fn outgoing<'a>(
     reporter: Option<&'a Reporter>,
 ) -> impl Iterator<Item = (&'static Policy, Outgoing<'a>)> {
     let mesh = mesh_view.mesh_name;
-    POLICIES.iter().enumerate().map(move |(kind, policy)| (policy, Outgoing { kind, destination, rules, mesh, client, reporter }))
+    POLICIES.iter().enumerate().map(move |(kind, policy)| {
+        (
+            policy,
+            Outgoing {
+                kind,
+                destination,
+                rules,
+                mesh,
+                client,
+                reporter,
+            },
+        )
+    })
 }
 
-/// Edits the filter chain of an outbound. `reporter`: see [`outbound_rules::OutboundPolicies::reporter`]. The kind `skipped` edits nothing.
+/// Edits the filter chain of an outbound. `reporter`: see
+/// [`outbound_rules::OutboundPolicies::reporter`]. The kind `skipped` edits nothing.
 pub(crate) fn edit_chain(
     mesh_view: &MeshView<'_>,
     chain: &mut Chain,
@@ -351,17 +417,32 @@ pub(crate) fn edit_chain(
     reporter: Option<&Reporter>,
     skipped: Option<Kind>,
 ) {
-    for (policy, outgoing) in outgoing(mesh_view, destination, rules, "", reporter).filter(|(policy, _)| Some(policy.kind) != skipped) {
-        if let OnOutbounds::Edits { chain: Some(edit), .. } = policy.outbound {
+    for (policy, outgoing) in outgoing(mesh_view, destination, rules, "", reporter)
+        .filter(|(policy, _)| Some(policy.kind) != skipped)
+    {
+        if let OnOutbounds::Edits {
+            chain: Some(edit), ..
+        } = policy.outbound
+        {
             budget::for_kind(policy.kind, || edit(chain, &outgoing));
         }
     }
 }
 
 /// Edits the cluster of a destination. `client`: who this is for, see [`Policy::names_client`].
-pub(crate) fn edit_cluster(mesh_view: &MeshView<'_>, item: &mut ClusterItem, destination: &Destination, rules: &Effective, client: &str) {
+pub(crate) fn edit_cluster(
+    mesh_view: &MeshView<'_>,
+    item: &mut ClusterItem,
+    destination: &Destination,
+    rules: &Effective,
+    client: &str,
+) {
     for (policy, outgoing) in outgoing(mesh_view, destination, rules, client, None) {
-        if let OnOutbounds::Edits { cluster: Some(edit), .. } = policy.outbound {
+        if let OnOutbounds::Edits {
+            cluster: Some(edit),
+            ..
+        } = policy.outbound
+        {
             budget::for_kind(policy.kind, || edit(item, &outgoing));
         }
     }

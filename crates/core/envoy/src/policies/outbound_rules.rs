@@ -43,7 +43,12 @@ pub(crate) enum Lookup {
 
 impl Lookup {
     /// The rule for a port of a real destination.
-    pub(crate) fn rule<'r>(self, rules: &'r ToRules, kri: &Kri, mesh: &str) -> Option<&'r ResourceRule> {
+    pub(crate) fn rule<'r>(
+        self,
+        rules: &'r ToRules,
+        kri: &Kri,
+        mesh: &str,
+    ) -> Option<&'r ResourceRule> {
         match self {
             Lookup::Context => rules.resource_context(None, Some(kri), mesh),
             Lookup::Compute => rules.compute(kri),
@@ -51,7 +56,8 @@ impl Lookup {
     }
 }
 
-/// `to` rules by kind, as in [`POLICIES`]; nothing for kinds without an effect on outbounds. Proxies that the same policies select have the same.
+/// `to` rules by kind, as in [`POLICIES`]; nothing for kinds without an effect on outbounds.
+/// Proxies that the same policies select have the same.
 pub(crate) struct Lists([Arc<ToRules>; POLICIES.len()]);
 
 impl Lists {
@@ -60,13 +66,20 @@ impl Lists {
         let nothing = Matched::default();
         Lists(array::from_fn(|i| {
             let policy = &POLICIES[i];
-            let matched = if policy.edits_outbounds() { matched } else { &nothing };
+            let matched = if policy.edits_outbounds() {
+                matched
+            } else {
+                &nothing
+            };
             matched.of(policy.kind).to.clone()
         }))
     }
     /// Some policy tells destinations who the client is.
     fn names_client(&self) -> bool {
-        POLICIES.iter().zip(&self.0).any(|(policy, rules)| policy.may_name_client() && !rules.is_empty())
+        POLICIES
+            .iter()
+            .zip(&self.0)
+            .any(|(policy, rules)| policy.may_name_client() && !rules.is_empty())
     }
     /// Of the kind with this index.
     pub(crate) fn at(&self, kind: usize) -> &ToRules {
@@ -96,7 +109,8 @@ pub(crate) struct Effective {
     pub(crate) routes: Option<Arc<RouteRules>>,
 }
 
-/// What is said about one destination, by what depends on it: a policy that edits the one leaves the other as it is.
+/// What is said about one destination, by what depends on it: a policy that edits the one leaves
+/// the other as it is.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) chain: Arc<Effective>,
@@ -105,15 +119,36 @@ pub(crate) struct Parts {
 
 impl Effective {
     fn parts(&self, memo: &Memo) -> Parts {
-        let of_chain = |i: usize| Some(without(self.confs[i].as_ref().filter(|_| POLICIES[i].shapes_chains())?, POLICIES[i].cluster_fields));
-        let chain = Effective { confs: array::from_fn(of_chain), routes: self.routes.clone() };
-        let cluster = Effective { confs: array::from_fn(|i| self.confs[i].clone().filter(|_| POLICIES[i].shapes_clusters())), routes: None };
-        let [chain, cluster] = [chain, cluster].map(|part| memo.intern(part.clone(), || Arc::new(part)));
+        let of_chain = |i: usize| {
+            Some(without(
+                self.confs[i]
+                    .as_ref()
+                    .filter(|_| POLICIES[i].shapes_chains())?,
+                POLICIES[i].cluster_fields,
+            ))
+        };
+        let chain = Effective {
+            confs: array::from_fn(of_chain),
+            routes: self.routes.clone(),
+        };
+        let cluster = Effective {
+            confs: array::from_fn(|i| {
+                self.confs[i]
+                    .clone()
+                    .filter(|_| POLICIES[i].shapes_clusters())
+            }),
+            routes: None,
+        };
+        let [chain, cluster] =
+            [chain, cluster].map(|part| memo.intern(part.clone(), || Arc::new(part)));
         Parts { chain, cluster }
     }
     /// What is made for the destination itself tells it who the client is.
     fn names_client(&self) -> bool {
-        POLICIES.iter().zip(&self.confs).any(|(policy, conf)| conf.as_ref().is_some_and(|conf| policy.names_client(conf)))
+        POLICIES
+            .iter()
+            .zip(&self.confs)
+            .any(|(policy, conf)| conf.as_ref().is_some_and(|conf| policy.names_client(conf)))
     }
 }
 
@@ -123,7 +158,8 @@ pub(crate) struct OutboundPolicies {
     pub(crate) client: Client,
 }
 
-/// All that outbounds depend on of the proxy that has them. What no policy asks for is left out, so that many proxies are the same client.
+/// All that outbounds depend on of the proxy that has them. What no policy asks for is left out, so
+/// that many proxies are the same client.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
     /// Stands for its [`OutboundRules`], without keeping them alive.
@@ -165,16 +201,32 @@ impl OutboundPolicies {
                 .chain(legacy::rows().filter(|p| p.marks_requests).map(|p| p.kind))
                 .any(marked),
         );
-        let tags: Arc<str> = if to_destinations || in_requests { crate::wire::naming::sender(proxy.dataplane).into() } else { Arc::default() };
-        let [tags, sender] = [to_destinations, in_requests].map(|said| if said { tags.clone() } else { Arc::default() });
-        let rules = proxy.memo.intern(lists.clone(), || Arc::new(OutboundRules::new(lists, proxy.memo)));
+        let tags: Arc<str> = if to_destinations || in_requests {
+            crate::wire::naming::sender(proxy.dataplane).into()
+        } else {
+            Arc::default()
+        };
+        let [tags, sender] = [to_destinations, in_requests]
+            .map(|said| if said { tags.clone() } else { Arc::default() });
+        let rules = proxy.memo.intern(lists.clone(), || {
+            Arc::new(OutboundRules::new(lists, proxy.memo))
+        });
         let (logs, traces) = (matched.of(Kind::MeshAccessLog), matched.of(Kind::MeshTrace));
         let reports = !logs.to.is_empty() || traces.single.is_some();
         let reporter = reports.then(|| Arc::new(Reporter::new(proxy, logs, traces)));
         let whereabouts = spread::whereabouts(proxy, matched.of(Kind::MeshLoadBalancingStrategy));
         let tls = Arc::new(tls::limits(matched.of(Kind::MeshTLS)));
         OutboundPolicies {
-            client: Client { rules: rules.number, whereabouts, tags, sender, tls, reporter, caller: Caller::of(proxy), legacy: None },
+            client: Client {
+                rules: rules.number,
+                whereabouts,
+                tags,
+                sender,
+                tls,
+                reporter,
+                caller: Caller::of(proxy),
+                legacy: None,
+            },
             rules,
         }
     }
@@ -186,37 +238,79 @@ impl OutboundPolicies {
     /// The proxy, if an outbound is made for it alone.
     pub(crate) fn reporter(&self, effective: &Effective) -> Option<Arc<Reporter>> {
         let reporter = self.client.reporter.as_ref()?;
-        let logs = POLICIES.iter().zip(&effective.confs).any(|(policy, conf)| policy.reports() && conf.is_some());
+        let logs = POLICIES
+            .iter()
+            .zip(&effective.confs)
+            .any(|(policy, conf)| policy.reports() && conf.is_some());
         (logs || reporter.traces() || effective.routes.is_some()).then(|| reporter.clone())
     }
     /// What is said about the cluster of a destination.
-    pub(crate) fn effective(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Arc<Effective> {
+    pub(crate) fn effective(
+        &self,
+        mesh_view: &MeshView<'_>,
+        destination: &Arc<Destination>,
+    ) -> Arc<Effective> {
         self.parts(mesh_view, destination).cluster
     }
     /// What is said about a destination.
     pub(crate) fn parts(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Parts {
-        self.rules.of.get_or(ByPtr(destination.clone()), || self.rules.look_up(destination, mesh_view.mesh_name).parts(mesh_view.memo))
+        self.rules.of.get_or(ByPtr(destination.clone()), || {
+            self.rules
+                .look_up(destination, mesh_view.mesh_name)
+                .parts(mesh_view.memo)
+        })
     }
-    /// How the proxy groups the endpoints of a destination; `None` where no policy says anything about it.
-    pub(crate) fn spread(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Option<Spread> {
-        let kind = POLICIES.iter().position(|p| p.kind == Kind::MeshLoadBalancingStrategy)?;
+    /// How the proxy groups the endpoints of a destination; `None` where no policy says anything
+    /// about it.
+    pub(crate) fn spread(
+        &self,
+        mesh_view: &MeshView<'_>,
+        destination: &Arc<Destination>,
+    ) -> Option<Spread> {
+        let kind = POLICIES
+            .iter()
+            .position(|p| p.kind == Kind::MeshLoadBalancingStrategy)?;
         if self.rules.lists.at(kind).is_empty() {
             return None;
         }
         let effective = self.effective(mesh_view, destination);
         let conf = effective.confs.get(kind)?.as_deref()?;
-        let conf: mesh_load_balancing_strategy::Conf = budget::for_kind(Kind::MeshLoadBalancingStrategy, || conf::read(conf));
-        Some(Spread::of(mesh_view, &self.client.whereabouts, conf.locality_awareness.as_ref()).towards(mesh_view, destination))
+        let conf: mesh_load_balancing_strategy::Conf =
+            budget::for_kind(Kind::MeshLoadBalancingStrategy, || conf::read(conf));
+        Some(
+            Spread::of(
+                mesh_view,
+                &self.client.whereabouts,
+                conf.locality_awareness.as_ref(),
+            )
+            .towards(mesh_view, destination),
+        )
     }
-    /// Where the proxy is, as far as a cluster may depend on it: that of an ExternalService contains its endpoints, grouped for the proxy.
+    /// Where the proxy is, as far as a cluster may depend on it: that of an ExternalService
+    /// contains its endpoints, grouped for the proxy.
     pub(crate) fn whereabouts_of_cluster(&self, mesh_view: &MeshView<'_>) -> Tags {
         let whereabouts = &self.client.whereabouts;
-        let matters = !whereabouts.is_empty() && mesh_view.world.unrecorded().list_in(Kind::ExternalService, mesh_view.mesh_name).next().is_some();
-        if matters { whereabouts.clone() } else { Tags::new() }
+        let matters = !whereabouts.is_empty()
+            && mesh_view
+                .world
+                .unrecorded()
+                .list_in(Kind::ExternalService, mesh_view.mesh_name)
+                .next()
+                .is_some();
+        if matters {
+            whereabouts.clone()
+        } else {
+            Tags::new()
+        }
     }
-    /// For whom the cluster of a destination is made: nobody in particular where it is the same for all.
+    /// For whom the cluster of a destination is made: nobody in particular where it is the same for
+    /// all.
     pub(crate) fn client_of_cluster(&self, effective: &Effective) -> Arc<str> {
-        if effective.names_client() { self.client.tags.clone() } else { Arc::default() }
+        if effective.names_client() {
+            self.client.tags.clone()
+        } else {
+            Arc::default()
+        }
     }
 }
 
@@ -249,8 +343,16 @@ pub(crate) struct OutboundRules {
 }
 
 fn without(conf: &Arc<Value>, fields: &[&str]) -> Arc<Value> {
-    match conf.as_object().filter(|all| fields.iter().any(|field| all.contains_key(*field))) {
-        Some(all) => Arc::new(all.iter().filter(|(field, _)| !fields.contains(&field.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect()),
+    match conf
+        .as_object()
+        .filter(|all| fields.iter().any(|field| all.contains_key(*field)))
+    {
+        Some(all) => Arc::new(
+            all.iter()
+                .filter(|(field, _)| !fields.contains(&field.as_str()))
+                .map(|(k, v)| (k.clone(), v.clone()))
+                .collect(),
+        ),
         None => conf.clone(),
     }
 }
@@ -263,13 +365,24 @@ impl OutboundRules {
     /// Nothing is looked up yet.
     fn new(lists: Arc<Lists>, memo: &Memo) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = memo.intern(NumberKey(lists.clone()), || NEXT.fetch_add(1, Ordering::Relaxed));
-        OutboundRules { number, lists, of: Interned::new(DESTINATIONS) }
+        let number = memo.intern(NumberKey(lists.clone()), || {
+            NEXT.fetch_add(1, Ordering::Relaxed)
+        });
+        OutboundRules {
+            number,
+            lists,
+            of: Interned::new(DESTINATIONS),
+        }
     }
 
     fn look_up(&self, destination: &Destination, mesh: &str) -> Effective {
-        let of_service = |rules: &ToRules| service_of(destination).and_then(|s| rules.for_service(s)).map(|r| r.conf.clone());
-        let of_resource = |rules: &ToRules, lookup: Lookup, kri: &Kri| lookup.rule(rules, kri, mesh).map(conf_of);
+        let of_service = |rules: &ToRules| {
+            service_of(destination)
+                .and_then(|s| rules.for_service(s))
+                .map(|r| r.conf.clone())
+        };
+        let of_resource =
+            |rules: &ToRules, lookup: Lookup, kri: &Kri| lookup.rule(rules, kri, mesh).map(conf_of);
         let routed = |rules: &ToRules| match &destination.kri {
             Some(kri) => rules.compute(kri).is_some(),
             None => of_service(rules).is_some(),
@@ -278,7 +391,10 @@ impl OutboundRules {
             confs: array::from_fn(|i| {
                 let (rules, lookup) = (self.lists.at(i), POLICIES[i].lookup()?);
                 budget::for_kind(POLICIES[i].kind, || {
-                    let conf = destination.section_kri.as_ref().map_or_else(|| of_service(rules), |kri| of_resource(rules, lookup, kri));
+                    let conf = destination
+                        .section_kri
+                        .as_ref()
+                        .map_or_else(|| of_service(rules), |kri| of_resource(rules, lookup, kri));
                     // It is hashed and compared.
                     conf.inspect(|conf| budget::read(conf))
                 })

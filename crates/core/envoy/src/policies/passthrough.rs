@@ -11,16 +11,27 @@ use crate::{
         hcm::{http, manager, prefix_route, tcp_proxy, to_cluster},
         inspectors::{self, HTTP_INSPECTOR},
         proto::{cidr, seconds, u32v},
-        resources::{Chain, ClusterItem, HttpVersion, ListenerItem, NetworkFilter, ResourceSet, TLS_INSPECTOR},
+        resources::{
+            Chain, ClusterItem, HttpVersion, ListenerItem, NetworkFilter, ResourceSet,
+            TLS_INSPECTOR,
+        },
     },
 };
 use envoy_types::pb::envoy::{
     config::{
         core::v3::{DataSource, data_source},
-        listener::v3::{FilterChainMatch, ListenerFilter, ListenerFilterChainMatchPredicate, listener_filter},
-        route::v3::{DirectResponseAction, HeaderMatcher, VirtualHost, header_matcher::HeaderMatchSpecifier, route},
+        listener::v3::{
+            FilterChainMatch, ListenerFilter, ListenerFilterChainMatchPredicate, listener_filter,
+        },
+        route::v3::{
+            DirectResponseAction, HeaderMatcher, VirtualHost, header_matcher::HeaderMatchSpecifier,
+            route,
+        },
     },
-    extensions::filters::listener::{http_inspector::v3::HttpInspector, original_dst::v3::OriginalDst, tls_inspector::v3::TlsInspector},
+    extensions::filters::listener::{
+        http_inspector::v3::HttpInspector, original_dst::v3::OriginalDst,
+        tls_inspector::v3::TlsInspector,
+    },
 };
 use ikada_model::kinds::mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol};
 use ikada_policy::{TypedMatch, budget};
@@ -33,16 +44,32 @@ use std::{
 };
 
 /// What a client gets that asks for a name that nothing allows.
-const NOT_ALLOWED: &str =
-    "This response comes from Kuma Sidecar. No routes matched this domain - check configuration of your MeshPassthrough policy.\n";
+const NOT_ALLOWED: &str = "This response comes from Kuma Sidecar. No routes matched this domain - \
+                           check configuration of your MeshPassthrough policy.\n";
 
-/// Edits what traffic meets that no outbound takes. Only proxies that it is redirected to have that.
+/// Edits what traffic meets that no outbound takes. Only proxies that it is redirected to have
+/// that.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
-    let Some(rule) = rules.single.as_ref().filter(|_| !proxy.dataplane.is_builtin_gateway()) else { return };
+    let Some(rule) = rules
+        .single
+        .as_ref()
+        .filter(|_| !proxy.dataplane.is_builtin_gateway())
+    else {
+        return;
+    };
     let conf: Conf = conf::read(&rule.conf);
-    let listeners = [false, true].map(|ipv6| (ipv6, proxy.naming.passthrough("outbound", if ipv6 { "ipv6" } else { "ipv4" })));
+    let listeners = [false, true].map(|ipv6| {
+        (
+            ipv6,
+            proxy
+                .naming
+                .passthrough("outbound", if ipv6 { "ipv6" } else { "ipv4" }),
+        )
+    });
     for (ipv6, name) in &listeners {
-        let Some(listener) = set.listeners.get_mut(name) else { continue };
+        let Some(listener) = set.listeners.get_mut(name) else {
+            continue;
+        };
         match conf.passthrough_mode.unwrap_or(Mode::Matched) {
             Mode::All => set.add_cluster(original_dst(name)),
             Mode::None => drop(set.clusters.remove(name)),
@@ -52,7 +79,9 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
                     allowed.edit(proxy, listener);
                 }
                 set.clusters.remove(name);
-                allowed.clusters(Resolver { ipv6: proxy.ipv6 }).for_each(|item| set.add_cluster(item));
+                allowed
+                    .clusters(Resolver { ipv6: proxy.ipv6 })
+                    .for_each(|item| set.add_cluster(item));
             }
         }
     }
@@ -74,8 +103,9 @@ enum Place {
 /// Every port.
 const EVERY: u32 = 0;
 
-/// The matches for one address family, each under what can be told apart. Of several for the same the last one, which is the strongest, counts.
-/// Addresses are there as Envoy compares them and as they were written, which their names are made from.
+/// The matches for one address family, each under what can be told apart. Of several for the same
+/// the last one, which is the strongest, counts. Addresses are there as Envoy compares them and as
+/// they were written, which their names are made from.
 #[derive(Default)]
 struct Allowed {
     /// TCP and TLS by port and place.
@@ -89,25 +119,43 @@ struct Allowed {
 impl Allowed {
     fn new(matches: &[Match], ipv6: bool) -> Self {
         let mut allowed = Allowed::default();
-        let places = || matches.iter().filter_map(|m| Some((m, place(m)?))).filter(|(_, p)| p.is_reached_by(ipv6));
-        // Envoy looks at ports first, and then at nothing that is for all of them: what is for all is said of each port again, as far as nothing
-        // else is said there.
+        let places = || {
+            matches
+                .iter()
+                .filter_map(|m| Some((m, place(m)?)))
+                .filter(|(_, p)| p.is_reached_by(ipv6))
+        };
+        // Envoy looks at ports first, and then at nothing that is for all of them: what is for all
+        // is said of each port again, as far as nothing else is said there.
         let ports: BTreeSet<u32> = places().filter_map(|(m, _)| m.port).collect();
         for (m, place) in places().filter(|(m, _)| m.port.is_none()) {
             budget::bytes((ports.len() + 1) * (1024 + 4 * m.value.len()));
-            ports.iter().chain([&EVERY]).for_each(|port| allowed.insert(*port, m.protocol, place.clone()));
+            ports
+                .iter()
+                .chain([&EVERY])
+                .for_each(|port| allowed.insert(*port, m.protocol, place.clone()));
         }
         for (m, place) in places() {
-            m.port.into_iter().for_each(|port| allowed.insert(port, m.protocol, place.clone()));
+            m.port
+                .into_iter()
+                .for_each(|port| allowed.insert(port, m.protocol, place.clone()));
         }
         allowed
     }
 
     fn insert(&mut self, port: u32, protocol: Protocol, place: Place) {
         match (protocol.is_http(), &place) {
-            (true, Place::Name(_) | Place::Suffix(_)) => drop(self.names.entry(port).or_default().insert(place, protocol)),
-            (true, _) => drop(self.addresses.insert((port, place.compared()), (place, protocol))),
-            (false, _) => drop(self.connections.insert((port, protocol == Protocol::Tls, place.compared()), (place, protocol))),
+            (true, Place::Name(_) | Place::Suffix(_)) => {
+                drop(self.names.entry(port).or_default().insert(place, protocol))
+            }
+            (true, _) => drop(
+                self.addresses
+                    .insert((port, place.compared()), (place, protocol)),
+            ),
+            (false, _) => drop(self.connections.insert(
+                (port, protocol == Protocol::Tls, place.compared()),
+                (place, protocol),
+            )),
         }
     }
 
@@ -116,26 +164,42 @@ impl Allowed {
     }
 
     fn clusters(&self, resolver: Resolver) -> impl Iterator<Item = ClusterItem> {
-        let connections = self.connections.iter().map(|((port, ..), (place, protocol))| (*port, place, *protocol));
-        let addresses = self.addresses.iter().map(|((port, _), (place, protocol))| (*port, place, *protocol));
-        let names = self.names.iter().flat_map(|(port, names)| names.iter().map(|(place, protocol)| (*port, place, *protocol)));
-        connections.chain(addresses).chain(names).map(move |(port, place, protocol)| {
-            let name = named(protocol, Some(place), port);
-            let mut item = match place {
-                _ if place.is_resolved_on_demand(port) => resolver.cluster_on_demand(&name),
-                Place::Name(host) => resolver.cluster_of_host(&name, host, port),
-                _ => original_dst(&name),
-            };
-            if matches!(protocol, Protocol::Http2 | Protocol::Grpc) {
-                item.speak(HttpVersion::Two);
-            }
-            item
-        })
+        let connections = self
+            .connections
+            .iter()
+            .map(|((port, ..), (place, protocol))| (*port, place, *protocol));
+        let addresses = self
+            .addresses
+            .iter()
+            .map(|((port, _), (place, protocol))| (*port, place, *protocol));
+        let names = self.names.iter().flat_map(|(port, names)| {
+            names
+                .iter()
+                .map(|(place, protocol)| (*port, place, *protocol))
+        });
+        connections
+            .chain(addresses)
+            .chain(names)
+            .map(move |(port, place, protocol)| {
+                let name = named(protocol, Some(place), port);
+                let mut item = match place {
+                    _ if place.is_resolved_on_demand(port) => resolver.cluster_on_demand(&name),
+                    Place::Name(host) => resolver.cluster_of_host(&name, host, port),
+                    _ => original_dst(&name),
+                };
+                if matches!(protocol, Protocol::Http2 | Protocol::Grpc) {
+                    item.speak(HttpVersion::Two);
+                }
+                item
+            })
     }
 
-    /// The address has both a TCP and an HTTP match on this port, so only the client's first bytes can tell them apart.
+    /// The address has both a TCP and an HTTP match on this port, so only the client's first bytes
+    /// can tell them apart.
     fn is_tcp_and_http(&self, port: u32, compared: &Place) -> bool {
-        self.connections.contains_key(&(port, false, compared.clone())) && self.addresses.contains_key(&(port, compared.clone()))
+        self.connections
+            .contains_key(&(port, false, compared.clone()))
+            && self.addresses.contains_key(&(port, compared.clone()))
     }
 
     /// Has a listener take this and nothing else.
@@ -153,7 +217,9 @@ impl Allowed {
             };
             let mut chain = chain(name, matcher(*port, Some(place), transport, &[]), filter);
             if place.is_resolved_on_demand(*port) {
-                chain.filters.splice(..0, [resolved::keep_port(), resolver.sni_filter()]);
+                chain
+                    .filters
+                    .splice(..0, [resolved::keep_port(), resolver.sni_filter()]);
             }
             chains.push((Order::new(*protocol, place.clone(), *port), chain));
         }
@@ -163,24 +229,48 @@ impl Allowed {
             chain(name, matcher, http(hcm))
         };
         for ((port, compared), (place, protocol)) in &self.addresses {
-            let alpn: &[&str] = if self.is_tcp_and_http(*port, compared) { &["http/1.1", "h2c"] } else { &[] };
+            let alpn: &[&str] = if self.is_tcp_and_http(*port, compared) {
+                &["http/1.1", "h2c"]
+            } else {
+                &[]
+            };
             let name = named(*protocol, Some(place), *port);
             let host = virtual_host(&name, vec!["*".to_owned()], &name);
             let order = Order::new(*protocol, place.clone(), *port);
-            chains.push((order, requests(matcher(*port, Some(place), "raw_buffer", alpn), name, vec![host])));
+            chains.push((
+                order,
+                requests(
+                    matcher(*port, Some(place), "raw_buffer", alpn),
+                    name,
+                    vec![host],
+                ),
+            ));
         }
         for (port, names) in &self.names {
-            let Some((first, protocol)) = names.iter().next() else { continue };
-            let hosts =
-                names.iter().map(|(place, protocol)| virtual_host(&place.to_string(), domains(place, *port), &named(*protocol, Some(place), *port)));
+            let Some((first, protocol)) = names.iter().next() else {
+                continue;
+            };
+            let hosts = names.iter().map(|(place, protocol)| {
+                virtual_host(
+                    &place.to_string(),
+                    domains(place, *port),
+                    &named(*protocol, Some(place), *port),
+                )
+            });
             let mut hosts: Vec<VirtualHost> = hosts.collect();
             if !names.contains_key(&Place::Suffix(String::new())) {
                 hosts.push(no_match());
             }
             let order = Order::new(*protocol, first.clone(), *port);
-            let mut chain = requests(matcher(*port, None, "raw_buffer", &[]), named(*protocol, None, *port), hosts);
+            let mut chain = requests(
+                matcher(*port, None, "raw_buffer", &[]),
+                named(*protocol, None, *port),
+                hosts,
+            );
             if names.keys().any(|place| place.is_resolved_on_demand(*port)) {
-                chain.hcms_mut().for_each(|hcm| hcm.manager.http_filters.insert(0, resolver.http_filter()));
+                chain
+                    .hcms_mut()
+                    .for_each(|hcm| hcm.manager.http_filters.insert(0, resolver.http_filter()));
                 chain.filters.insert(0, resolved::keep_port());
             }
             chains.push((order, chain));
@@ -190,26 +280,60 @@ impl Allowed {
         self.inspect(item);
     }
 
-    /// Enables each inspector only on the ports where a match needs the client's first bytes, and never on a MySQL port.
+    /// Enables each inspector only on the ports where a match needs the client's first bytes, and
+    /// never on a MySQL port.
     fn inspect(&self, item: &mut ListenerItem) {
-        let mysql: BTreeSet<u32> = self.connections.iter().filter(|(_, (_, p))| *p == Protocol::Mysql).map(|((port, ..), _)| *port).collect();
-        let tls: BTreeSet<u32> = self.connections.keys().filter(|(_, tls, _)| *tls).map(|(port, ..)| *port).collect();
-        let http: BTreeSet<u32> = self.addresses.keys().filter(|(port, place)| self.is_tcp_and_http(*port, place)).map(|(port, _)| *port).collect();
+        let mysql: BTreeSet<u32> = self
+            .connections
+            .iter()
+            .filter(|(_, (_, p))| *p == Protocol::Mysql)
+            .map(|((port, ..), _)| *port)
+            .collect();
+        let tls: BTreeSet<u32> = self
+            .connections
+            .keys()
+            .filter(|(_, tls, _)| *tls)
+            .map(|(port, ..)| *port)
+            .collect();
+        let http: BTreeSet<u32> = self
+            .addresses
+            .keys()
+            .filter(|(port, place)| self.is_tcp_and_http(*port, place))
+            .map(|(port, _)| *port)
+            .collect();
         // `None`: no port needs the inspector.
         let disabled = |needed: &BTreeSet<u32>| match needed.contains(&EVERY) {
             true => Some(inspectors::on_ports(mysql.iter().copied())),
-            false => inspectors::on_ports(needed.difference(&mysql).copied()).map(|ports| Some(inspectors::not(ports))),
+            false => inspectors::on_ports(needed.difference(&mysql).copied())
+                .map(|ports| Some(inspectors::not(ports))),
         };
         let filters = &mut item.listener.listener_filters;
-        *filters = vec![listener_filter("envoy.filters.listener.original_dst", &OriginalDst {}, None)];
-        filters.extend(disabled(&tls).map(|disabled| listener_filter(TLS_INSPECTOR, &TlsInspector::default(), disabled)));
-        filters.extend(disabled(&http).map(|disabled| listener_filter(HTTP_INSPECTOR, &HttpInspector {}, disabled)));
+        *filters = vec![listener_filter(
+            "envoy.filters.listener.original_dst",
+            &OriginalDst {},
+            None,
+        )];
+        filters
+            .extend(disabled(&tls).map(|disabled| {
+                listener_filter(TLS_INSPECTOR, &TlsInspector::default(), disabled)
+            }));
+        filters.extend(
+            disabled(&http)
+                .map(|disabled| listener_filter(HTTP_INSPECTOR, &HttpInspector {}, disabled)),
+        );
     }
 }
 
 /// In which chains come, as upstream; Envoy does not look at it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Order(u8, Reverse<u8>, Reverse<u32>, Reverse<usize>, Option<String>, Reverse<Option<Place>>);
+struct Order(
+    u8,
+    Reverse<u8>,
+    Reverse<u32>,
+    Reverse<usize>,
+    Option<String>,
+    Reverse<Option<Place>>,
+);
 
 impl Order {
     fn new(protocol: Protocol, place: Place, port: u32) -> Self {
@@ -230,12 +354,20 @@ impl Order {
             Place::Name(name) | Place::Suffix(name) => (Some(name), None),
             address => (None, Some(address)),
         };
-        Order(protocol, Reverse(class), Reverse(port), Reverse(labels), name, Reverse(address))
+        Order(
+            protocol,
+            Reverse(class),
+            Reverse(port),
+            Reverse(labels),
+            name,
+            Reverse(address),
+        )
     }
 }
 
 impl Place {
-    /// As Envoy compares it: a range begins with its first address, and an address is a range of one.
+    /// As Envoy compares it: a range begins with its first address, and an address is a range of
+    /// one.
     fn compared(&self) -> Place {
         let (address, length) = match self {
             Place::Suffix(_) | Place::Name(_) => return self.clone(),
@@ -243,12 +375,25 @@ impl Place {
             Place::Address(address) => (*address, if address.is_ipv6() { 128 } else { 32 }),
         };
         let address = match address {
-            IpAddr::V4(a) => IpAddr::V4((u32::from(a) & u32::MAX.checked_shl(32u32.saturating_sub(length)).unwrap_or(0)).into()),
-            IpAddr::V6(a) => IpAddr::V6((u128::from(a) & u128::MAX.checked_shl(128u32.saturating_sub(length)).unwrap_or(0)).into()),
+            IpAddr::V4(a) => IpAddr::V4(
+                (u32::from(a)
+                    & u32::MAX
+                        .checked_shl(32u32.saturating_sub(length))
+                        .unwrap_or(0))
+                .into(),
+            ),
+            IpAddr::V6(a) => IpAddr::V6(
+                (u128::from(a)
+                    & u128::MAX
+                        .checked_shl(128u32.saturating_sub(length))
+                        .unwrap_or(0))
+                .into(),
+            ),
         };
         Place::Range { length, address }
     }
-    /// The host or the port is known only when a client connects. The lone `*` allows every name, so it pins nothing.
+    /// The host or the port is known only when a client connects. The lone `*` allows every name,
+    /// so it pins nothing.
     fn is_resolved_on_demand(&self, port: u32) -> bool {
         match self {
             Place::Name(_) => port == EVERY,
@@ -284,11 +429,14 @@ fn place(m: &Match) -> Option<Place> {
         MatchType::Cidr => {
             let (address, length) = m.value.split_once('/')?;
             let (address, length): (IpAddr, u32) = (address.parse().ok()?, length.parse().ok()?);
-            (length <= if address.is_ipv6() { 128 } else { 32 }).then_some(Place::Range { length, address })
+            (length <= if address.is_ipv6() { 128 } else { 32 })
+                .then_some(Place::Range { length, address })
         }
         MatchType::Domain => match m.value.strip_prefix('*') {
-            Some(rest) => (rest.is_empty() || rest.starts_with('.') && !rest.contains('*')).then(|| Place::Suffix(rest.to_ascii_lowercase())),
-            None => (!m.value.is_empty() && !m.value.contains('*')).then(|| Place::Name(m.value.to_ascii_lowercase())),
+            Some(rest) => (rest.is_empty() || rest.starts_with('.') && !rest.contains('*'))
+                .then(|| Place::Suffix(rest.to_ascii_lowercase())),
+            None => (!m.value.is_empty() && !m.value.contains('*'))
+                .then(|| Place::Name(m.value.to_ascii_lowercase())),
         },
     }
 }
@@ -303,12 +451,21 @@ fn named(protocol: Protocol, place: Option<&Place>, port: u32) -> String {
         Protocol::Http2 => "http2",
     };
     let place = place.map(|p| format!("_{p}")).unwrap_or_default();
-    let port = if port == EVERY { "*".to_owned() } else { port.to_string() };
+    let port = if port == EVERY {
+        "*".to_owned()
+    } else {
+        port.to_string()
+    };
     format!("meshpassthrough_{protocol}{place}_{port}")
 }
 
 fn chain(name: String, matcher: FilterChainMatch, filter: NetworkFilter) -> Chain {
-    Chain { name, filter_chain_match: Some(matcher), filters: vec![filter], ..Default::default() }
+    Chain {
+        name,
+        filter_chain_match: Some(matcher),
+        filters: vec![filter],
+        ..Default::default()
+    }
 }
 
 fn matcher(port: u32, place: Option<&Place>, transport: &str, alpn: &[&str]) -> FilterChainMatch {
@@ -319,7 +476,9 @@ fn matcher(port: u32, place: Option<&Place>, transport: &str, alpn: &[&str]) -> 
         ..Default::default()
     };
     match place {
-        Some(Place::Range { .. } | Place::Address(_)) => matcher.prefix_ranges = place.map(|p| cidr(&p.to_string())).into_iter().collect(),
+        Some(Place::Range { .. } | Place::Address(_)) => {
+            matcher.prefix_ranges = place.map(|p| cidr(&p.to_string())).into_iter().collect()
+        }
         // Envoy has no way to write "any name" but to say none.
         Some(Place::Suffix(name)) if name.is_empty() => {}
         Some(name) => matcher.server_names = vec![name.to_string()],
@@ -346,22 +505,54 @@ fn virtual_host(name: &str, domains: Vec<String>, cluster: &str) -> VirtualHost 
     action.timeout = seconds(0);
     let mut route = prefix_route("/", action);
     if domains.iter().any(|domain| domain.ends_with(":*")) {
-        // The domain `a.example:*` also matches the host `a.example:x.other.example`, which Envoy would then resolve.
-        let host_and_port = Some(HeaderMatchSpecifier::StringMatch(matching("[^:]+(:[0-9]{1,5})?")));
-        let header = HeaderMatcher { name: ":authority".to_owned(), header_match_specifier: host_and_port, ..Default::default() };
+        // The domain `a.example:*` also matches the host `a.example:x.other.example`, which Envoy
+        // would then resolve.
+        let host_and_port = Some(HeaderMatchSpecifier::StringMatch(matching(
+            "[^:]+(:[0-9]{1,5})?",
+        )));
+        let header = HeaderMatcher {
+            name: ":authority".to_owned(),
+            header_match_specifier: host_and_port,
+            ..Default::default()
+        };
         route.r#match.get_or_insert_default().headers.push(header);
     }
-    VirtualHost { name: name.to_owned(), domains, routes: vec![route], ..Default::default() }
+    VirtualHost {
+        name: name.to_owned(),
+        domains,
+        routes: vec![route],
+        ..Default::default()
+    }
 }
 
 fn no_match() -> VirtualHost {
-    let body = DataSource { specifier: Some(data_source::Specifier::InlineString(NOT_ALLOWED.to_owned())), ..Default::default() };
+    let body = DataSource {
+        specifier: Some(data_source::Specifier::InlineString(NOT_ALLOWED.to_owned())),
+        ..Default::default()
+    };
     let mut route = prefix_route("/", Default::default());
-    route.action = Some(route::Action::DirectResponse(DirectResponseAction { status: 503, body: Some(body), ..Default::default() }));
-    VirtualHost { name: "no_match".to_owned(), domains: vec!["*".to_owned()], routes: vec![route], ..Default::default() }
+    route.action = Some(route::Action::DirectResponse(DirectResponseAction {
+        status: 503,
+        body: Some(body),
+        ..Default::default()
+    }));
+    VirtualHost {
+        name: "no_match".to_owned(),
+        domains: vec!["*".to_owned()],
+        routes: vec![route],
+        ..Default::default()
+    }
 }
 
-fn listener_filter<M: Message + Name>(name: &str, config: &M, disabled: Option<ListenerFilterChainMatchPredicate>) -> ListenerFilter {
+fn listener_filter<M: Message + Name>(
+    name: &str,
+    config: &M,
+    disabled: Option<ListenerFilterChainMatchPredicate>,
+) -> ListenerFilter {
     let config_type = Some(listener_filter::ConfigType::TypedConfig(pack(config)));
-    ListenerFilter { name: name.to_owned(), config_type, filter_disabled: disabled }
+    ListenerFilter {
+        name: name.to_owned(),
+        config_type,
+        filter_disabled: disabled,
+    }
 }

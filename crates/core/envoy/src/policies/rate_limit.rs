@@ -11,13 +11,18 @@ use crate::{
         encode::pack,
         headers::option,
         proto::u32v,
-        resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, http_filter, network_filter},
+        resources::{
+            Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, http_filter, network_filter,
+        },
     },
 };
 use envoy_types::pb::envoy::{
-    config::core::v3::{HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
+    config::core::v3::{
+        HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
+    },
     extensions::filters::{
-        http::local_ratelimit::v3::LocalRateLimit as HttpLimit, network::http_connection_manager::v3::HttpFilter,
+        http::local_ratelimit::v3::LocalRateLimit as HttpLimit,
+        network::http_connection_manager::v3::HttpFilter,
         network::local_ratelimit::v3::LocalRateLimit as TcpLimit,
     },
     r#type::v3::{FractionalPercent, HttpStatus, StatusCode, TokenBucket},
@@ -39,9 +44,16 @@ const MIN_INTERVAL: i64 = 50_000_000;
 const BY_CLIENT: ByClient<Conf> = ByClient {
     id_key: "kuma.mesh_rate_limit.match.spiffe_id",
     sni_key: "kuma.mesh_rate_limit.match.sni",
-    speaks: |conf| conf.local.as_ref().is_some_and(|local| local.http.is_some()),
+    speaks: |conf| {
+        conf.local
+            .as_ref()
+            .is_some_and(|local| local.http.is_some())
+    },
     edit: |r, conf| match http_limit(conf) {
-        Some(limit) => drop(r.typed_per_filter_config.insert(HTTP_FILTER.to_owned(), pack(&limit))),
+        Some(limit) => drop(
+            r.typed_per_filter_config
+                .insert(HTTP_FILTER.to_owned(), pack(&limit)),
+        ),
         None => drop(r.typed_per_filter_config.remove(HTTP_FILTER)),
     },
 };
@@ -49,11 +61,15 @@ const BY_CLIENT: ByClient<Conf> = ByClient {
 /// Edits listeners of inbounds.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
     for item in set.listeners.values_mut() {
-        let ProxyPart::Inbound(key, _) = &item.part else { continue };
+        let ProxyPart::Inbound(key, _) = &item.part else {
+            continue;
+        };
         if set.older.contains(&(Kind::RateLimit, key.clone())) {
             continue;
         }
-        let Some(rules) = rules.inbound.get(key) else { continue };
+        let Some(rules) = rules.inbound.get(key) else {
+            continue;
+        };
         let common = InboundRule::all_traffic(rules);
         let conf: Conf = common.as_deref().map(conf::read).unwrap_or_default();
         let (http, tcp) = (http_limit(&conf), tcp_limit(&conf));
@@ -61,7 +77,10 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             if let Some(limit) = &http {
                 let config = pack(limit);
                 for route in chain.hcms_mut().flat_map(|hcm| hcm.routes_mut()) {
-                    route.typed_per_filter_config.entry(HTTP_FILTER.to_owned()).or_insert_with(|| config.clone());
+                    route
+                        .typed_per_filter_config
+                        .entry(HTTP_FILTER.to_owned())
+                        .or_insert_with(|| config.clone());
                 }
             }
             if let Some(limit) = &tcp {
@@ -76,7 +95,13 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
 
 /// Without this filter a limit of a route has no effect; by itself it limits nothing.
 pub(crate) fn request_counter() -> HttpFilter {
-    http_filter(HTTP_FILTER, &HttpLimit { stat_prefix: STAT_PREFIX.to_owned(), ..Default::default() })
+    http_filter(
+        HTTP_FILTER,
+        &HttpLimit {
+            stat_prefix: STAT_PREFIX.to_owned(),
+            ..Default::default()
+        },
+    )
 }
 
 /// Adds that filter where it is missing.
@@ -92,7 +117,11 @@ pub(super) fn count_requests(chain: &mut Chain) {
 
 fn limit_connections(chain: &mut Chain, limit: &TcpLimit) {
     let filter = NetworkFilter::Other(Box::new(network_filter(TCP_FILTER, limit)));
-    match chain.filters.iter_mut().find(|f| matches!(f, NetworkFilter::Other(f) if f.name == TCP_FILTER)) {
+    match chain
+        .filters
+        .iter_mut()
+        .find(|f| matches!(f, NetworkFilter::Other(f) if f.name == TCP_FILTER))
+    {
         Some(known) => *known = filter,
         None => chain.filters.insert(0, filter),
     }
@@ -101,32 +130,60 @@ fn limit_connections(chain: &mut Chain, limit: &TcpLimit) {
 /// `None` for what Envoy would refuse, which is stored only where nobody checked it.
 fn bucket(rate: &Rate) -> Option<TokenBucket> {
     let fits = rate.num > 0 && rate.interval.nanos() >= MIN_INTERVAL;
-    fits.then(|| TokenBucket { max_tokens: rate.num, tokens_per_fill: u32v(rate.num), fill_interval: duration(Some(rate.interval)) })
+    fits.then(|| TokenBucket {
+        max_tokens: rate.num,
+        tokens_per_fill: u32v(rate.num),
+        fill_interval: duration(Some(rate.interval)),
+    })
 }
 
 fn always(runtime_key: &str) -> Option<RuntimeFractionalPercent> {
-    let default_value = Some(FractionalPercent { numerator: 100, denominator: 0 });
-    Some(RuntimeFractionalPercent { default_value, runtime_key: runtime_key.to_owned() })
+    let default_value = Some(FractionalPercent {
+        numerator: 100,
+        denominator: 0,
+    });
+    Some(RuntimeFractionalPercent {
+        default_value,
+        runtime_key: runtime_key.to_owned(),
+    })
 }
 
 /// The status and the headers of the response to a request over a limit.
 pub(super) fn answer(given: Option<&OnRateLimit>) -> (Option<HttpStatus>, Vec<HeaderValueOption>) {
     let answer = given.cloned().unwrap_or_default();
     let changes = answer.headers.unwrap_or_default();
-    let mut headers: Vec<_> =
-        changes.add.iter().flatten().filter_map(|h| option(&h.name, &h.value, HeaderAppendAction::AppendIfExistsOrAdd)).collect();
+    let mut headers: Vec<_> = changes
+        .add
+        .iter()
+        .flatten()
+        .filter_map(|h| option(&h.name, &h.value, HeaderAppendAction::AppendIfExistsOrAdd))
+        .collect();
     for h in changes.set.iter().flatten() {
-        headers.extend(h.value.split(',').take(MAX_HEADERS).filter_map(|value| option(&h.name, value, HeaderAppendAction::OverwriteIfExistsOrAdd)));
+        headers.extend(h.value.split(',').take(MAX_HEADERS).filter_map(|value| {
+            option(&h.name, value, HeaderAppendAction::OverwriteIfExistsOrAdd)
+        }));
     }
     headers.truncate(MAX_HEADERS);
     // Envoy refuses a listener with a status that it does not know; without one it answers 429.
-    let status = answer.status.and_then(|code| StatusCode::try_from(i32::try_from(code).ok()?).ok());
-    (status.filter(|code| *code != StatusCode::Empty).map(|code| HttpStatus { code: code as i32 }), headers)
+    let status = answer
+        .status
+        .and_then(|code| StatusCode::try_from(i32::try_from(code).ok()?).ok());
+    (
+        status
+            .filter(|code| *code != StatusCode::Empty)
+            .map(|code| HttpStatus { code: code as i32 }),
+        headers,
+    )
 }
 
 /// What a conf says about requests; `None` when it limits none.
 pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
-    let http = conf.local.as_ref()?.http.as_ref().filter(|http| http.disabled != Some(true))?;
+    let http = conf
+        .local
+        .as_ref()?
+        .http
+        .as_ref()
+        .filter(|http| http.disabled != Some(true))?;
     let token_bucket = bucket(http.request_rate.as_ref()?)?;
     let (status, headers) = answer(http.on_rate_limit.as_ref());
     Some(HttpLimit {
@@ -142,19 +199,34 @@ pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
 
 /// What a conf says about connections; `None` when it limits none.
 fn tcp_limit(conf: &Conf) -> Option<TcpLimit> {
-    let tcp = conf.local.as_ref()?.tcp.as_ref().filter(|tcp| tcp.disabled != Some(true))?;
+    let tcp = conf
+        .local
+        .as_ref()?
+        .tcp
+        .as_ref()
+        .filter(|tcp| tcp.disabled != Some(true))?;
     let token_bucket = bucket(tcp.connection_rate.as_ref()?)?;
-    Some(TcpLimit { stat_prefix: "tcp_rate_limit".to_owned(), token_bucket: Some(token_bucket), ..Default::default() })
+    Some(TcpLimit {
+        stat_prefix: "tcp_rate_limit".to_owned(),
+        token_bucket: Some(token_bucket),
+        ..Default::default()
+    })
 }
 
 /// Each route of a gateway counts its own requests. Connections are counted for each filter chain.
 pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
     port.edit_routes(item, |route, conf: &Conf| {
         if let Some(limit) = http_limit(conf) {
-            route.typed_per_filter_config.entry(HTTP_FILTER.to_owned()).or_insert_with(|| pack(&limit));
+            route
+                .typed_per_filter_config
+                .entry(HTTP_FILTER.to_owned())
+                .or_insert_with(|| pack(&limit));
         }
     });
     if let Some(limit) = port.to_mesh().and_then(|conf| tcp_limit(&conf::read(conf))) {
-        item.chains.iter_mut().filter(|chain| !chain.filters.is_empty()).for_each(|chain| limit_connections(chain, &limit));
+        item.chains
+            .iter_mut()
+            .filter(|chain| !chain.filters.is_empty())
+            .for_each(|chain| limit_connections(chain, &limit));
     }
 }

@@ -20,22 +20,35 @@ use envoy_types::pb::envoy::{
         route::v3::{
             HeaderMatcher, RetryPolicy, Route,
             header_matcher::HeaderMatchSpecifier,
-            retry_policy::{self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority},
+            retry_policy::{
+                self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate, RetryPriority,
+                retry_host_predicate, retry_priority,
+            },
             route,
         },
     },
     extensions::retry::{
-        host::{omit_host_metadata::v3::OmitHostMetadataConfig, previous_hosts::v3::PreviousHostsPredicate},
+        host::{
+            omit_host_metadata::v3::OmitHostMetadataConfig,
+            previous_hosts::v3::PreviousHostsPredicate,
+        },
         priority::previous_priorities::v3::PreviousPrioritiesConfig,
     },
 };
 use ikada_model::{
     GoDuration,
-    kinds::mesh_retry::{BackOff, Conf, Grpc, Http, Predicate, PredicateType, RateLimitedBackOff, ResetHeader, ResetHeaderFormat},
+    kinds::mesh_retry::{
+        BackOff, Conf, Grpc, Http, Predicate, PredicateType, RateLimitedBackOff, ResetHeader,
+        ResetHeaderFormat,
+    },
     labels::TAG_SERVICE,
 };
 
-pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: None };
+pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
+    found: Lookup::Context,
+    chain: Some(outbound_chain),
+    cluster: None,
+};
 
 /// The values of the fields that a conf with `http` or `grpc` leaves out.
 pub(super) fn defaults(part: &str) -> serde_json::Value {
@@ -52,7 +65,9 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let conf: Conf = outbound.conf().unwrap_or_default();
     if destination.protocol == Protocol::Tcp {
         if let Some(attempts) = wrapped(conf.tcp.and_then(|tcp| tcp.max_connect_attempt)) {
-            chain.tcp_proxies_mut().for_each(|t| t.max_connect_attempts = Some(attempts));
+            chain
+                .tcp_proxies_mut()
+                .for_each(|t| t.max_connect_attempts = Some(attempts));
         }
         return;
     }
@@ -79,17 +94,31 @@ fn set_policy(r: &mut Route, policy: Option<RetryPolicy>) {
 
 pub(super) fn policy(protocol: Protocol, conf: &Conf) -> Option<RetryPolicy> {
     match protocol {
-        Protocol::Http | Protocol::Http2 => conf.http.as_ref().filter(|http| http.num_retries != Some(0)).map(http_policy),
-        Protocol::Grpc => conf.grpc.as_ref().filter(|grpc| grpc.num_retries != Some(0)).map(grpc_policy),
+        Protocol::Http | Protocol::Http2 => conf
+            .http
+            .as_ref()
+            .filter(|http| http.num_retries != Some(0))
+            .map(http_policy),
+        Protocol::Grpc => conf
+            .grpc
+            .as_ref()
+            .filter(|grpc| grpc.num_retries != Some(0))
+            .map(grpc_policy),
         _ => None,
     }
 }
 
-/// Envoy needs a base interval, and one that is not above the maximum. The two may come from different policies: then the base counts.
+/// Envoy needs a base interval, and one that is not above the maximum. The two may come from
+/// different policies: then the base counts.
 fn retry_back_off(conf: &BackOff) -> RetryBackOff {
     let usual = GoDuration::from_millis(25);
-    let base = conf.base_interval.unwrap_or_else(|| conf.max_interval.map_or(usual, |max| max.min(usual)));
-    RetryBackOff { base_interval: duration(Some(base)), max_interval: duration(conf.max_interval.map(|max| max.max(base))) }
+    let base = conf
+        .base_interval
+        .unwrap_or_else(|| conf.max_interval.map_or(usual, |max| max.min(usual)));
+    RetryBackOff {
+        base_interval: duration(Some(base)),
+        max_interval: duration(conf.max_interval.map(|max| max.max(base))),
+    }
 }
 
 /// What both protocols say in the same words.
@@ -116,11 +145,19 @@ fn reset_header(h: &ResetHeader) -> retry_policy::ResetHeader {
         ResetHeaderFormat::Seconds => retry_policy::ResetHeaderFormat::Seconds,
         ResetHeaderFormat::UnixTimestamp => retry_policy::ResetHeaderFormat::UnixTimestamp,
     };
-    retry_policy::ResetHeader { name: h.name.clone(), format: format as i32 }
+    retry_policy::ResetHeader {
+        name: h.name.clone(),
+        format: format as i32,
+    }
 }
 
 fn grpc_policy(conf: &Grpc) -> RetryPolicy {
-    let mut out = common(conf.num_retries, conf.per_try_timeout, conf.back_off.as_ref(), conf.rate_limited_back_off.as_ref());
+    let mut out = common(
+        conf.num_retries,
+        conf.per_try_timeout,
+        conf.back_off.as_ref(),
+        conf.rate_limited_back_off.as_ref(),
+    );
     let words: Vec<&str> = conf
         .retry_on
         .iter()
@@ -130,13 +167,16 @@ fn grpc_policy(conf: &Grpc) -> RetryPolicy {
             "DeadlineExceeded" => Some("deadline-exceeded"),
             "Internal" => Some("internal"),
             "ResourceExhausted" => Some("resource-exhausted"),
-            // Envoy's `unavailable` covers only a status that the server sent. The caller sees the same status for the other conditions.
+            // Envoy's `unavailable` covers only a status that the server sent. The caller sees the
+            // same status for the other conditions.
             "Unavailable" => Some("unavailable,connect-failure,refused-stream,reset,gateway-error"),
             _ => None,
         })
         .collect();
     out.retry_on = if words.is_empty() {
-        "cancelled,connect-failure,gateway-error,refused-stream,reset,resource-exhausted,unavailable".to_owned()
+        "cancelled,connect-failure,gateway-error,refused-stream,reset,resource-exhausted,\
+         unavailable"
+            .to_owned()
     } else {
         words.join(",")
     };
@@ -144,7 +184,12 @@ fn grpc_policy(conf: &Grpc) -> RetryPolicy {
 }
 
 fn http_policy(conf: &Http) -> RetryPolicy {
-    let mut out = common(conf.num_retries, conf.per_try_timeout, conf.back_off.as_ref(), conf.rate_limited_back_off.as_ref());
+    let mut out = common(
+        conf.num_retries,
+        conf.per_try_timeout,
+        conf.back_off.as_ref(),
+        conf.rate_limited_back_off.as_ref(),
+    );
     let mut words: Vec<&str> = Vec::new();
     for w in conf.retry_on.iter().flatten() {
         match w.as_str() {
@@ -159,7 +204,9 @@ fn http_policy(conf: &Http) -> RetryPolicy {
             _ => match (w.strip_prefix("HttpMethod"), w.parse::<u32>()) {
                 (Some(method), _) => out.retriable_request_headers.push(HeaderMatcher {
                     name: ":method".to_owned(),
-                    header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(&method.to_ascii_uppercase()))),
+                    header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(
+                        &method.to_ascii_uppercase(),
+                    ))),
                     ..Default::default()
                 }),
                 (None, Ok(code)) => out.retriable_status_codes.push(code),
@@ -173,12 +220,18 @@ fn http_policy(conf: &Http) -> RetryPolicy {
     if !out.retriable_status_codes.is_empty() {
         words.push("retriable-status-codes");
     }
-    out.retriable_headers = conf.retriable_response_headers.iter().flatten().map(header).collect();
+    out.retriable_headers = conf
+        .retriable_response_headers
+        .iter()
+        .flatten()
+        .map(header)
+        .collect();
     if !out.retriable_headers.is_empty() {
         words.push("retriable-headers");
     }
     out.retry_on = words.join(",");
-    out.retriable_request_headers.extend(conf.retriable_request_headers.iter().flatten().map(header));
+    out.retriable_request_headers
+        .extend(conf.retriable_request_headers.iter().flatten().map(header));
     for predicate in conf.host_selection.iter().flatten() {
         host_selection(&mut out, predicate);
     }
@@ -187,21 +240,36 @@ fn http_policy(conf: &Http) -> RetryPolicy {
 }
 
 fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
-    let predicate =
-        |name: &str, config| RetryHostPredicate { name: name.to_owned(), config_type: Some(retry_host_predicate::ConfigType::TypedConfig(config)) };
+    let predicate = |name: &str, config| RetryHostPredicate {
+        name: name.to_owned(),
+        config_type: Some(retry_host_predicate::ConfigType::TypedConfig(config)),
+    };
     match conf.predicate {
         PredicateType::OmitPreviousHosts => {
-            out.retry_host_predicate.push(predicate("envoy.retry_host_predicates.previous_hosts", pack(&PreviousHostsPredicate {})));
+            out.retry_host_predicate.push(predicate(
+                "envoy.retry_host_predicates.previous_hosts",
+                pack(&PreviousHostsPredicate {}),
+            ));
         }
         PredicateType::OmitHostsWithTags => {
             let mut tags = conf.tags.clone().unwrap_or_default();
             tags.remove(TAG_SERVICE);
-            let metadata = Metadata { filter_metadata: [("envoy.lb".to_owned(), string_struct(&tags))].into(), ..Default::default() };
-            let config = OmitHostMetadataConfig { metadata_match: Some(metadata) };
-            out.retry_host_predicate.push(predicate("envoy.retry_host_predicates.omit_host_metadata", pack(&config)));
+            let metadata = Metadata {
+                filter_metadata: [("envoy.lb".to_owned(), string_struct(&tags))].into(),
+                ..Default::default()
+            };
+            let config = OmitHostMetadataConfig {
+                metadata_match: Some(metadata),
+            };
+            out.retry_host_predicate.push(predicate(
+                "envoy.retry_host_predicates.omit_host_metadata",
+                pack(&config),
+            ));
         }
         PredicateType::OmitPreviousPriorities => {
-            let config = PreviousPrioritiesConfig { update_frequency: conf.update_frequency.filter(|n| *n >= 0).unwrap_or(2) };
+            let config = PreviousPrioritiesConfig {
+                update_frequency: conf.update_frequency.filter(|n| *n >= 0).unwrap_or(2),
+            };
             out.retry_priority = Some(RetryPriority {
                 name: "envoy.retry_priorities.previous_priorities".to_owned(),
                 config_type: Some(retry_priority::ConfigType::TypedConfig(pack(&config))),
@@ -212,9 +280,18 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
 
 /// The routes of a gateway. Kuma gives the attempts to connect to the first filter chain alone.
 pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
-    port.edit_routes(item, |r, conf: &Conf| set_policy(r, policy(Protocol::Http, conf)));
-    let attempts = port.to_mesh().and_then(|conf| wrapped(super::conf::read::<Conf>(conf).tcp?.max_connect_attempt));
-    for tcp in item.chains.iter_mut().take(1).flat_map(Chain::tcp_proxies_mut) {
+    port.edit_routes(item, |r, conf: &Conf| {
+        set_policy(r, policy(Protocol::Http, conf))
+    });
+    let attempts = port
+        .to_mesh()
+        .and_then(|conf| wrapped(super::conf::read::<Conf>(conf).tcp?.max_connect_attempt));
+    for tcp in item
+        .chains
+        .iter_mut()
+        .take(1)
+        .flat_map(Chain::tcp_proxies_mut)
+    {
         tcp.max_connect_attempts = attempts.or(tcp.max_connect_attempts);
     }
 }

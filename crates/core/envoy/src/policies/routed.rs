@@ -1,4 +1,5 @@
-//! The rules that the routes of one destination are made from, and no others: a policy about another destination leaves them as they are.
+//! The rules that the routes of one destination are made from, and no others: a policy about
+//! another destination leaves them as they are.
 
 use crate::{
     destination::Destination,
@@ -30,25 +31,74 @@ enum Content {
 
 impl RouteRules {
     /// Those among all rules of a proxy that speak about the destination.
-    pub(crate) fn new(all: &[Arc<ToRules>; POLICIES.len()], destination: &Destination, mesh: &str) -> Self {
+    pub(crate) fn new(
+        all: &[Arc<ToRules>; POLICIES.len()],
+        destination: &Destination,
+        mesh: &str,
+    ) -> Self {
         let mut about = Vec::new();
         if let Some(kri) = &destination.kri {
-            about.extend([kri.clone(), kri.without_section(), mesh_kri(mesh)].into_iter().chain(destination.section_kri.clone()));
-            let routes = POLICIES.iter().zip(all).filter(|(policy, _)| policy.routes()).filter_map(|(_, rules)| rules.compute(kri));
-            about.extend(routes.flat_map(|rule| &rule.origins).map(|origin| Kri::of(&origin.policy)));
+            about.extend(
+                [kri.clone(), kri.without_section(), mesh_kri(mesh)]
+                    .into_iter()
+                    .chain(destination.section_kri.clone()),
+            );
+            let routes = POLICIES
+                .iter()
+                .zip(all)
+                .filter(|(policy, _)| policy.routes())
+                .filter_map(|(_, rules)| rules.compute(kri));
+            about.extend(
+                routes
+                    .flat_map(|rule| &rule.origins)
+                    .map(|origin| Kri::of(&origin.policy)),
+            );
         }
         let service = service_of(destination);
-        let may_hold = |rule: &SubsetRule, service| rule.subset.iter().all(|t| t.key != TAG_SERVICE || (t.value == service) != t.not);
-        let of_service = |rules: &ToRules, service| rules.subset.iter().filter(|rule| may_hold(rule, service)).cloned().collect::<Vec<_>>().into();
+        let may_hold = |rule: &SubsetRule, service| {
+            rule.subset
+                .iter()
+                .all(|t| t.key != TAG_SERVICE || (t.value == service) != t.not)
+        };
+        let of_service = |rules: &ToRules, service| {
+            rules
+                .subset
+                .iter()
+                .filter(|rule| may_hold(rule, service))
+                .cloned()
+                .collect::<Vec<_>>()
+                .into()
+        };
         let rules: [ToRules; POLICIES.len()] = array::from_fn(|i| {
             if !POLICIES[i].shapes_chains() {
                 return ToRules::default();
             }
-            budget::for_kind(POLICIES[i].kind, || charge(&all[i], &about, service.is_some(), |rule| service.is_some_and(|s| may_hold(rule, s))));
-            let resource = about.iter().filter_map(|kri| all[i].resource.get(kri).map(|rule| (kri.clone(), rule.clone()))).collect();
-            ToRules { subset: service.map(|service| of_service(&all[i], service)).unwrap_or_default(), resource }
+            budget::for_kind(POLICIES[i].kind, || {
+                charge(&all[i], &about, service.is_some(), |rule| {
+                    service.is_some_and(|s| may_hold(rule, s))
+                })
+            });
+            let resource = about
+                .iter()
+                .filter_map(|kri| {
+                    all[i]
+                        .resource
+                        .get(kri)
+                        .map(|rule| (kri.clone(), rule.clone()))
+                })
+                .collect();
+            ToRules {
+                subset: service
+                    .map(|service| of_service(&all[i], service))
+                    .unwrap_or_default(),
+                resource,
+            }
         });
-        let content = rules.iter().enumerate().flat_map(|(kind, rules)| content(rules).map(move |c| (kind, c))).collect();
+        let content = rules
+            .iter()
+            .enumerate()
+            .flat_map(|(kind, rules)| content(rules).map(move |c| (kind, c)))
+            .collect();
         RouteRules { rules, content }
     }
     /// Of the kind with this index.
@@ -57,7 +107,11 @@ impl RouteRules {
     }
     /// Of a kind; `None` for those without a row.
     pub(crate) fn of_kind(&self, kind: Kind) -> Option<&ToRules> {
-        POLICIES.iter().zip(&self.rules).find(|(policy, _)| policy.kind == kind).map(|(_, rules)| rules)
+        POLICIES
+            .iter()
+            .zip(&self.rules)
+            .find(|(policy, _)| policy.kind == kind)
+            .map(|(_, rules)| rules)
     }
 }
 
@@ -70,7 +124,11 @@ fn charge(rules: &ToRules, about: &[Kri], is_legacy: bool, may_hold: impl Fn(&Su
     if is_legacy {
         budget::steps(rules.subset.len() / 8);
         for rule in rules.subset.iter().filter(|rule| may_hold(rule)) {
-            budget::bytes(size_of::<SubsetRule>() + 16 * rule.origins.len() + 128 * rule.origin_by_matches.len());
+            budget::bytes(
+                size_of::<SubsetRule>()
+                    + 16 * rule.origins.len()
+                    + 128 * rule.origin_by_matches.len(),
+            );
             budget::read(&rule.conf);
         }
     }
@@ -78,9 +136,22 @@ fn charge(rules: &ToRules, about: &[Kri], is_legacy: bool, may_hold: impl Fn(&Su
 
 fn content(rules: &ToRules) -> impl Iterator<Item = Content> {
     let of_resources = rules.resource.iter().map(|(kri, rule)| {
-        Content::Resource(kri.clone(), rule.conf.clone(), rule.origins.iter().map(|o| (ByPtr(o.policy.clone()), o.index)).collect())
+        Content::Resource(
+            kri.clone(),
+            rule.conf.clone(),
+            rule.origins
+                .iter()
+                .map(|o| (ByPtr(o.policy.clone()), o.index))
+                .collect(),
+        )
     });
-    let of_subset = |rule: &SubsetRule| Content::Subset(rule.subset.clone(), rule.conf.clone(), rule.origins.iter().cloned().map(ByPtr).collect());
+    let of_subset = |rule: &SubsetRule| {
+        Content::Subset(
+            rule.subset.clone(),
+            rule.conf.clone(),
+            rule.origins.iter().cloned().map(ByPtr).collect(),
+        )
+    };
     of_resources.chain(rules.subset.iter().map(of_subset))
 }
 

@@ -23,29 +23,49 @@ use ikada_policy::{PolicySpec, ToRules};
 use std::sync::Arc;
 
 /// Merged conf and the policy whose references it resolves by: the strongest.
-fn conf_of<'a>(rules: &'a ToRules, destination: &Destination) -> Option<(Rule, Option<&'a Resource>)> {
+fn conf_of<'a>(
+    rules: &'a ToRules,
+    destination: &Destination,
+) -> Option<(Rule, Option<&'a Resource>)> {
     if let Some(rule) = destination.kri.as_ref().and_then(|kri| rules.compute(kri)) {
-        return Some((conf::read(rule.first()), rule.origins.last().map(|o| &*o.policy)));
+        return Some((
+            conf::read(rule.first()),
+            rule.origins.last().map(|o| &*o.policy),
+        ));
     }
     let rule = service_of(destination).and_then(|s| rules.for_service(s))?;
-    Some((conf::read(&rule.conf), rule.origins.last().map(|policy| &**policy)))
+    Some((
+        conf::read(&rule.conf),
+        rule.origins.last().map(|policy| &**policy),
+    ))
 }
 
-/// A `to` item without rules stands for a reference to its own target. That reference has no port, so it may not resolve.
+/// A `to` item without rules stands for a reference to its own target. That reference has no port,
+/// so it may not resolve.
 fn is_implied(origin: &Resource, refs: &[BackendRef]) -> bool {
     let [only] = refs else { return false };
-    let mut items = origin.view::<PolicySpec>().into_iter().flat_map(|spec| &spec.to);
-    only.port.is_none() && items.any(|item| item.target_ref == only.target_ref && item.conf.pointer("/rules/0").is_none())
+    let mut items = origin
+        .view::<PolicySpec>()
+        .into_iter()
+        .flat_map(|spec| &spec.to);
+    only.port.is_none()
+        && items.any(|item| {
+            item.target_ref == only.target_ref && item.conf.pointer("/rules/0").is_none()
+        })
 }
 
-/// The filter chain of an outbound to a destination that is not HTTP, or that a MeshTCPRoute takes from HTTP. What it leads to is added to `needed`.
+/// The filter chain of an outbound to a destination that is not HTTP, or that a MeshTCPRoute takes
+/// from HTTP. What it leads to is added to `needed`.
 pub(crate) fn make(
     mesh_view: &MeshView<'_>,
     rules: &Effective,
     own: &Arc<Destination>,
     needed: &mut Vec<Arc<Destination>>,
 ) -> Result<Option<Chain>, Refusal> {
-    let conf = rules.routes.as_ref().and_then(|lists| conf_of(lists.of_kind(Kind::MeshTCPRoute)?, own));
+    let conf = rules
+        .routes
+        .as_ref()
+        .and_then(|lists| conf_of(lists.of_kind(Kind::MeshTCPRoute)?, own));
     if own.protocol.is_http() && (conf.is_none() || http_route::speaks_about(rules, own)) {
         return Ok(None);
     }
@@ -53,7 +73,11 @@ pub(crate) fn make(
         Some((conf, Some(origin))) => {
             let refs = conf.default.backend_refs.as_deref().unwrap_or_default();
             let split = Split::of(mesh_view, origin, refs, |_| true)?;
-            if split.found.is_empty() && is_implied(origin, refs) { Split::all_to(own) } else { split }
+            if split.found.is_empty() && is_implied(origin, refs) {
+                Split::all_to(own)
+            } else {
+                split
+            }
         }
         _ => Split::all_to(own),
     };
@@ -65,15 +89,26 @@ pub(crate) fn make(
     proxy.cluster_specifier = Some(match split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
         many => {
-            let clusters = many.iter().map(|(name, weight)| ClusterWeight { name: name.clone(), weight: *weight, ..Default::default() });
-            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect() })
+            let clusters = many.iter().map(|(name, weight)| ClusterWeight {
+                name: name.clone(),
+                weight: *weight,
+                ..Default::default()
+            });
+            ClusterSpecifier::WeightedClusters(WeightedCluster {
+                clusters: clusters.collect(),
+            })
         }
     });
     needed.extend(split.into_destinations());
     let mut filters = Vec::new();
     if own.protocol == Protocol::Kafka {
-        filters.push(NetworkFilter::Other(Box::new(crate::wire::contrib::kafka_broker(&sanitize(own.label())))));
+        filters.push(NetworkFilter::Other(Box::new(
+            crate::wire::contrib::kafka_broker(&sanitize(own.label())),
+        )));
     }
     filters.push(NetworkFilter::TcpProxy(Box::new(proxy)));
-    Ok(Some(Chain { filters, ..Default::default() }))
+    Ok(Some(Chain {
+        filters,
+        ..Default::default()
+    }))
 }

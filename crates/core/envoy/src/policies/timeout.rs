@@ -26,12 +26,20 @@ use ikada_policy::{InboundKey, TypedMatch};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: Some(outbound_cluster) };
+pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
+    found: Lookup::Context,
+    chain: Some(outbound_chain),
+    cluster: Some(outbound_cluster),
+};
 
 pub(super) const BY_CLIENT: ByClient<Conf> = ByClient {
     id_key: "kuma.mesh_timeout.match.spiffe_id",
     sni_key: "kuma.mesh_timeout.match.sni",
-    speaks: |conf| conf.http.as_ref().is_some_and(|http| http.request_timeout.is_some() || http.stream_idle_timeout.is_some()),
+    speaks: |conf| {
+        conf.http.as_ref().is_some_and(|http| {
+            http.request_timeout.is_some() || http.stream_idle_timeout.is_some()
+        })
+    },
     edit: |r, conf| {
         if let (Some(route::Action::Route(action)), Some(http)) = (&mut r.action, &conf.http) {
             action.timeout = duration(http.request_timeout).or(action.timeout);
@@ -47,7 +55,8 @@ const GATEWAY_IDLE: i64 = 300;
 const REQUEST: i64 = 15;
 const STREAM_IDLE: i64 = 1800;
 
-/// Those values as a conf. `edits_listener` is false for a legacy outbound without a policy, where only the cluster gets them.
+/// Those values as a conf. `edits_listener` is false for a legacy outbound without a policy, where
+/// only the cluster gets them.
 pub(super) fn defaults(protocol: Protocol, edits_listener: bool) -> Value {
     let of = GoDuration::from_secs;
     let mut conf = json!({"connectionTimeout": of(CONNECT)});
@@ -56,7 +65,11 @@ pub(super) fn defaults(protocol: Protocol, edits_listener: bool) -> Value {
         conf["http"] = json!({"maxStreamDuration": of(0), "maxConnectionDuration": of(0)});
     }
     if edits_listener && protocol.is_http() {
-        for (field, seconds) in [("requestTimeout", REQUEST), ("streamIdleTimeout", STREAM_IDLE), ("requestHeadersTimeout", 0)] {
+        for (field, seconds) in [
+            ("requestTimeout", REQUEST),
+            ("streamIdleTimeout", STREAM_IDLE),
+            ("requestHeadersTimeout", 0),
+        ] {
             conf["http"][field] = json!(of(seconds));
         }
     } else if edits_listener {
@@ -105,18 +118,29 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
 
 /// Edits the cluster of a destination.
 fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
-    cluster(item, outbound.destination.protocol, &outbound.conf().unwrap_or_default());
+    cluster(
+        item,
+        outbound.destination.protocol,
+        &outbound.conf().unwrap_or_default(),
+    );
 }
 
 /// Removes the HTTP timeouts of a cluster when they equal Envoy's defaults.
 pub(crate) fn omit_default_http_timeouts(item: &mut ClusterItem) {
     let defaults = [IDLE, 0, 0].map(seconds);
     if let Some(http) = &mut item.http {
-        http.common_http_protocol_options.take_if(|o| [o.idle_timeout, o.max_stream_duration, o.max_connection_duration] == defaults);
+        http.common_http_protocol_options.take_if(|o| {
+            [
+                o.idle_timeout,
+                o.max_stream_duration,
+                o.max_connection_duration,
+            ] == defaults
+        });
     }
 }
 
-/// The conf of all traffic to an inbound: the zero conf when there are no rules, `None` when every rule has a match.
+/// The conf of all traffic to an inbound: the zero conf when there are no rules, `None` when every
+/// rule has a match.
 fn of_inbound(proxy: &ProxyView<'_>, rules: &TypedMatch, key: &InboundKey) -> Option<Arc<Conf>> {
     match rules.inbound.get(key).filter(|rules| !rules.is_empty()) {
         Some(rules) => conf::of_all_traffic(proxy, rules),
@@ -132,7 +156,9 @@ fn route_timeouts(r: &mut Route, conf: &Conf) {
     if let Some(route::Action::Route(action)) = &mut r.action {
         let http = conf.http.as_ref();
         action.timeout = or(http.and_then(|h| h.request_timeout), REQUEST);
-        action.idle_timeout = duration(http.and_then(|h| h.stream_idle_timeout)).or(action.idle_timeout).or(seconds(STREAM_IDLE));
+        action.idle_timeout = duration(http.and_then(|h| h.stream_idle_timeout))
+            .or(action.idle_timeout)
+            .or(seconds(STREAM_IDLE));
     }
 }
 
@@ -144,7 +170,10 @@ fn no_idle_timeout(options: &mut Option<HttpProtocolOptions>) {
 fn common(chain: &mut Chain, conf: &Conf) {
     for hcm in chain.hcms_mut() {
         hcm.routes_mut().for_each(|r| route_timeouts(r, conf));
-        hcm.manager.request_headers_timeout = or(conf.http.as_ref().and_then(|h| h.request_headers_timeout), 0);
+        hcm.manager.request_headers_timeout = or(
+            conf.http.as_ref().and_then(|h| h.request_headers_timeout),
+            0,
+        );
         no_idle_timeout(&mut hcm.manager.common_http_protocol_options);
     }
     for tcp in chain.tcp_proxies_mut() {
@@ -163,7 +192,10 @@ fn legacy(chain: &mut Chain, outbound: &Outgoing<'_>) {
             }
         }
         if let Some(conf) = &conf {
-            hcm.manager.request_headers_timeout = or(conf.http.as_ref().and_then(|h| h.request_headers_timeout), 0);
+            hcm.manager.request_headers_timeout = or(
+                conf.http.as_ref().and_then(|h| h.request_headers_timeout),
+                0,
+            );
         }
     }
     if let Some(conf) = &conf {
@@ -178,27 +210,46 @@ fn cluster(item: &mut ClusterItem, protocol: Protocol, conf: &Conf) {
     // Not for grpc, as upstream.
     if matches!(protocol, Protocol::Http | Protocol::Http2) {
         let http = conf.http.as_ref();
-        let options = item.http.get_or_insert_default().common_http_protocol_options.get_or_insert_default();
+        let options = item
+            .http
+            .get_or_insert_default()
+            .common_http_protocol_options
+            .get_or_insert_default();
         options.idle_timeout = or(conf.idle_timeout, IDLE);
         options.max_stream_duration = or(http.and_then(|h| h.max_stream_duration), 0);
         options.max_connection_duration = or(http.and_then(|h| h.max_connection_duration), 0);
     }
 }
 
-/// The listener of a gateway takes `from` and `rules`, and its routes take `to`. A connection manager keeps what no policy sets.
+/// The listener of a gateway takes `from` and `rules`, and its routes take `to`. A connection
+/// manager keeps what no policy sets.
 pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
     let rules = port.inbound().filter(|rules| !rules.is_empty());
-    let conf = rules.and_then(|rules| conf::of_all_traffic::<Conf>(port.proxy, rules)).unwrap_or_default();
+    let conf = rules
+        .and_then(|rules| conf::of_all_traffic::<Conf>(port.proxy, rules))
+        .unwrap_or_default();
     let http = conf.http.clone().unwrap_or_default();
     for chain in &mut item.chains {
-        chain.tcp_proxies_mut().for_each(|tcp| tcp.idle_timeout = or(conf.idle_timeout, GATEWAY_IDLE));
+        chain
+            .tcp_proxies_mut()
+            .for_each(|tcp| tcp.idle_timeout = or(conf.idle_timeout, GATEWAY_IDLE));
         for manager in chain.hcms_mut().map(|hcm| &mut hcm.manager) {
-            manager.common_http_protocol_options.get_or_insert_default().idle_timeout = or(conf.idle_timeout, GATEWAY_IDLE);
-            manager.request_headers_timeout = duration(http.request_headers_timeout).or(manager.request_headers_timeout);
-            manager.stream_idle_timeout = duration(http.stream_idle_timeout).or(manager.stream_idle_timeout);
+            manager
+                .common_http_protocol_options
+                .get_or_insert_default()
+                .idle_timeout = or(conf.idle_timeout, GATEWAY_IDLE);
+            manager.request_headers_timeout =
+                duration(http.request_headers_timeout).or(manager.request_headers_timeout);
+            manager.stream_idle_timeout =
+                duration(http.stream_idle_timeout).or(manager.stream_idle_timeout);
             manager.request_timeout = duration(http.request_timeout);
         }
     }
     port.edit_routes(item, route_timeouts);
-    BY_CLIENT.apply(port.proxy.mesh_name, item, rules.map_or(&[][..], |rules| rules.as_slice()), None);
+    BY_CLIENT.apply(
+        port.proxy.mesh_name,
+        item,
+        rules.map_or(&[][..], |rules| rules.as_slice()),
+        None,
+    );
 }

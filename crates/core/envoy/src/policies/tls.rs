@@ -20,10 +20,17 @@ use ikada_model::{
 use ikada_policy::{InboundKey, InboundRule, TypedMatch, inbound::inbound_rules};
 use std::collections::BTreeSet;
 
-/// Edits inbounds, what redirected traffic to undeclared ports meets, and clusters that lead into the mesh.
+/// Edits inbounds, what redirected traffic to undeclared ports meets, and clusters that lead into
+/// the mesh.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
-    let decides = proxy.membership.has_identity() || rules.inbound.values().any(|r| !r.is_empty()) && proxy.inbound_tls().is_some();
-    if decides && set.listeners.values().any(|l| matches!(l.part, ProxyPart::Inbound(..))) {
+    let decides = proxy.membership.has_identity()
+        || rules.inbound.values().any(|r| !r.is_empty()) && proxy.inbound_tls().is_some();
+    if decides
+        && set
+            .listeners
+            .values()
+            .any(|l| matches!(l.part, ProxyPart::Inbound(..)))
+    {
         add_idle_passthrough(proxy, set, &strict_ports(proxy, rules));
     }
     if rules.policies.is_empty() {
@@ -31,15 +38,23 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
     }
     let limits = limits(rules);
     for item in set.listeners.values_mut() {
-        let ProxyPart::Inbound(key, _) = &item.part else { continue };
+        let ProxyPart::Inbound(key, _) = &item.part else {
+            continue;
+        };
         match mode(rules, key) {
             Some(Mode::Permissive) => accept_plain(item),
             Some(Mode::Strict) => refuse_plain(item),
             None => {}
         }
-        item.chains.iter_mut().filter_map(|c| c.transport_socket.as_mut()).for_each(|s| limits.apply(s));
+        item.chains
+            .iter_mut()
+            .filter_map(|c| c.transport_socket.as_mut())
+            .for_each(|s| limits.apply(s));
     }
-    set.clusters.values_mut().filter_map(|c| c.cluster.transport_socket.as_mut()).for_each(|s| limits.apply(s));
+    set.clusters
+        .values_mut()
+        .filter_map(|c| c.cluster.transport_socket.as_mut())
+        .for_each(|s| limits.apply(s));
     for name in ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("inbound", family)) {
         if let Some(item) = set.listeners.get_mut(&name) {
             item.chains = inbound_chains(proxy, &name, &strict_ports(proxy, rules));
@@ -48,7 +63,10 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
 }
 
 fn conf(rules: &[InboundRule]) -> Conf {
-    InboundRule::all_traffic(rules).as_deref().map(conf::read).unwrap_or_default()
+    InboundRule::all_traffic(rules)
+        .as_deref()
+        .map(conf::read)
+        .unwrap_or_default()
 }
 
 /// What is said about one inbound.
@@ -56,16 +74,23 @@ fn mode(rules: &TypedMatch, inbound: &InboundKey) -> Option<Mode> {
     conf(rules.inbound.get(inbound)?).mode
 }
 
-/// The ports of the inbounds that take mTLS alone. Plain text would get around them by way of a port that nobody declared.
+/// The ports of the inbounds that take mTLS alone. Plain text would get around them by way of a
+/// port that nobody declared.
 fn strict_ports(proxy: &ProxyView<'_>, rules: &TypedMatch) -> BTreeSet<u32> {
     let (networking, mesh) = (&proxy.dataplane.networking, proxy.inbound_tls());
-    let keys = networking.inbound.iter().map(|i| InboundKey { address: networking.inbound_address(i).to_owned(), port: i.port });
-    let is_strict = |key: &InboundKey| mesh.is_some() && mode(rules, key).map_or(mesh == Some(TlsMode::Strict), |mode| mode == Mode::Strict);
+    let keys = networking.inbound.iter().map(|i| InboundKey {
+        address: networking.inbound_address(i).to_owned(),
+        port: i.port,
+    });
+    let is_strict = |key: &InboundKey| {
+        mesh.is_some()
+            && mode(rules, key).map_or(mesh == Some(TlsMode::Strict), |mode| mode == Mode::Strict)
+    };
     keys.filter(is_strict).map(|key| key.port).collect()
 }
 
-/// What clients and servers of the mesh have to agree on. Only policies for the whole mesh say it, so it is the same for all inbounds; a proxy
-/// without any is a client too.
+/// What clients and servers of the mesh have to agree on. Only policies for the whole mesh say it,
+/// so it is the same for all inbounds; a proxy without any is a client too.
 pub(crate) fn limits(rules: &TypedMatch) -> Limits {
     let conf = match rules.inbound.values().next() {
         Some(rules) => conf(rules),
@@ -77,12 +102,19 @@ pub(crate) fn limits(rules: &TypedMatch) -> Limits {
     }
     let mut seen = BTreeSet::new();
     ciphers.retain(|c| seen.insert(c.clone()));
-    Limits { versions: conf.tls_version.map(versions), ciphers }
+    Limits {
+        versions: conf.tls_version.map(versions),
+        ciphers,
+    }
 }
 
 /// Left to choose, Envoy's clients go no higher than TLS 1.2, whatever the lowest version is.
 fn versions(VersionRange { min, max }: VersionRange) -> (i32, i32) {
-    let max = if max == Version::Auto && min == Version::Tls13 { Version::Tls13 } else { max };
+    let max = if max == Version::Auto && min == Version::Tls13 {
+        Version::Tls13
+    } else {
+        max
+    };
     (protocol(min), protocol(max))
 }
 
@@ -98,10 +130,14 @@ fn protocol(version: Version) -> i32 {
 }
 
 fn name(cipher: Cipher) -> String {
-    serde_json::to_value(cipher).ok().and_then(|v| Some(v.as_str()?.to_owned())).unwrap_or_default()
+    serde_json::to_value(cipher)
+        .ok()
+        .and_then(|v| Some(v.as_str()?.to_owned()))
+        .unwrap_or_default()
 }
 
-/// Workloads have ECDSA keys. A suite for RSA keys alone would let nobody talk, so the one with the same encryption is offered beside it.
+/// Workloads have ECDSA keys. A suite for RSA keys alone would let nobody talk, so the one with the
+/// same encryption is offered beside it.
 fn for_our_keys(cipher: Cipher) -> Cipher {
     match cipher {
         Cipher::RsaAes128 | Cipher::EcdsaAes128 => Cipher::EcdsaAes128,

@@ -19,7 +19,10 @@ use crate::{
 };
 use envoy_types::pb::{
     envoy::{
-        config::trace::v3::{DatadogConfig, OpenTelemetryConfig, ZipkinConfig, tracing, zipkin_config::CollectorEndpointVersion},
+        config::trace::v3::{
+            DatadogConfig, OpenTelemetryConfig, ZipkinConfig, tracing,
+            zipkin_config::CollectorEndpointVersion,
+        },
         extensions::filters::network::http_connection_manager::v3::http_connection_manager::Tracing,
         r#type::{
             tracing::v3::{CustomTag, custom_tag},
@@ -36,7 +39,11 @@ use ikada_model::{
 };
 use ikada_policy::{InboundKey, TypedMatch, budget};
 
-pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: None };
+pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
+    found: Lookup::Context,
+    chain: Some(outbound_chain),
+    cluster: None,
+};
 
 /// Where Zipkin takes spans. Envoy needs a path, so this stands in when the URL has none.
 const ZIPKIN_PATH: &str = "/api/v2/spans";
@@ -65,10 +72,16 @@ impl Tracer {
             BackendType::OpenTelemetry => "opentelemetry",
         };
         let cluster = match &target {
-            Some(target) if proxy.naming.unified => format!("system_meshtrace_{kind}_{}", target.clean_name()),
+            Some(target) if proxy.naming.unified => {
+                format!("system_meshtrace_{kind}_{}", target.clean_name())
+            }
             _ => format!("meshtrace:{kind}"),
         };
-        Some(Tracer { conf: given.to_string(), cluster, target })
+        Some(Tracer {
+            conf: given.to_string(),
+            cluster,
+            target,
+        })
     }
 }
 
@@ -76,7 +89,9 @@ fn target(proxy: &ProxyView<'_>, backend: &Backend) -> Option<Target> {
     let url = match backend.backend_type {
         BackendType::Zipkin => &backend.zipkin.as_ref()?.url,
         BackendType::Datadog => &backend.datadog.as_ref()?.url,
-        BackendType::OpenTelemetry => return collector::resolve(proxy, backend.open_telemetry.as_ref()?),
+        BackendType::OpenTelemetry => {
+            return collector::resolve(proxy, backend.open_telemetry.as_ref()?);
+        }
     };
     target_at(url)
 }
@@ -87,7 +102,11 @@ pub(super) fn target_at(url: &str) -> Option<Target> {
     let tls = uri.scheme.eq_ignore_ascii_case("https");
     Some(Target {
         name: url.to_owned(),
-        host: uri.host.trim_start_matches('[').trim_end_matches(']').to_owned(),
+        host: uri
+            .host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned(),
         port: uri.port.parse().unwrap_or(if tls { 443 } else { 80 }),
         http: true,
         relay: None,
@@ -102,20 +121,43 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
         return;
     }
     let reporter = Reporter::new(proxy, &TypedMatch::default(), rules);
-    let Some(tracing) = tracing_of(&reporter, |service| format!("{service}_INBOUND")) else { return };
-    for chain in set.listeners.values_mut().filter(|l| matches!(l.part, ProxyPart::Inbound(..))).flat_map(|l| &mut l.chains) {
+    let Some(tracing) = tracing_of(&reporter, |service| format!("{service}_INBOUND")) else {
+        return;
+    };
+    for chain in set
+        .listeners
+        .values_mut()
+        .filter(|l| matches!(l.part, ProxyPart::Inbound(..)))
+        .flat_map(|l| &mut l.chains)
+    {
         chain.hcms_mut().for_each(|hcm| trace(hcm, &tracing));
     }
 }
 
 /// Requests through a zone proxy. One without a service goes by its workload or its name.
-pub(super) fn zone_listener(proxy: &ProxyView<'_>, chains: &mut [Chain], _: &InboundKey, rules: &TypedMatch) {
-    let (mut reporter, resource) = (Reporter::new(proxy, &TypedMatch::default(), rules), proxy.context.dataplane);
+pub(super) fn zone_listener(
+    proxy: &ProxyView<'_>,
+    chains: &mut [Chain],
+    _: &InboundKey,
+    rules: &TypedMatch,
+) {
+    let (mut reporter, resource) = (
+        Reporter::new(proxy, &TypedMatch::default(), rules),
+        proxy.context.dataplane,
+    );
     if proxy.dataplane.networking.inbound.is_empty() {
-        reporter.service = resource.label(WORKLOAD).unwrap_or(resource.name()).to_owned();
+        reporter.service = resource
+            .label(WORKLOAD)
+            .unwrap_or(resource.name())
+            .to_owned();
     }
-    let Some(tracing) = tracing_of(&reporter, str::to_owned) else { return };
-    chains.iter_mut().flat_map(Chain::hcms_mut).for_each(|hcm| trace(hcm, &tracing));
+    let Some(tracing) = tracing_of(&reporter, str::to_owned) else {
+        return;
+    };
+    chains
+        .iter_mut()
+        .flat_map(Chain::hcms_mut)
+        .for_each(|hcm| trace(hcm, &tracing));
 }
 
 fn trace(hcm: &mut Hcm, tracing: &Tracing) {
@@ -125,23 +167,50 @@ fn trace(hcm: &mut Hcm, tracing: &Tracing) {
 
 /// The cluster of the collector.
 pub(super) fn clusters(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
-    let Some(Tracer { conf, cluster, target: Some(target) }) = Tracer::new(proxy, rules) else { return };
+    let Some(Tracer {
+        conf,
+        cluster,
+        target: Some(target),
+    }) = Tracer::new(proxy, rules)
+    else {
+        return;
+    };
     let conf: Conf = serde_json::from_str(&conf).unwrap_or_default();
-    let otlp = conf.backends.iter().flatten().any(|b| b.backend_type == BackendType::OpenTelemetry);
+    let otlp = conf
+        .backends
+        .iter()
+        .flatten()
+        .any(|b| b.backend_type == BackendType::OpenTelemetry);
     to.dynamic.relays.add(target.relay.as_ref(), "traces", None);
-    to.set.add_cluster(if otlp { target.otlp_cluster(proxy, &cluster) } else { target.cluster(proxy, &cluster) });
+    to.set.add_cluster(if otlp {
+        target.otlp_cluster(proxy, &cluster)
+    } else {
+        target.cluster(proxy, &cluster)
+    });
 }
 
 /// Requests to a destination.
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
-    let Some(reporter) = outbound.reporter else { return };
+    let Some(reporter) = outbound.reporter else {
+        return;
+    };
     let destination = match &outbound.destination.target {
-        destination::Target::Resource { resource, .. } if resource.kind() == ikada_model::Kind::MeshExternalService => return,
+        destination::Target::Resource { resource, .. }
+            if resource.kind() == ikada_model::Kind::MeshExternalService =>
+        {
+            return;
+        }
         // Dashboards go by the service name, so unified naming does not change it.
-        destination::Target::Resource { resource, port } => destination::legacy_name(resource, port),
+        destination::Target::Resource { resource, port } => {
+            destination::legacy_name(resource, port)
+        }
         destination::Target::Legacy { .. } => outbound.destination.label().to_owned(),
     };
-    let Some(tracing) = tracing_of(reporter, |service| format!("{service}_OUTBOUND_{destination}")) else { return };
+    let Some(tracing) = tracing_of(reporter, |service| {
+        format!("{service}_OUTBOUND_{destination}")
+    }) else {
+        return;
+    };
     chain.hcms_mut().for_each(|hcm| trace(hcm, &tracing));
 }
 
@@ -150,7 +219,12 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
     let tracer = reporter.tracer.as_ref()?;
     budget::bytes(8 * tracer.conf.len());
     let mut conf: Conf = serde_json::from_str(&tracer.conf).ok()?;
-    for zipkin in conf.backends.iter_mut().flatten().filter_map(|backend| backend.zipkin.as_mut()) {
+    for zipkin in conf
+        .backends
+        .iter_mut()
+        .flatten()
+        .filter_map(|backend| backend.zipkin.as_mut())
+    {
         zipkin.shared_span_context.get_or_insert(true);
     }
     let backend = conf.backends.as_ref()?.first()?;
@@ -169,12 +243,22 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
                 (None, Some(text)) => literal(text),
                 (None, None) => return None,
             };
-            Some(CustomTag { tag: tag.name.clone(), r#type: Some(value) })
+            Some(CustomTag {
+                tag: tag.name.clone(),
+                r#type: Some(value),
+            })
         })
         .collect();
-    for (name, value) in [("kuma.mesh", &reporter.mesh), ("kuma.zone", &reporter.zone), ("kuma.workload", &reporter.workload)] {
+    for (name, value) in [
+        ("kuma.mesh", &reporter.mesh),
+        ("kuma.zone", &reporter.zone),
+        ("kuma.workload", &reporter.workload),
+    ] {
         if !value.is_empty() && tags.iter().all(|t| t.tag != name) {
-            tags.push(CustomTag { tag: name.to_owned(), r#type: Some(literal(value)) });
+            tags.push(CustomTag {
+                tag: name.to_owned(),
+                r#type: Some(literal(value)),
+            });
         }
     }
     Some(Tracing {
@@ -182,18 +266,31 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
         client_sampling: percent(sampling.and_then(|s| s.client.as_ref())),
         random_sampling: percent(sampling.and_then(|s| s.random.as_ref())),
         custom_tags: tags,
-        provider: tracer.target.as_ref().and_then(|target| provider(backend, &tracer.cluster, target, &reporter.service, split)),
+        provider: tracer.target.as_ref().and_then(|target| {
+            provider(backend, &tracer.cluster, target, &reporter.service, split)
+        }),
         spawn_upstream_span: boolv(false),
         ..Default::default()
     })
 }
 
 fn literal(value: &str) -> custom_tag::Type {
-    custom_tag::Type::Literal(custom_tag::Literal { value: value.to_owned() })
+    custom_tag::Type::Literal(custom_tag::Literal {
+        value: value.to_owned(),
+    })
 }
 
-pub(super) fn provider(backend: &Backend, cluster: &str, target: &Target, service: &str, split: impl Fn(&str) -> String) -> Option<tracing::Http> {
-    let of = |name: &str, config: Any| tracing::Http { name: name.to_owned(), config_type: Some(tracing::http::ConfigType::TypedConfig(config)) };
+pub(super) fn provider(
+    backend: &Backend,
+    cluster: &str,
+    target: &Target,
+    service: &str,
+    split: impl Fn(&str) -> String,
+) -> Option<tracing::Http> {
+    let of = |name: &str, config: Any| tracing::Http {
+        name: name.to_owned(),
+        config_type: Some(tracing::http::ConfigType::TypedConfig(config)),
+    };
     Some(match backend.backend_type {
         BackendType::Zipkin => {
             let zipkin = backend.zipkin.as_ref()?;
@@ -201,11 +298,21 @@ pub(super) fn provider(backend: &Backend, cluster: &str, target: &Target, servic
                 Some(ZipkinVersion::HttpProto) => CollectorEndpointVersion::HttpProto,
                 Some(ZipkinVersion::HttpJson) | None => CollectorEndpointVersion::HttpJson,
             };
-            let host = RequestUri::parse(&zipkin.url)
-                .map(|uri| if uri.port.is_empty() { uri.host.to_owned() } else { format!("{}:{}", uri.host, uri.port) });
+            let host = RequestUri::parse(&zipkin.url).map(|uri| {
+                if uri.port.is_empty() {
+                    uri.host.to_owned()
+                } else {
+                    format!("{}:{}", uri.host, uri.port)
+                }
+            });
             let config = ZipkinConfig {
                 collector_cluster: cluster.to_owned(),
-                collector_endpoint: if target.path.is_empty() { ZIPKIN_PATH } else { &target.path }.to_owned(),
+                collector_endpoint: if target.path.is_empty() {
+                    ZIPKIN_PATH
+                } else {
+                    &target.path
+                }
+                .to_owned(),
                 trace_id_128bit: zipkin.trace_id_128bit.unwrap_or(false),
                 shared_span_context: zipkin.shared_span_context.and_then(boolv),
                 collector_endpoint_version: version as i32,
@@ -216,12 +323,28 @@ pub(super) fn provider(backend: &Backend, cluster: &str, target: &Target, servic
         }
         BackendType::Datadog => {
             let splits = backend.datadog.as_ref()?.split_service.unwrap_or(false);
-            let service_name = if splits { split(service) } else { service.to_owned() };
-            of("envoy.tracers.datadog", pack(&DatadogConfig { collector_cluster: cluster.to_owned(), service_name, ..Default::default() }))
+            let service_name = if splits {
+                split(service)
+            } else {
+                service.to_owned()
+            };
+            of(
+                "envoy.tracers.datadog",
+                pack(&DatadogConfig {
+                    collector_cluster: cluster.to_owned(),
+                    service_name,
+                    ..Default::default()
+                }),
+            )
         }
         BackendType::OpenTelemetry => {
             let (grpc_service, http_service) = target.otlp(cluster, "traces");
-            let config = OpenTelemetryConfig { grpc_service, http_service, service_name: service.to_owned(), ..Default::default() };
+            let config = OpenTelemetryConfig {
+                grpc_service,
+                http_service,
+                service_name: service.to_owned(),
+                ..Default::default()
+            };
             of("envoy.tracers.opentelemetry", pack(&config))
         }
     })
@@ -233,14 +356,25 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
         return;
     }
     let reporter = Reporter::new(port.proxy, &TypedMatch::default(), port.rules);
-    let Some(mut tracing) = tracing_of(&reporter, |service| format!("{service}_INBOUND")) else { return };
+    let Some(mut tracing) = tracing_of(&reporter, |service| format!("{service}_INBOUND")) else {
+        return;
+    };
     tracing.spawn_upstream_span = boolv(true);
-    if let Some(tracing::http::ConfigType::TypedConfig(config)) = tracing.provider.as_mut().and_then(|provider| provider.config_type.as_mut())
+    if let Some(tracing::http::ConfigType::TypedConfig(config)) = tracing
+        .provider
+        .as_mut()
+        .and_then(|provider| provider.config_type.as_mut())
         && let Some(zipkin) = unpack::<ZipkinConfig>(config)
     {
         #[expect(deprecated, reason = "the field that Kuma writes")]
-        let split = ZipkinConfig { split_spans_for_request: true, ..zipkin };
+        let split = ZipkinConfig {
+            split_spans_for_request: true,
+            ..zipkin
+        };
         *config = pack(&split);
     }
-    item.chains.iter_mut().flat_map(Chain::hcms_mut).for_each(|hcm| trace(hcm, &tracing));
+    item.chains
+        .iter_mut()
+        .flat_map(Chain::hcms_mut)
+        .for_each(|hcm| trace(hcm, &tracing));
 }

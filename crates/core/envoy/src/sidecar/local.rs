@@ -1,4 +1,5 @@
-//! What is a proxy's own and no other's: the admin listener and its inbounds, with what policies say about them.
+//! What is a proxy's own and no other's: the admin listener and its inbounds, with what policies
+//! say about them.
 
 use crate::{
     context::{GenerateError, Generated},
@@ -26,8 +27,9 @@ pub(crate) struct LocalResources {
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct LocalResourcesKey {
     dataplane: Key,
-    /// Of the Dataplane's content, of what the proxy said about itself and of the certificates of the admin listener. The key is random, so
-    /// that nobody can choose two contents of one proxy that look the same.
+    /// Of the Dataplane's content, of what the proxy said about itself and of the certificates of
+    /// the admin listener. The key is random, so that nobody can choose two contents of one proxy
+    /// that look the same.
     content: u64,
     transparent: bool,
     unified: bool,
@@ -42,17 +44,38 @@ impl Remembered for LocalResourcesKey {
     type Value = Arc<LocalResources>;
     const LIMIT: usize = 128 << 20;
     fn weight(own: &Arc<LocalResources>) -> usize {
-        1024 + own.clusters.iter().chain(&own.listeners).map(|g| 256 + g.bytes.len()).sum::<usize>()
+        1024 + own
+            .clusters
+            .iter()
+            .chain(&own.listeners)
+            .map(|g| 256 + g.bytes.len())
+            .sum::<usize>()
     }
 }
 
 fn content(proxy: &ProxyView<'_>) -> u64 {
     static STATE: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let mut h = STATE.build_hasher();
-    let (dataplane, meta, secrets) = (proxy.context.dataplane, proxy.context.metadata, proxy.context.secrets);
+    let (dataplane, meta, secrets) = (
+        proxy.context.dataplane,
+        proxy.context.metadata,
+        proxy.context.secrets,
+    );
     (dataplane.spec.text(), &dataplane.labels).hash(&mut h);
-    (&meta.features, meta.admin_port, &meta.admin_address, &meta.admin_socket_path).hash(&mut h);
-    (meta.readiness_port, &meta.workdir, meta.ipv6_enabled, meta.app_probe_proxy).hash(&mut h);
+    (
+        &meta.features,
+        meta.admin_port,
+        &meta.admin_address,
+        &meta.admin_socket_path,
+    )
+        .hash(&mut h);
+    (
+        meta.readiness_port,
+        &meta.workdir,
+        meta.ipv6_enabled,
+        meta.app_probe_proxy,
+    )
+        .hash(&mut h);
     (&secrets.admin_server, &secrets.admin_ca).hash(&mut h);
     h.finish()
 }
@@ -61,10 +84,23 @@ fn key(proxy: &ProxyView<'_>, transparent: bool, matched: &Matched) -> LocalReso
     let (mut inbound, mut from) = (Vec::new(), Vec::new());
     for (i, policy) in POLICIES.iter().enumerate().filter(|(_, p)| p.edits_own()) {
         let rules = matched.of(policy.kind);
-        inbound.extend(rules.inbound.iter().map(|(k, r)| (i, k.clone(), ByPtr(r.clone()))));
-        from.extend(rules.from.iter().map(|(k, r)| (i, k.clone(), ByPtr(r.clone()))));
+        inbound.extend(
+            rules
+                .inbound
+                .iter()
+                .map(|(k, r)| (i, k.clone(), ByPtr(r.clone()))),
+        );
+        from.extend(
+            rules
+                .from
+                .iter()
+                .map(|(k, r)| (i, k.clone(), ByPtr(r.clone()))),
+        );
     }
-    let reporting = POLICIES.iter().filter(|p| p.reports() || p.kind == Kind::MeshOPA).flat_map(|p| &matched.of(p.kind).policies);
+    let reporting = POLICIES
+        .iter()
+        .filter(|p| p.reports() || p.kind == Kind::MeshOPA)
+        .flat_map(|p| &matched.of(p.kind).policies);
     LocalResourcesKey {
         dataplane: proxy.context.dataplane.key.clone(),
         content: content(proxy),
@@ -78,7 +114,11 @@ fn key(proxy: &ProxyView<'_>, transparent: bool, matched: &Matched) -> LocalReso
 }
 
 /// Adds probes and inbounds, without targetRef policies.
-pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, transparent: bool) -> Result<(), GenerateError> {
+pub(crate) fn generate(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    transparent: bool,
+) -> Result<(), GenerateError> {
     probes::generate(proxy, set, transparent)?;
     inbound::generate(proxy, set, transparent)?;
     policies::legacy::edit_inbounds(proxy, set);
@@ -86,23 +126,45 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, transparent
 }
 
 /// Adds admin and inbounds as policies want them.
-pub(crate) fn add(proxy: &ProxyView<'_>, set: &mut ResourceSet, transparent: bool, matched: &Matched) -> Result<(), GenerateError> {
+pub(crate) fn add(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    transparent: bool,
+    matched: &Matched,
+) -> Result<(), GenerateError> {
     let own = proxy.remembered_for_proxy(key(proxy, transparent, matched), |proxy| {
-        budget::temporary(|| make(proxy, transparent, matched)).map(Arc::new).map_err(Refusal::Other)
+        budget::temporary(|| make(proxy, transparent, matched))
+            .map(Arc::new)
+            .map_err(Refusal::Other)
     });
     let own = own.map_err(|r| proxy.refused(r))?;
-    own.clusters.iter().for_each(|c| set.put_ready_cluster(c.clone()));
-    own.listeners.iter().for_each(|l| set.add_ready_listener(l.clone()));
+    own.clusters
+        .iter()
+        .for_each(|c| set.put_ready_cluster(c.clone()));
+    own.listeners
+        .iter()
+        .for_each(|l| set.add_ready_listener(l.clone()));
     set.uses_mesh_secrets |= own.uses_mesh_secrets;
     Ok(())
 }
 
-fn make(proxy: &ProxyView<'_>, transparent: bool, matched: &Matched) -> Result<LocalResources, GenerateError> {
+fn make(
+    proxy: &ProxyView<'_>,
+    transparent: bool,
+    matched: &Matched,
+) -> Result<LocalResources, GenerateError> {
     let mut set = ResourceSet::default();
     admin::generate(proxy, &mut set, true)?;
     generate(proxy, &mut set, transparent)?;
     policies::edit_own(proxy, &mut set, matched);
     let uses_mesh_secrets = set.uses_mesh_secrets;
-    let (clusters, listeners) = set.finish()?.into_iter().partition(|g| g.type_url == crate::type_urls::CLUSTER);
-    Ok(LocalResources { clusters, listeners, uses_mesh_secrets })
+    let (clusters, listeners) = set
+        .finish()?
+        .into_iter()
+        .partition(|g| g.type_url == crate::type_urls::CLUSTER);
+    Ok(LocalResources {
+        clusters,
+        listeners,
+        uses_mesh_secrets,
+    })
 }

@@ -48,7 +48,8 @@ pub(crate) struct TrafficPath {
     /// A listener of nothing but its chains, encoded; `None` when it has no listener.
     chains: Option<Vec<u8>>,
     leads_to: Arc<[Arc<Destination>]>,
-    /// Where its TrafficRoute leads. As in Kuma, these keep their clusters when a successor has replaced the listener.
+    /// Where its TrafficRoute leads. As in Kuma, these keep their clusters when a successor has
+    /// replaced the listener.
     hops: Arc<[Hop]>,
 }
 
@@ -70,7 +71,8 @@ impl Remembered for EncodedOutboundKey {
     type Value = Arc<EncodedOutbound>;
     const LIMIT: usize = 128 << 20;
     fn weight(outbound: &Arc<EncodedOutbound>) -> usize {
-        512 + outbound.listener.as_ref().map_or(0, |l| l.bytes.len()) + 64 * (outbound.leads_to.len() + outbound.hops.len())
+        512 + outbound.listener.as_ref().map_or(0, |l| l.bytes.len())
+            + 64 * (outbound.leads_to.len() + outbound.hops.len())
     }
 }
 
@@ -78,12 +80,13 @@ impl Remembered for TrafficPathKey {
     type Value = Arc<TrafficPath>;
     const LIMIT: usize = 16 << 20;
     fn weight(path: &Arc<TrafficPath>) -> usize {
-        512 + path.chains.as_ref().map_or(0, Vec::len) + 64 * (path.leads_to.len() + path.hops.len())
+        512 + path.chains.as_ref().map_or(0, Vec::len)
+            + 64 * (path.leads_to.len() + path.hops.len())
     }
 }
 
-/// Adds the listeners, clusters and endpoints of outbounds. `taken`: names of clusters that the proxy has for something else. `assigned`: the
-/// endpoints, with what they are made from.
+/// Adds the listeners, clusters and endpoints of outbounds. `taken`: names of clusters that the
+/// proxy has for something else. `assigned`: the endpoints, with what they are made from.
 pub(super) fn add_all(
     mesh_view: &MeshView<'_>,
     set: &mut ResourceSet,
@@ -91,10 +94,21 @@ pub(super) fn add_all(
     outbounds: &[Outbound],
     assigned: &mut Vec<Made>,
 ) -> Result<(), Refusal> {
-    let choice = said.client.legacy.as_ref().map(|client| client.choice(outbounds.iter().map(|outbound| &*outbound.destination)));
+    let choice = said
+        .client
+        .legacy
+        .as_ref()
+        .map(|client| client.choice(outbounds.iter().map(|outbound| &*outbound.destination)));
     let mut routed = Vec::new();
     for outbound in outbounds {
-        let ready = ready(mesh_view, said, outbound, choice.as_ref().and_then(|choice| choice.of_outbound(&outbound.destination)))?;
+        let ready = ready(
+            mesh_view,
+            said,
+            outbound,
+            choice
+                .as_ref()
+                .and_then(|choice| choice.of_outbound(&outbound.destination)),
+        )?;
         for destination in ready.leads_to.iter() {
             clusters::add(mesh_view, set, (said, taken), (destination, None), assigned)?;
         }
@@ -103,11 +117,21 @@ pub(super) fn add_all(
         }
         routed.extend((!ready.hops.is_empty()).then(|| (outbound, ready.hops.clone())));
     }
-    // The first cluster with a name stays. In Kuma that of a successor wins, and then that of the last outbound.
+    // The first cluster with a name stays. In Kuma that of a successor wins, and then that of the
+    // last outbound.
     let Some(choice) = &choice else { return Ok(()) };
     for (outbound, hops) in routed.iter().rev() {
         for hop in hops.iter() {
-            clusters::add(mesh_view, set, (said, taken), (&hop.destination, Some(&choice.of_cluster(&outbound.destination, hop))), assigned)?;
+            clusters::add(
+                mesh_view,
+                set,
+                (said, taken),
+                (
+                    &hop.destination,
+                    Some(&choice.of_cluster(&outbound.destination, hop)),
+                ),
+                assigned,
+            )?;
         }
     }
     Ok(())
@@ -130,20 +154,40 @@ fn ready(
         membership: mesh_view.membership.clone(),
         ipv6: mesh_view.ipv6,
     };
-    let key = EncodedOutboundKey { way, address: outbound.address.clone(), port: outbound.port, bind: outbound.bind, tags: outbound.tags.clone() };
+    let key = EncodedOutboundKey {
+        way,
+        address: outbound.address.clone(),
+        port: outbound.port,
+        bind: outbound.bind,
+        tags: outbound.tags.clone(),
+    };
     if let Some((known, trace)) = mesh_view.memo.get(mesh_view.tick, &key) {
         mesh_view.world.note_all(trace);
         return Ok(known);
     }
-    // The same destination has another port on most proxies. The rest of a listener reads nothing of the world.
-    let make = |mesh_view: &MeshView<'_>| budget::temporary(|| make_way(mesh_view, said, &effective, outbound, legacy.as_deref()));
+    // The same destination has another port on most proxies. The rest of a listener reads nothing
+    // of the world.
+    let make = |mesh_view: &MeshView<'_>| {
+        budget::temporary(|| make_way(mesh_view, said, &effective, outbound, legacy.as_deref()))
+    };
     let (made, cost) = budget::measure(|| {
         let (way, trace) = mesh_view.traced(key.way.clone(), make)?;
         let listener = way.chains.as_ref().map(|chains| {
             let listener = listener(mesh_view, outbound);
-            of_bytes(type_urls::LISTENER, &listener.name, joined(&encode(&listener), chains))
+            of_bytes(
+                type_urls::LISTENER,
+                &listener.name,
+                joined(&encode(&listener), chains),
+            )
         });
-        Ok((Arc::new(EncodedOutbound { listener, leads_to: way.leads_to.clone(), hops: way.hops.clone() }), trace))
+        Ok((
+            Arc::new(EncodedOutbound {
+                listener,
+                leads_to: way.leads_to.clone(),
+                hops: way.hops.clone(),
+            }),
+            trace,
+        ))
     });
     let (made, trace) = made?;
     mesh_view.memo.put(key, made.clone(), trace.clone(), cost);
@@ -159,31 +203,57 @@ fn make_way(
     legacy: Option<&LegacyOutbound>,
 ) -> Result<Arc<TrafficPath>, Refusal> {
     let destination = &outbound.destination;
-    let (mut needed, mut hops, mut chain, mut sender) = (Vec::new(), Vec::new(), None, &*said.client.sender);
+    let (mut needed, mut hops, mut chain, mut sender) =
+        (Vec::new(), Vec::new(), None, &*said.client.sender);
     let applies = |kind| legacy.is_none_or(|legacy| legacy.gives_way_to(kind));
     if applies(Kind::MeshHTTPRoute) {
-        chain = budget::for_kind(Kind::MeshHTTPRoute, || http_route::make(mesh_view, effective, destination, &mut needed))?;
+        chain = budget::for_kind(Kind::MeshHTTPRoute, || {
+            http_route::make(mesh_view, effective, destination, &mut needed)
+        })?;
     }
     if applies(Kind::MeshTCPRoute) {
-        chain = budget::for_kind(Kind::MeshTCPRoute, || tcp_route::make(mesh_view, effective, destination, &mut needed))?.or(chain);
+        chain = budget::for_kind(Kind::MeshTCPRoute, || {
+            tcp_route::make(mesh_view, effective, destination, &mut needed)
+        })?
+        .or(chain);
     }
     let mut skipped = None;
-    if let Some((mut routed, tags)) = legacy.map(|legacy| legacy.make(mesh_view, destination, &mut hops)).filter(|_| chain.is_none()) {
-        // As in Kuma, a MeshTimeout looks only for the filter that fits the protocol of the outbound's own service.
+    if let Some((mut routed, tags)) = legacy
+        .map(|legacy| legacy.make(mesh_view, destination, &mut hops))
+        .filter(|_| chain.is_none())
+    {
+        // As in Kuma, a MeshTimeout looks only for the filter that fits the protocol of the
+        // outbound's own service.
         let is_http = routed.hcms_mut().next().is_some();
         skipped = (is_http != destination.protocol.is_http()).then_some(Kind::MeshTimeout);
         (chain, sender) = (Some(routed), tags.unwrap_or(sender));
     }
     let chains = chain.map(|mut chain| {
-        policies::edit_chain(mesh_view, &mut chain, destination, effective, said.reporter(effective).as_deref(), skipped);
+        policies::edit_chain(
+            mesh_view,
+            &mut chain,
+            destination,
+            effective,
+            said.reporter(effective).as_deref(),
+            skipped,
+        );
         if !sender.is_empty() {
             let header = headers::option(SENDER, sender, Default::default());
-            chain.hcms_mut().for_each(|hcm| hcm.routes.request_headers_to_add.extend(header.clone()));
+            chain
+                .hcms_mut()
+                .for_each(|hcm| hcm.routes.request_headers_to_add.extend(header.clone()));
         }
-        encode(&Listener { filter_chains: vec![chain.finish()], ..Default::default() })
+        encode(&Listener {
+            filter_chains: vec![chain.finish()],
+            ..Default::default()
+        })
     });
     let mut seen = BTreeSet::new();
     needed.retain(|destination| seen.insert(Arc::as_ptr(destination)));
     hops.retain(|hop| seen.insert(Arc::as_ptr(&hop.destination)));
-    Ok(Arc::new(TrafficPath { chains, leads_to: needed.into(), hops: hops.into() }))
+    Ok(Arc::new(TrafficPath {
+        chains,
+        leads_to: needed.into(),
+        hops: hops.into(),
+    }))
 }

@@ -1,5 +1,6 @@
-//! All outbounds of a proxy. The instances of a service have the same, and so have transparent proxies that reach the same services: the first
-//! of them puts the list and its resources together, and the others take them whole.
+//! All outbounds of a proxy. The instances of a service have the same, and so have transparent
+//! proxies that reach the same services: the first of them puts the list and its resources
+//! together, and the others take them whole.
 
 use crate::{
     context::GenerateError,
@@ -61,28 +62,60 @@ impl Remembered for VirtualKey {
 }
 
 impl Virtual {
-    /// Those of a proxy. All proxies with the same lists share them, however many services they reach.
+    /// Those of a proxy. All proxies with the same lists share them, however many services they
+    /// reach.
     pub(super) fn of(proxy: &ProxyView<'_>, binds: bool) -> Virtual {
-        let lists = proxy.dataplane.networking.transparent_proxying.clone().unwrap_or_default();
-        let (key, mut own) = (VirtualKey { lists, binds, taken: BTreeSet::new() }, own_ports(proxy));
+        let lists = proxy
+            .dataplane
+            .networking
+            .transparent_proxying
+            .clone()
+            .unwrap_or_default();
+        let (key, mut own) = (
+            VirtualKey {
+                lists,
+                binds,
+                taken: BTreeSet::new(),
+            },
+            own_ports(proxy),
+        );
         // A key would keep the permissions of the whole mesh alive.
         if let Some(permissions) = Permissions::of(proxy, &key.lists) {
             return Virtual::new(proxy, &VirtualKey { taken: own, ..key }, Some(&permissions));
         }
         let shared = |key: VirtualKey| {
-            proxy.derived(key, |known: &Virtual| known.outbounds.protocols.is_right(proxy), |mesh_view, key| Virtual::new(mesh_view, key, None))
+            proxy.derived(
+                key,
+                |known: &Virtual| known.outbounds.protocols.is_right(proxy),
+                |mesh_view, key| Virtual::new(mesh_view, key, None),
+            )
         };
         let all = shared(key.clone());
         own.retain(|address| all.addresses.contains(address));
-        if own.is_empty() { all } else { shared(VirtualKey { taken: own, ..key }) }
+        if own.is_empty() {
+            all
+        } else {
+            shared(VirtualKey { taken: own, ..key })
+        }
     }
 
-    fn new(mesh_view: &MeshView<'_>, key: &VirtualKey, permissions: Option<&Permissions>) -> Virtual {
+    fn new(
+        mesh_view: &MeshView<'_>,
+        key: &VirtualKey,
+        permissions: Option<&Permissions>,
+    ) -> Virtual {
         let (outbounds, domains) = virtual_outbounds(mesh_view, key, permissions);
         let domains = Arc::new(domains);
         Virtual {
-            weight: 1024 + weight_of(&key.lists) + OUTBOUND_WEIGHT * (outbounds.len() + domains.len()),
-            addresses: Arc::new(outbounds.iter().filter_map(|o| Some((o.address.parse::<IpAddr>().ok()?, o.port))).collect()),
+            weight: 1024
+                + weight_of(&key.lists)
+                + OUTBOUND_WEIGHT * (outbounds.len() + domains.len()),
+            addresses: Arc::new(
+                outbounds
+                    .iter()
+                    .filter_map(|o| Some((o.address.parse::<IpAddr>().ok()?, o.port)))
+                    .collect(),
+            ),
             outbounds: Outbounds::of(mesh_view, outbounds),
             domains: mesh_view.memo.intern(domains.clone(), || domains),
         }
@@ -91,9 +124,22 @@ impl Virtual {
 
 /// The bytes that a copy of a proxy's lists takes, about.
 fn weight_of(lists: &dataplane::TransparentProxying) -> usize {
-    let refs = lists.reachable_backends.iter().flat_map(|backends| &backends.refs);
-    let of_refs = refs.flat_map(|r| [&r.kind, &r.name, &r.namespace].into_iter().chain(r.labels.keys()).chain(r.labels.values()));
-    of_refs.chain(&lists.reachable_services).chain(&lists.direct_access_services).chain([&lists.ip_family_mode]).map(|text| 64 + text.len()).sum()
+    let refs = lists
+        .reachable_backends
+        .iter()
+        .flat_map(|backends| &backends.refs);
+    let of_refs = refs.flat_map(|r| {
+        [&r.kind, &r.name, &r.namespace]
+            .into_iter()
+            .chain(r.labels.keys())
+            .chain(r.labels.values())
+    });
+    of_refs
+        .chain(&lists.reachable_services)
+        .chain(&lists.direct_access_services)
+        .chain([&lists.ip_family_mode])
+        .map(|text| 64 + text.len())
+        .sum()
 }
 
 /// What Dataplanes say about their outbounds.
@@ -131,16 +177,29 @@ impl Remembered for ResourcesKey {
     /// Most of the bytes are those of the single resources, which are remembered anyway.
     const LIMIT: usize = 128 << 20;
     fn weight((resources, _): &Self::Value) -> usize {
-        2048 + resources.iter().map(|g| OUTBOUND_WEIGHT + g.bytes.len()).sum::<usize>()
+        2048 + resources
+            .iter()
+            .map(|g| OUTBOUND_WEIGHT + g.bytes.len())
+            .sum::<usize>()
     }
 }
 
 impl Outbounds {
     /// These, which have just been found.
     fn of(mesh_view: &MeshView<'_>, all: Vec<Outbound>) -> Outbounds {
-        let protocol = |o: &Outbound| Some(Made { destination: o.destination.clone(), spread: None, trace: o.protocol.clone()? });
+        let protocol = |o: &Outbound| {
+            Some(Made {
+                destination: o.destination.clone(),
+                spread: None,
+                trace: o.protocol.clone()?,
+            })
+        };
         let cluster_ips = Arc::new(all.iter().filter_map(Outbound::cluster_ip).collect());
-        Outbounds { protocols: MadeList::new(mesh_view.tick, all.iter().filter_map(protocol).collect()), cluster_ips, all: all.into() }
+        Outbounds {
+            protocols: MadeList::new(mesh_view.tick, all.iter().filter_map(protocol).collect()),
+            cluster_ips,
+            all: all.into(),
+        }
     }
 
     /// Those that the Dataplane lists.
@@ -150,17 +209,34 @@ impl Outbounds {
         if listed.is_empty() {
             return Ok(Outbounds::of(proxy, Vec::new()));
         }
-        let key = ListKey { listed: ByPtr(listed.clone()), mesh: proxy.mesh_name.to_owned(), unified: proxy.naming.unified };
+        let key = ListKey {
+            listed: ByPtr(listed.clone()),
+            mesh: proxy.mesh_name.to_owned(),
+            unified: proxy.naming.unified,
+        };
         let make = |mesh_view: &MeshView<'_>| {
-            let found = listed.iter().filter_map(|o| resolve(mesh_view, o).transpose());
-            Ok((Outbounds::of(mesh_view, found.collect::<Result<_, _>>()?), listed.len()))
+            let found = listed
+                .iter()
+                .filter_map(|o| resolve(mesh_view, o).transpose());
+            Ok((
+                Outbounds::of(mesh_view, found.collect::<Result<_, _>>()?),
+                listed.len(),
+            ))
         };
         let found = proxy.remembered_while(key, |(known, _)| known.protocols.is_right(proxy), make);
-        found.map(|(outbounds, _)| outbounds).map_err(|r| proxy.refused(r))
+        found
+            .map(|(outbounds, _)| outbounds)
+            .map_err(|r| proxy.refused(r))
     }
 
-    /// Adds their listeners, clusters and endpoints, and gives what the endpoints are made from; that is to be noted.
-    pub(super) fn add(&self, mesh_view: &MeshView<'_>, set: &mut ResourceSet, said: &OutboundPolicies) -> Result<MadeList, Refusal> {
+    /// Adds their listeners, clusters and endpoints, and gives what the endpoints are made from;
+    /// that is to be noted.
+    pub(super) fn add(
+        &self,
+        mesh_view: &MeshView<'_>,
+        set: &mut ResourceSet,
+        said: &OutboundPolicies,
+    ) -> Result<MadeList, Refusal> {
         let (mut resources, mut assigned) = self.resources(mesh_view, said, &BTreeSet::new())?;
         // A service may be called like a cluster of the proxy's own, which stays.
         let taken = set.clusters_among(&resources);
@@ -180,7 +256,10 @@ impl Outbounds {
         let make = |mesh_view: &MeshView<'_>| {
             let (mut set, mut assigned) = (ResourceSet::default(), Vec::new());
             outbound::add_all(mesh_view, &mut set, (said, taken), &self.all, &mut assigned)?;
-            Ok((Arc::new(set.into_shared()), MadeList::new(mesh_view.tick, assigned)))
+            Ok((
+                Arc::new(set.into_shared()),
+                MadeList::new(mesh_view.tick, assigned),
+            ))
         };
         if said.client.is_unique() {
             return make(mesh_view);
@@ -200,19 +279,51 @@ impl Outbounds {
 
 /// `None`: its real destination does not exist.
 fn resolve(mesh_view: &MeshView<'_>, o: &dataplane::Outbound) -> Result<Option<Outbound>, Refusal> {
-    let text = if o.address.is_empty() { "127.0.0.1" } else { &o.address };
-    let unknown = || Refusal::Invalid(format!("outbound address {text:?} is not an IP address and could not be resolved"));
-    let address = mesh_view.world.resolve(text).ok_or_else(unknown)?.to_owned();
+    let text = if o.address.is_empty() {
+        "127.0.0.1"
+    } else {
+        &o.address
+    };
+    let unknown = || {
+        Refusal::Invalid(format!(
+            "outbound address {text:?} is not an IP address and could not be resolved"
+        ))
+    };
+    let address = mesh_view
+        .world
+        .resolve(text)
+        .ok_or_else(unknown)?
+        .to_owned();
     if o.port == 0 || o.port > 65535 {
-        return Err(Refusal::Invalid(format!("outbound port {} is not in [1, 65535]", o.port)));
+        return Err(Refusal::Invalid(format!(
+            "outbound port {} is not in [1, 65535]",
+            o.port
+        )));
     }
-    let found = match (&o.backend_ref, o.tags.get(TAG_SERVICE).filter(|s| !s.is_empty())) {
-        (Some(r), _) => Destination::of_outbound(mesh_view, r)?.map(|destination| (destination, None)),
+    let found = match (
+        &o.backend_ref,
+        o.tags.get(TAG_SERVICE).filter(|s| !s.is_empty()),
+    ) {
+        (Some(r), _) => {
+            Destination::of_outbound(mesh_view, r)?.map(|destination| (destination, None))
+        }
         (None, Some(service)) => {
             mesh_view.world.reader.service(service);
             Some(Destination::legacy_traced(mesh_view, o.tags.clone()))
         }
-        (None, None) => return Err(Refusal::Invalid(format!("outbound on port {} has neither backendRef nor tag {TAG_SERVICE}", o.port))),
+        (None, None) => {
+            return Err(Refusal::Invalid(format!(
+                "outbound on port {} has neither backendRef nor tag {TAG_SERVICE}",
+                o.port
+            )));
+        }
     };
-    Ok(found.map(|(destination, protocol)| Outbound { address, port: o.port, destination, bind: true, tags: o.tags.clone(), protocol }))
+    Ok(found.map(|(destination, protocol)| Outbound {
+        address,
+        port: o.port,
+        destination,
+        bind: true,
+        tags: o.tags.clone(),
+        protocol,
+    }))
 }

@@ -5,7 +5,9 @@ use envoy_types::pb::{
     google::protobuf::Any,
 };
 use prost::{Message, Name};
-use prost_reflect::prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto};
+use prost_reflect::prost_types::{
+    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto,
+};
 
 /// `envoy.extensions.filters.network.kafka_broker.v3.KafkaBroker`, as far as it is used.
 #[derive(Clone, PartialEq, Message)]
@@ -22,9 +24,17 @@ impl Name for KafkaBroker {
 
 /// Statistics of the Kafka protocol, in front of the TCP proxy.
 pub(crate) fn kafka_broker(stat_prefix: &str) -> Filter {
-    let config = KafkaBroker { stat_prefix: stat_prefix.to_owned() };
-    let any = Any { type_url: format!("type.googleapis.com/{}", KafkaBroker::full_name()), value: config.encode_to_vec() };
-    Filter { name: "envoy.filters.network.kafka_broker".to_owned(), config_type: Some(filter::ConfigType::TypedConfig(any)) }
+    let config = KafkaBroker {
+        stat_prefix: stat_prefix.to_owned(),
+    };
+    let any = Any {
+        type_url: format!("type.googleapis.com/{}", KafkaBroker::full_name()),
+        value: config.encode_to_vec(),
+    };
+    Filter {
+        name: "envoy.filters.network.kafka_broker".to_owned(),
+        config_type: Some(filter::ConfigType::TypedConfig(any)),
+    }
 }
 
 /// Descriptors of the messages above.
@@ -38,10 +48,17 @@ pub(crate) fn descriptors() -> FileDescriptorProto {
         ..Default::default()
     };
     FileDescriptorProto {
-        name: Some("contrib/envoy/extensions/filters/network/kafka_broker/v3/kafka_broker.proto".to_owned()),
+        name: Some(
+            "contrib/envoy/extensions/filters/network/kafka_broker/v3/kafka_broker.proto"
+                .to_owned(),
+        ),
         package: Some(KafkaBroker::PACKAGE.to_owned()),
         syntax: Some("proto3".to_owned()),
-        message_type: vec![DescriptorProto { name: Some(KafkaBroker::NAME.to_owned()), field: vec![stat_prefix], ..Default::default() }],
+        message_type: vec![DescriptorProto {
+            name: Some(KafkaBroker::NAME.to_owned()),
+            field: vec![stat_prefix],
+            ..Default::default()
+        }],
         ..Default::default()
     }
 }
@@ -53,7 +70,16 @@ mod tests {
     #[test]
     fn kafka_has_a_json_form() {
         let filter = kafka_broker("localhost_9092");
-        let value = crate::wire::json::to_value("x/envoy.config.listener.v3.Filter", &filter.encode_to_vec()).unwrap();
-        assert_eq!(value.pointer("/typedConfig/statPrefix").and_then(|v| v.as_str()), Some("localhost_9092"));
+        let value = crate::wire::json::to_value(
+            "x/envoy.config.listener.v3.Filter",
+            &filter.encode_to_vec(),
+        )
+        .unwrap();
+        assert_eq!(
+            value
+                .pointer("/typedConfig/statPrefix")
+                .and_then(|v| v.as_str()),
+            Some("localhost_9092")
+        );
     }
 }

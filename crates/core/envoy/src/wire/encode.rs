@@ -1,9 +1,11 @@
 //! Canonical encoding: the same content has the same bytes in every process.
 //!
-//! prost writes fields in the order of their numbers, but map fields (`filter_metadata`, `Struct.fields`, `policies`, …) in the order of a
-//! randomly seeded `HashMap`. So every encoded message is walked once with a table of its type, and the entries of map fields are put into
-//! the order of their encoded bytes. Messages that reach no map are not walked. `Any` is opaque here: [`pack`] makes its value canonical
-//! when it is built. The walk is linear in the size of the message and allocates only for maps of several entries.
+//! prost writes fields in the order of their numbers, but map fields (`filter_metadata`,
+//! `Struct.fields`, `policies`, …) in the order of a randomly seeded `HashMap`. So every encoded
+//! message is walked once with a table of its type, and the entries of map fields are put into the
+//! order of their encoded bytes. Messages that reach no map are not walked. `Any` is opaque here:
+//! [`pack`] makes its value canonical when it is built. The walk is linear in the size of the
+//! message and allocates only for maps of several entries.
 //!
 //! A version is the first 64 bits of SHA-256 over these bytes, thus the same on every node.
 
@@ -19,12 +21,15 @@ type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>
 /// A type URL is this and the full name of the type.
 pub(crate) const TYPE_PREFIX: &str = "type.googleapis.com/";
 
-/// One line for each message type from which a map can be reached: its name, then `NUMBER=LINE` for each field that leads to a map. `LINE` is
-/// the line of the field's type, counted from 0, and is empty if that type reaches no map. A `*` after the number marks a map field.
-/// `assets/generate.py` writes the file, so that a process can generate configurations without loading Envoy's descriptors.
+/// One line for each message type from which a map can be reached: its name, then `NUMBER=LINE` for
+/// each field that leads to a map. `LINE` is the line of the field's type, counted from 0, and is
+/// empty if that type reaches no map. A `*` after the number marks a map field.
+/// `assets/generate.py` writes the file, so that a process can generate configurations without
+/// loading Envoy's descriptors.
 const MAPS: &str = include_str!("../../assets/maps.txt");
 
-/// What the walk needs of a message type: for each field number, the index of the field's shape and whether the field is a map.
+/// What the walk needs of a message type: for each field number, the index of the field's shape and
+/// whether the field is a map.
 type Shape = HashMap<u32, (Option<usize>, bool)>;
 
 struct Shapes {
@@ -37,12 +42,20 @@ fn shapes() -> &'static Shapes {
     SHAPES.get_or_init(|| {
         let entry = |text: &str| {
             let (number, line) = text.split_once('=')?;
-            Some((number.trim_end_matches('*').parse::<u32>().ok()?, (line.parse::<usize>().ok(), number.ends_with('*'))))
+            Some((
+                number.trim_end_matches('*').parse::<u32>().ok()?,
+                (line.parse::<usize>().ok(), number.ends_with('*')),
+            ))
         };
         let lines = || MAPS.lines().filter_map(|line| line.split_once(' '));
         Shapes {
-            by_name: lines().enumerate().map(|(index, (name, _))| (name, index)).collect(),
-            shapes: lines().map(|(_, fields)| fields.split(' ').filter_map(entry).collect()).collect(),
+            by_name: lines()
+                .enumerate()
+                .map(|(index, (name, _))| (name, index))
+                .collect(),
+            shapes: lines()
+                .map(|(_, fields)| fields.split(' ').filter_map(entry).collect())
+                .collect(),
         }
     })
 }
@@ -79,7 +92,8 @@ fn field(bytes: &[u8], at: &mut usize) -> Option<(u32, Option<usize>)> {
     Some((u32::try_from(tag >> 3).ok()?, content))
 }
 
-/// Visits the content of every field that has a length, at any depth and also inside an `Any`. Every string of the message is among them.
+/// Visits the content of every field that has a length, at any depth and also inside an `Any`.
+/// Every string of the message is among them.
 pub(crate) fn each_string<'m>(message: &'m [u8], mut visit: impl FnMut(&'m [u8])) {
     let mut unread = vec![message];
     while let Some(bytes) = unread.pop() {
@@ -93,7 +107,8 @@ pub(crate) fn each_string<'m>(message: &'m [u8], mut visit: impl FnMut(&'m [u8])
     }
 }
 
-/// Orders the maps of a message where they are: no length changes. `None` when the bytes are no message.
+/// Orders the maps of a message where they are: no length changes. `None` when the bytes are no
+/// message.
 fn walk(all: &[Shape], shape: &Shape, bytes: &mut [u8], depth: usize) -> Option<()> {
     if depth > MAX_DEPTH {
         return Some(());
@@ -137,7 +152,8 @@ fn order(bytes: &mut [u8], count: usize) -> Option<()> {
     Some(())
 }
 
-/// The canonical form of an encoded message of the type with this full name. What cannot be read of it stays as it is.
+/// The canonical form of an encoded message of the type with this full name. What cannot be read of
+/// it stays as it is.
 pub fn canonical(full_name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
     budget::bytes(bytes.len());
     let all = shapes();
@@ -147,7 +163,8 @@ pub fn canonical(full_name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// One message of two, in the order of numbers. `part` has a single field, which may be repeated and which `rest` has not.
+/// One message of two, in the order of numbers. `part` has a single field, which may be repeated
+/// and which `rest` has not.
 pub(crate) fn joined(rest: &[u8], part: &[u8]) -> Vec<u8> {
     let own = field(part, &mut 0).map_or(0, |(number, _)| number);
     let (mut at, mut split) = (0, 0);
@@ -165,7 +182,10 @@ pub fn encode<M: Message + Name>(message: &M) -> Vec<u8> {
 /// A message as `Any` with the type URL `type.googleapis.com/…` and a canonical value.
 pub fn pack<M: Message + Name>(message: &M) -> Any {
     let name = M::full_name();
-    Any { type_url: [TYPE_PREFIX, &name].concat(), value: canonical(&name, message.encode_to_vec()) }
+    Any {
+        type_url: [TYPE_PREFIX, &name].concat(),
+        value: canonical(&name, message.encode_to_vec()),
+    }
 }
 
 /// The message inside an `Any`, if it is of this type and can be read.
@@ -178,7 +198,10 @@ pub fn unpack<M: Message + Name + Default>(any: &Any) -> Option<M> {
 
 /// Content version: the first 64 bits of SHA-256.
 pub fn version(bytes: &[u8]) -> u64 {
-    sha256(bytes).iter().take(8).fold(0, |v, b| v << 8 | u64::from(*b))
+    sha256(bytes)
+        .iter()
+        .take(8)
+        .fold(0, |v, b| v << 8 | u64::from(*b))
 }
 
 #[cfg(test)]
@@ -190,7 +213,9 @@ mod tests {
     };
 
     fn text(s: &str) -> Value {
-        Value { kind: Some(V::StringValue(s.into())) }
+        Value {
+            kind: Some(V::StringValue(s.into())),
+        }
     }
 
     #[test]
@@ -198,12 +223,25 @@ mod tests {
         let all = shapes();
         for message in crate::wire::json::pool().all_messages() {
             let entry = |field: prost_reflect::FieldDescriptor| {
-                let child = all.by_name.get(field.kind().as_message()?.full_name()).copied();
-                (field.is_map() || child.is_some()).then_some((field.number(), (child, field.is_map())))
+                let child = all
+                    .by_name
+                    .get(field.kind().as_message()?.full_name())
+                    .copied();
+                (field.is_map() || child.is_some())
+                    .then_some((field.number(), (child, field.is_map())))
             };
             let expected: Shape = message.fields().filter_map(entry).collect();
-            let listed = all.by_name.get(message.full_name()).map(|index| all.shapes[*index].clone()).unwrap_or_default();
-            assert_eq!(listed, expected, "{}: run assets/generate.py", message.full_name());
+            let listed = all
+                .by_name
+                .get(message.full_name())
+                .map(|index| all.shapes[*index].clone())
+                .unwrap_or_default();
+            assert_eq!(
+                listed,
+                expected,
+                "{}: run assets/generate.py",
+                message.full_name()
+            );
         }
     }
 
@@ -231,14 +269,36 @@ mod tests {
     #[test]
     fn parts_come_to_the_bytes_of_the_whole() {
         use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener};
-        let part = Listener { filter_chains: vec![FilterChain { name: "c".into(), ..Default::default() }; 2], ..Default::default() };
-        let rest = Listener { name: "l".into(), stat_prefix: "s".into(), ..Default::default() };
-        assert_eq!(joined(&encode(&rest), &encode(&part)), encode(&Listener { filter_chains: part.filter_chains, ..rest }));
+        let part = Listener {
+            filter_chains: vec![
+                FilterChain {
+                    name: "c".into(),
+                    ..Default::default()
+                };
+                2
+            ],
+            ..Default::default()
+        };
+        let rest = Listener {
+            name: "l".into(),
+            stat_prefix: "s".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            joined(&encode(&rest), &encode(&part)),
+            encode(&Listener {
+                filter_chains: part.filter_chains,
+                ..rest
+            })
+        );
     }
 
     #[test]
     fn foreign_bytes_come_back() {
-        assert_eq!(canonical("envoy.config.core.v3.Metadata", vec![0xff, 1, 2]), vec![0xff, 1, 2]);
+        assert_eq!(
+            canonical("envoy.config.core.v3.Metadata", vec![0xff, 1, 2]),
+            vec![0xff, 1, 2]
+        );
         assert_eq!(canonical("no.Such", vec![1]), vec![1]);
     }
 

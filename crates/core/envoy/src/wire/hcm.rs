@@ -8,30 +8,59 @@ use envoy_types::pb::envoy::{
     config::{
         cluster::v3::cluster::DiscoveryType,
         core::v3::Address,
-        endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint::HostIdentifier},
-        route::v3::{Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost, route, route_action::ClusterSpecifier, route_match},
+        endpoint::v3::{
+            ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
+            lb_endpoint::HostIdentifier,
+        },
+        route::v3::{
+            Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost, route,
+            route_action::ClusterSpecifier, route_match,
+        },
     },
     extensions::filters::network::{
-        http_connection_manager::v3::{HttpConnectionManager, http_connection_manager::InternalAddressConfig},
+        http_connection_manager::v3::{
+            HttpConnectionManager, http_connection_manager::InternalAddressConfig,
+        },
         tcp_proxy::v3::{TcpProxy, tcp_proxy},
     },
 };
 use ikada_policy::budget;
 
 /// A connection manager with the router, one virtual host for every domain, and these routes.
-pub(crate) fn manager(stat_prefix: &str, internal: &[String], route_config: &str, virtual_host: &str, routes: Vec<Route>) -> Hcm {
-    budget::bytes(size_of::<Hcm>() + size_of::<VirtualHost>() + 64 * internal.len() + stat_prefix.len() + route_config.len() + virtual_host.len());
+pub(crate) fn manager(
+    stat_prefix: &str,
+    internal: &[String],
+    route_config: &str,
+    virtual_host: &str,
+    routes: Vec<Route>,
+) -> Hcm {
+    budget::bytes(
+        size_of::<Hcm>()
+            + size_of::<VirtualHost>()
+            + 64 * internal.len()
+            + stat_prefix.len()
+            + route_config.len()
+            + virtual_host.len(),
+    );
     Hcm {
         manager: HttpConnectionManager {
             stat_prefix: sanitize(stat_prefix),
             http_filters: vec![router()],
-            internal_address_config: Some(InternalAddressConfig { cidr_ranges: internal.iter().map(|c| cidr(c)).collect(), ..Default::default() }),
+            internal_address_config: Some(InternalAddressConfig {
+                cidr_ranges: internal.iter().map(|c| cidr(c)).collect(),
+                ..Default::default()
+            }),
             ..Default::default()
         },
         routes: RouteConfiguration {
             name: route_config.to_owned(),
             validate_clusters: boolv(false),
-            virtual_hosts: vec![VirtualHost { name: virtual_host.to_owned(), domains: vec!["*".to_owned()], routes, ..Default::default() }],
+            virtual_hosts: vec![VirtualHost {
+                name: virtual_host.to_owned(),
+                domains: vec!["*".to_owned()],
+                routes,
+                ..Default::default()
+            }],
             ..Default::default()
         },
     }
@@ -41,7 +70,10 @@ pub(crate) fn manager(stat_prefix: &str, internal: &[String], route_config: &str
 pub(crate) fn prefix_route(prefix: &str, action: RouteAction) -> Route {
     budget::bytes(size_of::<Route>() + prefix.len());
     Route {
-        r#match: Some(RouteMatch { path_specifier: Some(route_match::PathSpecifier::Prefix(prefix.to_owned())), ..Default::default() }),
+        r#match: Some(RouteMatch {
+            path_specifier: Some(route_match::PathSpecifier::Prefix(prefix.to_owned())),
+            ..Default::default()
+        }),
         action: Some(route::Action::Route(action)),
         ..Default::default()
     }
@@ -49,7 +81,10 @@ pub(crate) fn prefix_route(prefix: &str, action: RouteAction) -> Route {
 
 /// To one cluster.
 pub(crate) fn to_cluster(cluster: &str) -> RouteAction {
-    RouteAction { cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())), ..Default::default() }
+    RouteAction {
+        cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
+        ..Default::default()
+    }
 }
 
 /// A TCP proxy to one cluster.
@@ -70,10 +105,19 @@ pub(crate) fn http(hcm: Hcm) -> NetworkFilter {
 /// A STATIC cluster with one endpoint.
 pub(crate) fn static_cluster(name: &str, address: Option<Address>, part: ProxyPart) -> ClusterItem {
     let mut item = ClusterItem::new(name, DiscoveryType::Static, part);
-    let endpoint = LbEndpoint { host_identifier: Some(HostIdentifier::Endpoint(Endpoint { address, ..Default::default() })), ..Default::default() };
+    let endpoint = LbEndpoint {
+        host_identifier: Some(HostIdentifier::Endpoint(Endpoint {
+            address,
+            ..Default::default()
+        })),
+        ..Default::default()
+    };
     item.cluster.load_assignment = Some(ClusterLoadAssignment {
         cluster_name: name.to_owned(),
-        endpoints: vec![LocalityLbEndpoints { lb_endpoints: vec![endpoint], ..Default::default() }],
+        endpoints: vec![LocalityLbEndpoints {
+            lb_endpoints: vec![endpoint],
+            ..Default::default()
+        }],
         ..Default::default()
     });
     item

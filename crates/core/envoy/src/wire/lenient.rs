@@ -1,7 +1,9 @@
-//! Reads Envoy's JSON as people write it in patches, as leniently as Kuma's decoder (Go's `jsonpb`).
+//! Reads Envoy's JSON as people write it in patches, as leniently as Kuma's decoder (Go's
+//! `jsonpb`).
 //!
-//! Durations may have any unit (`250ms`, `2m`). Fields that the message does not have are left out. A field may be given under both its names,
-//! and of several members of a oneof the one that is declared last counts. An unknown name of an enum value is an error.
+//! Durations may have any unit (`250ms`, `2m`). Fields that the message does not have are left out.
+//! A field may be given under both its names, and of several members of a oneof the one that is
+//! declared last counts. An unknown name of an enum value is an error.
 
 use crate::wire::json::{self, JsonError};
 use ikada_model::go;
@@ -22,12 +24,17 @@ pub(crate) struct Reader {
 /// A message from JSON that a policy has written or changed.
 pub(crate) fn read(type_url: &str, value: &Value) -> Result<DynamicMessage, JsonError> {
     let read = Reader::default().read(&json::descriptor(type_url)?, value);
-    read.map_err(|message| JsonError::Malformed { type_url: type_url.to_owned(), message })
+    read.map_err(|message| JsonError::Malformed {
+        type_url: type_url.to_owned(),
+        message,
+    })
 }
 
 /// A field by either of its names.
 pub(crate) fn field(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
-    message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name))
+    message
+        .get_field_by_json_name(name)
+        .or_else(|| message.get_field_by_name(name))
 }
 
 /// The type has a JSON form of its own.
@@ -37,14 +44,23 @@ pub(crate) fn is_well_known(message: &MessageDescriptor) -> bool {
 
 impl Reader {
     /// Nothing at all is read as an empty message.
-    pub(crate) fn read(&mut self, message: &MessageDescriptor, value: &Value) -> Result<DynamicMessage, String> {
-        let strict = if value.is_null() { Value::Object(Map::new()) } else { self.message(message, value)? };
+    pub(crate) fn read(
+        &mut self,
+        message: &MessageDescriptor,
+        value: &Value,
+    ) -> Result<DynamicMessage, String> {
+        let strict = if value.is_null() {
+            Value::Object(Map::new())
+        } else {
+            self.message(message, value)?
+        };
         DynamicMessage::deserialize(message.clone(), strict).map_err(|e| e.to_string())
     }
 
     /// Notes a field that a message does not have.
     pub(crate) fn leave_out(&mut self, message: &MessageDescriptor, name: &str) {
-        self.unknown.insert(format!("{}.{name:.100}", message.name()));
+        self.unknown
+            .insert(format!("{}.{name:.100}", message.name()));
     }
 
     fn message(&mut self, message: &MessageDescriptor, value: &Value) -> Result<Value, String> {
@@ -52,18 +68,29 @@ impl Reader {
             (DURATION, Value::String(text)) => match go::parse_duration(text) {
                 Ok(nanos) => Ok(go::format_proto_duration(nanos).into()),
                 // Protobuf's own form reaches further than Go's 292 years.
-                Err(_) if text.strip_suffix('s').is_some_and(|seconds| seconds.parse::<u64>().is_ok()) => Ok(value.clone()),
+                Err(_)
+                    if text
+                        .strip_suffix('s')
+                        .is_some_and(|seconds| seconds.parse::<u64>().is_ok()) =>
+                {
+                    Ok(value.clone())
+                }
                 Err(e) => Err(format!("bad Duration: {e}")),
             },
             (ANY, Value::Object(fields)) => self.packed(fields),
-            (_, Value::Object(fields)) if !is_well_known(message) => self.fields(message, fields.iter()).map(Value::Object),
+            (_, Value::Object(fields)) if !is_well_known(message) => {
+                self.fields(message, fields.iter()).map(Value::Object)
+            }
             _ => Ok(value.clone()),
         }
     }
 
     fn packed(&mut self, fields: &Map<String, Value>) -> Result<Value, String> {
         // Without a known type, reading it gives the error.
-        let Some((url, message)) = fields.get("@type").and_then(|url| Some((url, json::descriptor(url.as_str()?).ok()?))) else {
+        let Some((url, message)) = fields
+            .get("@type")
+            .and_then(|url| Some((url, json::descriptor(url.as_str()?).ok()?)))
+        else {
             return Ok(fields.clone().into());
         };
         let mut out = match fields.get("value").filter(|_| is_well_known(&message)) {
@@ -82,14 +109,24 @@ impl Reader {
         let mut out = Map::new();
         for (name, value) in given {
             match field(message, name) {
-                Some(field) => drop(out.insert(field.json_name().to_owned(), self.field(&field, value)?)),
+                Some(field) => {
+                    drop(out.insert(field.json_name().to_owned(), self.field(&field, value)?))
+                }
                 None => self.leave_out(message, name),
             }
         }
         for oneof in message.oneofs() {
-            let mut members: Vec<_> = oneof.fields().filter(|field| out.get(field.json_name()).is_some_and(|value| !value.is_null())).collect();
+            let mut members: Vec<_> = oneof
+                .fields()
+                .filter(|field| {
+                    out.get(field.json_name())
+                        .is_some_and(|value| !value.is_null())
+                })
+                .collect();
             members.pop();
-            members.iter().for_each(|overruled| drop(out.remove(overruled.json_name())));
+            members
+                .iter()
+                .for_each(|overruled| drop(out.remove(overruled.json_name())));
         }
         Ok(out)
     }
@@ -98,9 +135,14 @@ impl Reader {
         match (field.kind(), value) {
             (Kind::Message(entry), Value::Object(entries)) if field.is_map() => {
                 let kind = entry.map_entry_value_field().kind();
-                entries.iter().map(|(key, value)| Ok((key.clone(), self.value(&kind, value)?))).collect()
+                entries
+                    .iter()
+                    .map(|(key, value)| Ok((key.clone(), self.value(&kind, value)?)))
+                    .collect()
             }
-            (kind, Value::Array(items)) if field.is_list() => items.iter().map(|item| self.value(&kind, item)).collect(),
+            (kind, Value::Array(items)) if field.is_list() => {
+                items.iter().map(|item| self.value(&kind, item)).collect()
+            }
             (kind, _) => self.value(&kind, value),
         }
     }
@@ -109,7 +151,11 @@ impl Reader {
         match (kind, value) {
             (Kind::Message(message), _) => self.message(message, value),
             (Kind::Enum(of), Value::String(name)) if of.get_value_by_name(name).is_none() => {
-                Err(format!("unknown value {} for enum {}", go::quote(&go::quote(name)), of.full_name()))
+                Err(format!(
+                    "unknown value {} for enum {}",
+                    go::quote(&go::quote(name)),
+                    of.full_name()
+                ))
             }
             _ => Ok(value.clone()),
         }

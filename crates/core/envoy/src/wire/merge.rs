@@ -11,8 +11,9 @@ const ANY: &str = "google.protobuf.Any";
 const TYPE_URL: u32 = 1;
 const CONTENT: u32 = 2;
 
-/// Merges the fields that are set in `patch` into a message of the same type: messages in it are merged in their turn, lists become longer, entries
-/// of maps and everything else are replaced. What is packed is merged where it has the same type.
+/// Merges the fields that are set in `patch` into a message of the same type: messages in it are
+/// merged in their turn, lists become longer, entries of maps and everything else are replaced.
+/// What is packed is merged where it has the same type.
 pub(crate) fn merge(into: &mut DynamicMessage, mut patch: DynamicMessage) -> Result<(), JsonError> {
     if into.descriptor().full_name() == ANY {
         return merge_packed(into, patch);
@@ -46,8 +47,14 @@ pub(crate) fn merge(into: &mut DynamicMessage, mut patch: DynamicMessage) -> Res
 
 /// Type and content of an `Any`.
 pub(crate) fn packed(any: &DynamicMessage) -> (String, Vec<u8>) {
-    let type_url = any.get_field_by_number(TYPE_URL).and_then(|v| Some(v.as_str()?.to_owned())).unwrap_or_default();
-    let content = any.get_field_by_number(CONTENT).and_then(|v| Some(v.as_bytes()?.to_vec())).unwrap_or_default();
+    let type_url = any
+        .get_field_by_number(TYPE_URL)
+        .and_then(|v| Some(v.as_str()?.to_owned()))
+        .unwrap_or_default();
+    let content = any
+        .get_field_by_number(CONTENT)
+        .and_then(|v| Some(v.as_bytes()?.to_vec()))
+        .unwrap_or_default();
     (type_url, content)
 }
 
@@ -80,8 +87,14 @@ fn repack(message: &mut DynamicMessage) {
     for (_, value) in message.fields_mut() {
         match value {
             Value::Message(m) => repack(m),
-            Value::List(items) => items.iter_mut().filter_map(Value::as_message_mut).for_each(repack),
-            Value::Map(entries) => entries.values_mut().filter_map(Value::as_message_mut).for_each(repack),
+            Value::List(items) => items
+                .iter_mut()
+                .filter_map(Value::as_message_mut)
+                .for_each(repack),
+            Value::Map(entries) => entries
+                .values_mut()
+                .filter_map(Value::as_message_mut)
+                .for_each(repack),
             _ => {}
         }
     }

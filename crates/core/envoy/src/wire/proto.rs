@@ -4,8 +4,9 @@ use crate::wire::encode::pack;
 use envoy_types::pb::{
     envoy::{
         config::core::v3::{
-            Address, ApiConfigSource, ApiVersion, CidrRange, ConfigSource, DataSource, GrpcService, Metadata, Pipe, SocketAddress, TransportSocket,
-            address, api_config_source, config_source, data_source, grpc_service, socket_address, transport_socket,
+            Address, ApiConfigSource, ApiVersion, CidrRange, ConfigSource, DataSource, GrpcService,
+            Metadata, Pipe, SocketAddress, TransportSocket, address, api_config_source,
+            config_source, data_source, grpc_service, socket_address, transport_socket,
         },
         r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
     },
@@ -20,7 +21,10 @@ const MAX_SECONDS: i64 = 9_223_372_035;
 
 /// A duration of a policy.
 pub(crate) fn duration(d: Option<ikada_model::GoDuration>) -> Option<Duration> {
-    d.map(|d| Duration { seconds: d.secs().min(MAX_SECONDS), nanos: d.subsec_nanos() })
+    d.map(|d| Duration {
+        seconds: d.secs().min(MAX_SECONDS),
+        nanos: d.subsec_nanos(),
+    })
 }
 
 /// `google.protobuf.UInt32Value`.
@@ -37,32 +41,58 @@ pub(crate) fn seconds(seconds: i64) -> Option<Duration> {
 }
 /// TCP address.
 pub(crate) fn socket(address: &str, port: u32) -> Option<Address> {
-    Some(Address { address: Some(address::Address::SocketAddress(socket_address(address, port))) })
+    Some(Address {
+        address: Some(address::Address::SocketAddress(socket_address(
+            address, port,
+        ))),
+    })
 }
 /// TCP socket address.
 pub(crate) fn socket_address(address: &str, port: u32) -> SocketAddress {
-    SocketAddress { address: address.to_owned(), port_specifier: Some(socket_address::PortSpecifier::PortValue(port)), ..Default::default() }
+    SocketAddress {
+        address: address.to_owned(),
+        port_specifier: Some(socket_address::PortSpecifier::PortValue(port)),
+        ..Default::default()
+    }
 }
 /// Unix socket.
 pub(crate) fn pipe(path: &str) -> Option<Address> {
-    Some(Address { address: Some(address::Address::Pipe(Pipe { path: path.to_owned(), mode: 0 })) })
+    Some(Address {
+        address: Some(address::Address::Pipe(Pipe {
+            path: path.to_owned(),
+            mode: 0,
+        })),
+    })
 }
 /// Inline bytes.
 pub(crate) fn inline(text: &str) -> Option<DataSource> {
-    Some(DataSource { specifier: Some(data_source::Specifier::InlineBytes(text.as_bytes().to_vec())), ..Default::default() })
+    Some(DataSource {
+        specifier: Some(data_source::Specifier::InlineBytes(
+            text.as_bytes().to_vec(),
+        )),
+        ..Default::default()
+    })
 }
 /// "Over the same ADS stream".
 pub(crate) fn ads() -> ConfigSource {
     ConfigSource {
         resource_api_version: ApiVersion::V3 as i32,
-        config_source_specifier: Some(config_source::ConfigSourceSpecifier::Ads(Default::default())),
+        config_source_specifier: Some(
+            config_source::ConfigSourceSpecifier::Ads(Default::default()),
+        ),
         ..Default::default()
     }
 }
 /// "From a discovery service of its own behind this cluster".
 pub(crate) fn grpc(cluster: &str) -> ConfigSource {
-    let envoy = grpc_service::EnvoyGrpc { cluster_name: cluster.to_owned(), ..Default::default() };
-    let service = GrpcService { target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)), ..Default::default() };
+    let envoy = grpc_service::EnvoyGrpc {
+        cluster_name: cluster.to_owned(),
+        ..Default::default()
+    };
+    let service = GrpcService {
+        target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
+        ..Default::default()
+    };
     let source = ApiConfigSource {
         api_type: api_config_source::ApiType::Grpc as i32,
         transport_api_version: ApiVersion::V3 as i32,
@@ -71,50 +101,88 @@ pub(crate) fn grpc(cluster: &str) -> ConfigSource {
     };
     ConfigSource {
         resource_api_version: ApiVersion::V3 as i32,
-        config_source_specifier: Some(config_source::ConfigSourceSpecifier::ApiConfigSource(source)),
+        config_source_specifier: Some(config_source::ConfigSourceSpecifier::ApiConfigSource(
+            source,
+        )),
         ..Default::default()
     }
 }
 /// A transport socket with its typed config.
 pub(crate) fn transport_socket<M: Message + Name>(name: &str, config: &M) -> TransportSocket {
-    TransportSocket { name: name.to_owned(), config_type: Some(transport_socket::ConfigType::TypedConfig(pack(config))) }
+    TransportSocket {
+        name: name.to_owned(),
+        config_type: Some(transport_socket::ConfigType::TypedConfig(pack(config))),
+    }
 }
 /// Exact string.
 pub(crate) fn exact(value: &str) -> StringMatcher {
-    StringMatcher { match_pattern: Some(MatchPattern::Exact(value.to_owned())), ..Default::default() }
+    StringMatcher {
+        match_pattern: Some(MatchPattern::Exact(value.to_owned())),
+        ..Default::default()
+    }
 }
 /// String prefix.
 pub(crate) fn prefix(value: &str) -> StringMatcher {
-    StringMatcher { match_pattern: Some(MatchPattern::Prefix(value.to_owned())), ..Default::default() }
+    StringMatcher {
+        match_pattern: Some(MatchPattern::Prefix(value.to_owned())),
+        ..Default::default()
+    }
 }
 /// Flat struct of strings.
 pub(crate) fn string_struct(tags: &BTreeMap<String, String>) -> Struct {
-    budget::bytes(tags.iter().map(|(key, value)| 128 + key.len() + value.len()).sum());
-    let value = |v: &String| protobuf::Value { kind: Some(protobuf::value::Kind::StringValue(v.clone())) };
-    Struct { fields: tags.iter().map(|(k, v)| (k.clone(), value(v))).collect() }
+    budget::bytes(
+        tags.iter()
+            .map(|(key, value)| 128 + key.len() + value.len())
+            .sum(),
+    );
+    let value = |v: &String| protobuf::Value {
+        kind: Some(protobuf::value::Kind::StringValue(v.clone())),
+    };
+    Struct {
+        fields: tags.iter().map(|(k, v)| (k.clone(), value(v))).collect(),
+    }
 }
 /// Metadata `io.kuma.tags`.
 pub(crate) fn tags_metadata(tags: &BTreeMap<String, String>) -> Metadata {
-    Metadata { filter_metadata: [("io.kuma.tags".to_owned(), string_struct(tags))].into(), ..Default::default() }
+    Metadata {
+        filter_metadata: [("io.kuma.tags".to_owned(), string_struct(tags))].into(),
+        ..Default::default()
+    }
 }
 /// Metadata `io.kuma.tags` of resources that have no tags of their own.
 pub(crate) fn unified_name_metadata(name: &str) -> Metadata {
-    tags_metadata(&BTreeMap::from([("kuma.io/unified-name".to_owned(), name.to_owned())]))
+    tags_metadata(&BTreeMap::from([(
+        "kuma.io/unified-name".to_owned(),
+        name.to_owned(),
+    )]))
 }
 /// `address/length`; a length that is missing or no number makes it the whole address.
 pub(crate) fn cidr(text: &str) -> CidrRange {
     let (address, len) = text.rsplit_once('/').unwrap_or((text, ""));
     let full = if address.contains(':') { 128 } else { 32 };
-    CidrRange { address_prefix: address.to_owned(), prefix_len: u32v(len.parse().unwrap_or(full)) }
+    CidrRange {
+        address_prefix: address.to_owned(),
+        prefix_len: u32v(len.parse().unwrap_or(full)),
+    }
 }
 /// Text of an address and port as names use it: `10.0.0.1:80`, `[::1]:80`.
 pub(crate) fn host_port(address: &str, port: u32) -> String {
-    if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
+    if address.contains(':') {
+        format!("[{address}]:{port}")
+    } else {
+        format!("{address}:{port}")
+    }
 }
 /// A name as stat prefix: every character outside of `[A-Za-z0-9_-]` becomes `_`.
 pub(crate) fn sanitize(name: &str) -> String {
     let mut out = String::with_capacity(name.len());
-    out.extend(name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' || c == '-' { c } else { '_' }));
+    out.extend(name.chars().map(|c| {
+        if c.is_ascii_alphanumeric() || c == '_' || c == '-' {
+            c
+        } else {
+            '_'
+        }
+    }));
     out
 }
 

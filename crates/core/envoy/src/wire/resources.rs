@@ -1,5 +1,5 @@
-//! The resources of one proxy while they are made: typed messages that policies edit in place, each with the tag that says where it
-//! comes from. Encoded once, at the end.
+//! The resources of one proxy while they are made: typed messages that policies edit in place, each
+//! with the tag that says where it comes from. Encoded once, at the end.
 
 use crate::{
     budget::keep,
@@ -14,7 +14,10 @@ use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{CircuitBreakers, Cluster, circuit_breakers::Thresholds, cluster},
         core::v3::{RoutingPriority, TransportSocket},
-        listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter, listener_filter},
+        listener::v3::{
+            Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter,
+            listener_filter,
+        },
         route::v3::{Route, RouteConfiguration},
     },
     extensions::{
@@ -22,13 +25,18 @@ use envoy_types::pb::envoy::{
             http::router::v3::Router,
             listener::tls_inspector::v3::TlsInspector,
             network::{
-                http_connection_manager::v3::{HttpConnectionManager, HttpFilter, http_connection_manager::RouteSpecifier, http_filter},
+                http_connection_manager::v3::{
+                    HttpConnectionManager, HttpFilter, http_connection_manager::RouteSpecifier,
+                    http_filter,
+                },
                 tcp_proxy::v3::TcpProxy,
             },
         },
         upstreams::http::v3::{
             HttpProtocolOptions,
-            http_protocol_options::{ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
+            http_protocol_options::{
+                ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+            },
         },
     },
 };
@@ -100,7 +108,17 @@ impl Protocol {
                 Protocol::Mysql | Protocol::Unknown => &[],
             }
         };
-        let of_both = |a, b| if a == b { a } else { stack(a).iter().copied().find(|x| stack(b).contains(x)).unwrap_or(Protocol::Unknown) };
+        let of_both = |a, b| {
+            if a == b {
+                a
+            } else {
+                stack(a)
+                    .iter()
+                    .copied()
+                    .find(|x| stack(b).contains(x))
+                    .unwrap_or(Protocol::Unknown)
+            }
+        };
         all.reduce(of_both).unwrap_or(Protocol::Unknown)
     }
 
@@ -148,12 +166,23 @@ impl ClusterItem {
             cluster_discovery_type: Some(cluster::ClusterDiscoveryType::Type(kind as i32)),
             ..Default::default()
         };
-        ClusterItem { cluster, http: None, part }
+        ClusterItem {
+            cluster,
+            http: None,
+            part,
+        }
     }
     /// The thresholds of the DEFAULT priority, made when there are none.
     pub(crate) fn thresholds(&mut self) -> &mut Thresholds {
-        let all = &mut self.cluster.circuit_breakers.get_or_insert_with(CircuitBreakers::default).thresholds;
-        let at = match all.iter().position(|t| t.priority == RoutingPriority::Default as i32) {
+        let all = &mut self
+            .cluster
+            .circuit_breakers
+            .get_or_insert_with(CircuitBreakers::default)
+            .thresholds;
+        let at = match all
+            .iter()
+            .position(|t| t.priority == RoutingPriority::Default as i32)
+        {
             Some(at) => at,
             None => {
                 all.insert(0, Thresholds::default());
@@ -169,7 +198,11 @@ impl ClusterItem {
     /// Sets the HTTP version of a protocol, if it has one.
     pub(crate) fn speak_as(&mut self, protocol: Protocol) {
         if protocol.is_http() {
-            self.speak(if protocol == Protocol::Http { HttpVersion::One } else { HttpVersion::Two });
+            self.speak(if protocol == Protocol::Http {
+                HttpVersion::One
+            } else {
+                HttpVersion::Two
+            });
         }
     }
 
@@ -179,8 +212,11 @@ impl ClusterItem {
             HttpVersion::One => ProtocolConfig::HttpProtocolOptions(Default::default()),
             HttpVersion::Two => ProtocolConfig::Http2ProtocolOptions(Default::default()),
         };
-        self.http.get_or_insert_default().upstream_protocol_options =
-            Some(UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig { protocol_config: Some(config) }));
+        self.http.get_or_insert_default().upstream_protocol_options = Some(
+            UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
+                protocol_config: Some(config),
+            }),
+        );
     }
     pub(crate) fn finish(mut self) -> Cluster {
         if let Some(mut http) = self.http {
@@ -190,7 +226,9 @@ impl ClusterItem {
                     protocol_config: Some(ProtocolConfig::HttpProtocolOptions(Default::default())),
                 })
             });
-            self.cluster.typed_extension_protocol_options.insert(HTTP_OPTIONS.to_owned(), pack(&http));
+            self.cluster
+                .typed_extension_protocol_options
+                .insert(HTTP_OPTIONS.to_owned(), pack(&http));
         }
         self.cluster
     }
@@ -206,7 +244,10 @@ pub(crate) struct Hcm {
 impl Hcm {
     /// All routes of all virtual hosts.
     pub(crate) fn routes_mut(&mut self) -> impl Iterator<Item = &mut Route> {
-        self.routes.virtual_hosts.iter_mut().flat_map(|v| v.routes.iter_mut())
+        self.routes
+            .virtual_hosts
+            .iter_mut()
+            .flat_map(|v| v.routes.iter_mut())
     }
     fn finish(mut self) -> HttpConnectionManager {
         self.manager.route_specifier = Some(RouteSpecifier::RouteConfig(self.routes));
@@ -235,12 +276,19 @@ impl NetworkFilter {
 
 /// A network filter from its name and typed config.
 pub(crate) fn network_filter<M: Message + Name>(name: &str, config: &M) -> Filter {
-    Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(pack(config))) }
+    Filter {
+        name: name.to_owned(),
+        config_type: Some(filter::ConfigType::TypedConfig(pack(config))),
+    }
 }
 
 /// An HTTP filter from its name and typed config.
 pub(crate) fn http_filter<M: Message + Name>(name: &str, config: &M) -> HttpFilter {
-    HttpFilter { name: name.to_owned(), config_type: Some(http_filter::ConfigType::TypedConfig(pack(config))), ..Default::default() }
+    HttpFilter {
+        name: name.to_owned(),
+        config_type: Some(http_filter::ConfigType::TypedConfig(pack(config))),
+        ..Default::default()
+    }
 }
 
 /// `envoy.filters.http.router`, always the last HTTP filter.
@@ -261,7 +309,9 @@ pub(crate) struct Chain {
 impl Chain {
     /// Terminates TLS.
     pub(crate) fn is_tls(&self) -> bool {
-        self.transport_socket.as_ref().is_some_and(|t| t.name == TLS)
+        self.transport_socket
+            .as_ref()
+            .is_some_and(|t| t.name == TLS)
     }
     /// Its HTTP connection managers.
     pub(crate) fn hcms_mut(&mut self) -> impl Iterator<Item = &mut Hcm> {
@@ -281,7 +331,11 @@ impl Chain {
         FilterChain {
             name: self.name,
             filter_chain_match: self.filter_chain_match,
-            filters: self.filters.into_iter().map(NetworkFilter::finish).collect(),
+            filters: self
+                .filters
+                .into_iter()
+                .map(NetworkFilter::finish)
+                .collect(),
             transport_socket: self.transport_socket,
             ..Default::default()
         }
@@ -299,23 +353,33 @@ pub(crate) struct ListenerItem {
 impl ListenerItem {
     /// Adds the TLS inspector once.
     pub(crate) fn inspect_tls(&mut self) {
-        if self.listener.listener_filters.iter().all(|f| f.name != TLS_INSPECTOR) {
+        if self
+            .listener
+            .listener_filters
+            .iter()
+            .all(|f| f.name != TLS_INSPECTOR)
+        {
             self.listener.listener_filters.push(ListenerFilter {
                 name: TLS_INSPECTOR.to_owned(),
-                config_type: Some(listener_filter::ConfigType::TypedConfig(pack(&TlsInspector::default()))),
+                config_type: Some(listener_filter::ConfigType::TypedConfig(pack(
+                    &TlsInspector::default(),
+                ))),
                 ..Default::default()
             });
         }
     }
     pub(crate) fn finish(self) -> Listener {
-        let mut listener = Listener { filter_chains: self.chains.into_iter().map(Chain::finish).collect(), ..self.listener };
+        let mut listener = Listener {
+            filter_chains: self.chains.into_iter().map(Chain::finish).collect(),
+            ..self.listener
+        };
         inspectors::limit_wait(&mut listener);
         listener
     }
 }
 
-/// All resources of a proxy by type and name. A second resource with the same type and name replaces the first (as upstream does with
-/// two inbounds of the same service port).
+/// All resources of a proxy by type and name. A second resource with the same type and name
+/// replaces the first (as upstream does with two inbounds of the same service port).
 #[derive(Debug, Default)]
 pub(crate) struct ResourceSet {
     /// Boxed, as listeners are: a node of the map has room for eleven, of kilobytes each.
@@ -349,13 +413,20 @@ pub(crate) struct SharedResources {
 impl SharedResources {
     /// All of them.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Generated> {
-        self.clusters.iter().chain(&self.endpoints).chain(&self.listeners)
+        self.clusters
+            .iter()
+            .chain(&self.endpoints)
+            .chain(&self.listeners)
     }
 }
 
 /// The resource with this name, among some in the order of their names.
 pub(crate) fn find<'r>(ordered: &'r [Generated], name: &[u8]) -> Option<&'r Generated> {
-    ordered.get(ordered.binary_search_by(|g| g.name.as_bytes().cmp(name)).ok()?)
+    ordered.get(
+        ordered
+            .binary_search_by(|g| g.name.as_bytes().cmp(name))
+            .ok()?,
+    )
 }
 
 fn has(ordered: &[Generated], name: &str) -> bool {
@@ -365,8 +436,15 @@ fn has(ordered: &[Generated], name: &str) -> bool {
 impl ResourceSet {
     /// What is ready in it, for many proxies.
     pub(crate) fn into_shared(self) -> SharedResources {
-        let [clusters, endpoints, listeners] = [self.ready_clusters, self.endpoints, self.ready_listeners].map(|all| all.into_values().collect());
-        SharedResources { clusters, endpoints, listeners, uses_mesh_secrets: self.uses_mesh_secrets }
+        let [clusters, endpoints, listeners] =
+            [self.ready_clusters, self.endpoints, self.ready_listeners]
+                .map(|all| all.into_values().collect());
+        SharedResources {
+            clusters,
+            endpoints,
+            listeners,
+            uses_mesh_secrets: self.uses_mesh_secrets,
+        }
     }
     /// Takes the resources of the outbounds out.
     pub(crate) fn take_shared(&mut self) -> Arc<SharedResources> {
@@ -374,8 +452,15 @@ impl ResourceSet {
     }
     /// Names of its clusters that these have too.
     pub(crate) fn clusters_among(&self, shared: &SharedResources) -> BTreeSet<String> {
-        let names = self.clusters.keys().map(String::as_str).chain(self.ready_clusters.keys().map(|name| &**name));
-        names.filter(|name| has(&shared.clusters, name)).map(str::to_owned).collect()
+        let names = self
+            .clusters
+            .keys()
+            .map(String::as_str)
+            .chain(self.ready_clusters.keys().map(|name| &**name));
+        names
+            .filter(|name| has(&shared.clusters, name))
+            .map(str::to_owned)
+            .collect()
     }
     /// The resources of the outbounds.
     pub(crate) fn shared(&self) -> Arc<SharedResources> {
@@ -383,32 +468,48 @@ impl ResourceSet {
     }
     /// Adds these; once for a proxy.
     pub(crate) fn share(&mut self, shared: Arc<SharedResources>) {
-        self.listeners.retain(|name, _| !has(&shared.listeners, name));
-        self.ready_listeners.retain(|name, _| !has(&shared.listeners, name));
+        self.listeners
+            .retain(|name, _| !has(&shared.listeners, name));
+        self.ready_listeners
+            .retain(|name, _| !has(&shared.listeners, name));
         self.uses_mesh_secrets |= shared.uses_mesh_secrets;
         self.shared = Some(shared);
     }
     /// Whether this text, such as the name of a cluster, occurs in any listener.
     pub(crate) fn listeners_mention(&self, text: &str) -> bool {
-        let Ok(pattern) = regex::bytes::Regex::new(&regex::escape(text)) else { return true };
+        let Ok(pattern) = regex::bytes::Regex::new(&regex::escape(text)) else {
+            return true;
+        };
         let shared = self.shared.iter().flat_map(|shared| &shared.listeners);
-        self.ready_listeners.values().chain(shared).any(|listener| pattern.is_match(&listener.bytes))
-            || self.listeners.values().any(|item| pattern.is_match(&item.clone().finish().encode_to_vec()))
+        self.ready_listeners
+            .values()
+            .chain(shared)
+            .any(|listener| pattern.is_match(&listener.bytes))
+            || self
+                .listeners
+                .values()
+                .any(|item| pattern.is_match(&item.clone().finish().encode_to_vec()))
     }
     /// There are endpoints under this name.
     pub(crate) fn has_endpoints(&self, name: &str) -> bool {
-        self.endpoints.contains_key(name) || self.shared.as_ref().is_some_and(|shared| has(&shared.endpoints, name))
+        self.endpoints.contains_key(name)
+            || self
+                .shared
+                .as_ref()
+                .is_some_and(|shared| has(&shared.endpoints, name))
     }
     /// Adds or replaces a cluster.
     pub(crate) fn add_cluster(&mut self, item: ClusterItem) {
         self.ready_clusters.remove(item.cluster.name.as_str());
-        self.clusters.insert(item.cluster.name.clone(), Box::new(item));
+        self.clusters
+            .insert(item.cluster.name.clone(), Box::new(item));
     }
     /// Adds or replaces a listener.
     pub(crate) fn add_listener(&mut self, item: ListenerItem) {
         budget::bytes(size_of::<ListenerItem>());
         self.ready_listeners.remove(item.listener.name.as_str());
-        self.listeners.insert(item.listener.name.clone(), Box::new(item));
+        self.listeners
+            .insert(item.listener.name.clone(), Box::new(item));
     }
     /// Adds or replaces a listener that is ready.
     pub(crate) fn add_ready_listener(&mut self, listener: Generated) {
@@ -445,30 +546,66 @@ impl ResourceSet {
     pub(crate) fn add_ready_cluster(&mut self, cluster: &Generated) -> bool {
         let before = self.ready_clusters.len();
         if !self.clusters.contains_key(&*cluster.name) {
-            self.ready_clusters.entry(cluster.name.clone()).or_insert_with(|| {
-                keep(cluster);
-                cluster.clone()
-            });
+            self.ready_clusters
+                .entry(cluster.name.clone())
+                .or_insert_with(|| {
+                    keep(cluster);
+                    cluster.clone()
+                });
         }
         self.ready_clusters.len() > before
     }
-    /// Encodes what is not ready, and gives everything ordered by type and name. Every EDS cluster must have its endpoints.
+    /// Encodes what is not ready, and gives everything ordered by type and name. Every EDS cluster
+    /// must have its endpoints.
     pub(crate) fn finish(self) -> Result<Vec<Generated>, GenerateError> {
         let nothing = SharedResources::default();
         let shared = self.shared.as_deref().unwrap_or(&nothing);
-        let ready = self.ready_clusters.len() + self.ready_listeners.len() + self.endpoints.len() + shared.iter().count();
-        let mut out = Vec::with_capacity(ready + self.clusters.len() + self.listeners.len() + self.secrets.len());
+        let ready = self.ready_clusters.len()
+            + self.ready_listeners.len()
+            + self.endpoints.len()
+            + shared.iter().count();
+        let mut out = Vec::with_capacity(
+            ready + self.clusters.len() + self.listeners.len() + self.secrets.len(),
+        );
         for (name, item) in &self.clusters {
             if item.cluster.eds_cluster_config.is_some() && !self.has_endpoints(name) {
-                return Err(GenerateError::Invalid { resource: format!("cluster {name:?}"), message: "has no endpoints resource".into() });
+                return Err(GenerateError::Invalid {
+                    resource: format!("cluster {name:?}"),
+                    message: "has no endpoints resource".into(),
+                });
             }
         }
-        let clusters = self.clusters.into_iter().map(|(name, item)| encoded(type_urls::CLUSTER, &name, &item.finish()));
-        merge(clusters.chain(self.ready_clusters.into_values()).collect(), &shared.clusters, &mut out);
-        merge(self.endpoints.into_values().collect(), &shared.endpoints, &mut out);
-        let listeners = self.listeners.into_iter().map(|(name, item)| encoded(type_urls::LISTENER, &name, &item.finish()));
-        merge(listeners.chain(self.ready_listeners.into_values()).collect(), &shared.listeners, &mut out);
-        out.extend(self.routes.into_values().chain(self.secrets.into_values()).chain(self.runtime));
+        let clusters = self
+            .clusters
+            .into_iter()
+            .map(|(name, item)| encoded(type_urls::CLUSTER, &name, &item.finish()));
+        merge(
+            clusters.chain(self.ready_clusters.into_values()).collect(),
+            &shared.clusters,
+            &mut out,
+        );
+        merge(
+            self.endpoints.into_values().collect(),
+            &shared.endpoints,
+            &mut out,
+        );
+        let listeners = self
+            .listeners
+            .into_iter()
+            .map(|(name, item)| encoded(type_urls::LISTENER, &name, &item.finish()));
+        merge(
+            listeners
+                .chain(self.ready_listeners.into_values())
+                .collect(),
+            &shared.listeners,
+            &mut out,
+        );
+        out.extend(
+            self.routes
+                .into_values()
+                .chain(self.secrets.into_values())
+                .chain(self.runtime),
+        );
         Ok(out)
     }
 }
@@ -479,7 +616,10 @@ pub(crate) fn merge(mut own: Vec<Generated>, mut shared: &[Generated], out: &mut
     for resource in own {
         let (before, rest) = shared.split_at(shared.partition_point(|g| g.name < resource.name));
         out.extend_from_slice(before);
-        shared = rest.split_first().filter(|(same, _)| same.name == resource.name).map_or(rest, |(_, after)| after);
+        shared = rest
+            .split_first()
+            .filter(|(same, _)| same.name == resource.name)
+            .map_or(rest, |(_, after)| after);
         out.push(resource);
     }
     out.extend_from_slice(shared);
@@ -487,12 +627,24 @@ pub(crate) fn merge(mut own: Vec<Generated>, mut shared: &[Generated], out: &mut
 
 /// A resource, encoded.
 pub(crate) fn encoded<M: Message>(type_url: &'static str, name: &str, message: &M) -> Generated {
-    of_bytes(type_url, name, canonical(type_url.trim_start_matches(TYPE_PREFIX), message.encode_to_vec()))
+    of_bytes(
+        type_url,
+        name,
+        canonical(
+            type_url.trim_start_matches(TYPE_PREFIX),
+            message.encode_to_vec(),
+        ),
+    )
 }
 
 /// A resource with these canonical bytes.
 pub(crate) fn of_bytes(type_url: &'static str, name: &str, bytes: Vec<u8>) -> Generated {
-    Generated { name: name.into(), type_url, version: version(&bytes), bytes: bytes.into() }
+    Generated {
+        name: name.into(),
+        type_url,
+        version: version(&bytes),
+        bytes: bytes.into(),
+    }
 }
 
 /// Weight of an endpoint or cluster.

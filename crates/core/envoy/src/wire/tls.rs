@@ -11,10 +11,14 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::cluster::v3::cluster::TransportSocketMatch,
-    config::core::v3::{DataSource, TransportSocket, TypedExtensionConfig, data_source, transport_socket::ConfigType},
+    config::core::v3::{
+        DataSource, TransportSocket, TypedExtensionConfig, data_source,
+        transport_socket::ConfigType,
+    },
     extensions::transport_sockets::tls::v3::{
-        CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, SpiffeCertValidatorConfig,
-        SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
+        CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig,
+        Secret, SpiffeCertValidatorConfig, SubjectAltNameMatcher, TlsCertificate, TlsParameters,
+        UpstreamTlsContext,
         common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
         secret,
         spiffe_cert_validator_config::TrustDomain,
@@ -30,7 +34,8 @@ use std::{
     net::IpAddr,
 };
 
-/// Sent by mesh clients, so that a PERMISSIVE server tells mesh traffic from the application's own TLS.
+/// Sent by mesh clients, so that a PERMISSIVE server tells mesh traffic from the application's own
+/// TLS.
 pub(crate) const ALPN: &str = "kuma";
 
 /// Secret with the CAs of all meshes, for cross-mesh listeners.
@@ -53,8 +58,8 @@ pub(crate) enum Issuer {
     Agent,
 }
 
-/// How a proxy shows who it is, and how it finds out who others are. The same for all proxies with the same identity, so that they share what is
-/// made with it.
+/// How a proxy shows who it is, and how it finds out who others are. The same for all proxies with
+/// the same identity, so that they share what is made with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) issuer: Issuer,
@@ -68,7 +73,8 @@ pub(crate) struct Membership {
     pub(crate) shares_domain: bool,
 }
 
-/// It is in the key of every outbound and cluster, and the name of the certificate tells nearly all apart.
+/// It is in the key of every outbound and cluster, and the name of the certificate tells nearly all
+/// apart.
 impl Hash for Membership {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.certificate.hash(state);
@@ -76,17 +82,33 @@ impl Hash for Membership {
 }
 
 impl Membership {
-    /// Of a proxy that has its certificate from the CA of its mesh. `trusted`: domains of MeshTrusts.
-    pub(crate) fn of_mesh<'d>(naming: Naming, mesh: &str, trusted: impl Iterator<Item = &'d String>) -> Self {
+    /// Of a proxy that has its certificate from the CA of its mesh. `trusted`: domains of
+    /// MeshTrusts.
+    pub(crate) fn of_mesh<'d>(
+        naming: Naming,
+        mesh: &str,
+        trusted: impl Iterator<Item = &'d String>,
+    ) -> Self {
         let mut domains: Vec<String> = trusted.cloned().collect();
-        let authorities = if domains.is_empty() { naming.ca_secret(mesh) } else { TRUST_BUNDLE.to_owned() };
+        let authorities = if domains.is_empty() {
+            naming.ca_secret(mesh)
+        } else {
+            TRUST_BUNDLE.to_owned()
+        };
         if domains.iter().all(|d| d != mesh) {
             domains.push(mesh.to_owned());
             domains.sort_unstable();
         }
-        Membership { issuer: Issuer::Mesh, certificate: naming.identity_secret(mesh), authorities, domains, shares_domain: false }
+        Membership {
+            issuer: Issuer::Mesh,
+            certificate: naming.identity_secret(mesh),
+            authorities,
+            domains,
+            shares_domain: false,
+        }
     }
-    /// Of a proxy with a MeshIdentity that the control plane issues. `domains`: all that are trusted, in order.
+    /// Of a proxy with a MeshIdentity that the control plane issues. `domains`: all that are
+    /// trusted, in order.
     pub(crate) fn of_identity(identity: &Kri, domains: Vec<String>) -> Self {
         Membership {
             issuer: Issuer::Identity,
@@ -124,29 +146,50 @@ impl Membership {
     }
     /// The same certificate, with the CAs of this secret in place of those of its own mesh.
     pub(crate) fn trusting(&self, authorities: String) -> Self {
-        Membership { authorities, ..self.clone() }
+        Membership {
+            authorities,
+            ..self.clone()
+        }
     }
     fn members(&self) -> impl Iterator<Item = SubjectAltNameMatcher> {
-        self.domains.iter().map(|domain| uri(prefix(&format!("spiffe://{domain}/"))))
+        self.domains
+            .iter()
+            .map(|domain| uri(prefix(&format!("spiffe://{domain}/"))))
     }
     fn sds(&self, name: &str) -> SdsSecretConfig {
-        SdsSecretConfig { name: name.to_owned(), sds_config: Some(if self.issuer == Issuer::Agent { grpc(SPIRE_AGENT) } else { ads() }) }
+        SdsSecretConfig {
+            name: name.to_owned(),
+            sds_config: Some(if self.issuer == Issuer::Agent {
+                grpc(SPIRE_AGENT)
+            } else {
+                ads()
+            }),
+        }
     }
     fn context(&self, sans: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {
         CommonTlsContext {
             tls_certificate_sds_secret_configs: vec![self.sds(&self.certificate)],
-            validation_context_type: Some(ValidationContextType::CombinedValidationContext(CombinedCertificateValidationContext {
-                default_validation_context: Some(CertificateValidationContext { match_typed_subject_alt_names: sans, ..Default::default() }),
-                validation_context_sds_secret_config: Some(self.sds(&self.authorities)),
-                ..Default::default()
-            })),
+            validation_context_type: Some(ValidationContextType::CombinedValidationContext(
+                CombinedCertificateValidationContext {
+                    default_validation_context: Some(CertificateValidationContext {
+                        match_typed_subject_alt_names: sans,
+                        ..Default::default()
+                    }),
+                    validation_context_sds_secret_config: Some(self.sds(&self.authorities)),
+                    ..Default::default()
+                },
+            )),
             ..Default::default()
         }
     }
 }
 
 fn uri(matcher: StringMatcher) -> SubjectAltNameMatcher {
-    SubjectAltNameMatcher { san_type: SanType::Uri as i32, matcher: Some(matcher), ..Default::default() }
+    SubjectAltNameMatcher {
+        san_type: SanType::Uri as i32,
+        matcher: Some(matcher),
+        ..Default::default()
+    }
 }
 
 /// What an inbound presents and demands.
@@ -171,8 +214,11 @@ pub(crate) fn downstream_of_all_meshes(membership: &Membership) -> TransportSock
 }
 
 fn server(membership: &Membership, sans: Vec<SubjectAltNameMatcher>) -> TransportSocket {
-    let context =
-        DownstreamTlsContext { common_tls_context: Some(membership.context(sans)), require_client_certificate: boolv(true), ..Default::default() };
+    let context = DownstreamTlsContext {
+        common_tls_context: Some(membership.context(sans)),
+        require_client_certificate: boolv(true),
+        ..Default::default()
+    };
     transport_socket(TLS, &context)
 }
 
@@ -189,19 +235,31 @@ pub(crate) fn upstream(membership: &Membership, servers: &Servers, sni: &str) ->
     let sans = match servers {
         Servers::Members => membership.members().collect(),
         // Envoy takes everybody when there is nothing to compare with. Nobody has an empty path.
-        Servers::Named(ids) if ids.is_empty() => membership.domains.iter().map(|domain| uri(exact(&format!("spiffe://{domain}/")))).collect(),
+        Servers::Named(ids) if ids.is_empty() => membership
+            .domains
+            .iter()
+            .map(|domain| uri(exact(&format!("spiffe://{domain}/"))))
+            .collect(),
         Servers::Named(ids) => ids.iter().map(|id| uri(exact(id))).collect(),
     };
     let mut common_context = membership.context(sans);
     common_context.alpn_protocols = vec![ALPN.to_owned()];
-    let context = UpstreamTlsContext { common_tls_context: Some(common_context), sni: sni.to_owned(), ..Default::default() };
+    let context = UpstreamTlsContext {
+        common_tls_context: Some(common_context),
+        sni: sni.to_owned(),
+        ..Default::default()
+    };
     transport_socket(TLS, &context)
 }
 
 /// Has a cluster speak so to its endpoints in one zone.
 pub(crate) fn for_zone(zone: String, socket: TransportSocket) -> TransportSocketMatch {
     let tags = BTreeMap::from([(ZONE.to_owned(), zone.clone())]);
-    TransportSocketMatch { name: zone, r#match: Some(string_struct(&tags)), transport_socket: Some(socket) }
+    TransportSocketMatch {
+        name: zone,
+        r#match: Some(string_struct(&tags)),
+        transport_socket: Some(socket),
+    }
 }
 
 /// TLS versions and ciphers; what is not said is Envoy's to choose.
@@ -230,7 +288,9 @@ impl Limits {
                 });
             }
         };
-        let Some(ConfigType::TypedConfig(any)) = &mut socket.config_type else { return };
+        let Some(ConfigType::TypedConfig(any)) = &mut socket.config_type else {
+            return;
+        };
         if let Some(mut server) = unpack::<DownstreamTlsContext>(any) {
             limit(server.common_tls_context.as_mut());
             *any = pack(&server);
@@ -243,42 +303,97 @@ impl Limits {
 
 /// Server side with a certificate from files beside the proxy; anybody may connect.
 pub(crate) fn from_files(certificate: &str, key: &str) -> TransportSocket {
-    let file = |path: &str| Some(DataSource { specifier: Some(data_source::Specifier::Filename(path.to_owned())), ..Default::default() });
-    let own = TlsCertificate { certificate_chain: file(certificate), private_key: file(key), ..Default::default() };
-    let common = CommonTlsContext { tls_certificates: vec![own], ..Default::default() };
-    transport_socket(TLS, &DownstreamTlsContext { common_tls_context: Some(common), ..Default::default() })
+    let file = |path: &str| {
+        Some(DataSource {
+            specifier: Some(data_source::Specifier::Filename(path.to_owned())),
+            ..Default::default()
+        })
+    };
+    let own = TlsCertificate {
+        certificate_chain: file(certificate),
+        private_key: file(key),
+        ..Default::default()
+    };
+    let common = CommonTlsContext {
+        tls_certificates: vec![own],
+        ..Default::default()
+    };
+    transport_socket(
+        TLS,
+        &DownstreamTlsContext {
+            common_tls_context: Some(common),
+            ..Default::default()
+        },
+    )
 }
 
-/// To a server outside of the mesh, whose certificate one of the machine's CAs vouches for. `ca`: the file with them; empty = the usual one.
+/// To a server outside of the mesh, whose certificate one of the machine's CAs vouches for. `ca`:
+/// the file with them; empty = the usual one.
 pub(crate) fn external(host: &str, ca: &str) -> TransportSocket {
     const CA: &str = "/etc/ssl/certs/ca-certificates.crt";
     let file = data_source::Specifier::Filename(if ca.is_empty() { CA } else { ca }.to_owned());
-    let san_type = if host.parse::<IpAddr>().is_ok() { SanType::IpAddress } else { SanType::Dns };
-    let name = SubjectAltNameMatcher { san_type: san_type as i32, matcher: Some(exact(host)), ..Default::default() };
+    let san_type = if host.parse::<IpAddr>().is_ok() {
+        SanType::IpAddress
+    } else {
+        SanType::Dns
+    };
+    let name = SubjectAltNameMatcher {
+        san_type: san_type as i32,
+        matcher: Some(exact(host)),
+        ..Default::default()
+    };
     let validation = CertificateValidationContext {
-        trusted_ca: Some(DataSource { specifier: Some(file), ..Default::default() }),
+        trusted_ca: Some(DataSource {
+            specifier: Some(file),
+            ..Default::default()
+        }),
         match_typed_subject_alt_names: vec![name],
         ..Default::default()
     };
     // By default, Envoy's clients offer nothing above TLS 1.2.
-    let tls_params = Some(TlsParameters { tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32, ..Default::default() });
+    let tls_params = Some(TlsParameters {
+        tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32,
+        ..Default::default()
+    });
     let validation_context_type = Some(ValidationContextType::ValidationContext(validation));
-    let common = CommonTlsContext { tls_params, validation_context_type, ..Default::default() };
-    let sni = if san_type == SanType::Dns { host.to_owned() } else { String::new() };
-    transport_socket(TLS, &UpstreamTlsContext { common_tls_context: Some(common), sni, allow_renegotiation: true, ..Default::default() })
+    let common = CommonTlsContext {
+        tls_params,
+        validation_context_type,
+        ..Default::default()
+    };
+    let sni = if san_type == SanType::Dns {
+        host.to_owned()
+    } else {
+        String::new()
+    };
+    transport_socket(
+        TLS,
+        &UpstreamTlsContext {
+            common_tls_context: Some(common),
+            sni,
+            allow_renegotiation: true,
+            ..Default::default()
+        },
+    )
 }
 
 /// Server side of the admin listener: only the control plane gets in.
 pub(crate) fn admin(certificate: &str, key: &str, ca: &str) -> TransportSocket {
-    let cp = SubjectAltNameMatcher { san_type: SanType::Dns as i32, matcher: Some(exact("kuma-cp")), ..Default::default() };
+    let cp = SubjectAltNameMatcher {
+        san_type: SanType::Dns as i32,
+        matcher: Some(exact("kuma-cp")),
+        ..Default::default()
+    };
     let context = DownstreamTlsContext {
         common_tls_context: Some(CommonTlsContext {
             tls_certificates: vec![certificate_of(certificate, key)],
-            validation_context_type: Some(ValidationContextType::ValidationContext(CertificateValidationContext {
-                trusted_ca: inline(ca),
-                match_typed_subject_alt_names: vec![cp],
-                ..Default::default()
-            })),
+            validation_context_type: Some(ValidationContextType::ValidationContext(
+                CertificateValidationContext {
+                    trusted_ca: inline(ca),
+                    match_typed_subject_alt_names: vec![cp],
+                    ..Default::default()
+                },
+            )),
             ..Default::default()
         }),
         require_client_certificate: boolv(true),
@@ -288,10 +403,15 @@ pub(crate) fn admin(certificate: &str, key: &str, ca: &str) -> TransportSocket {
 }
 
 fn certificate_of(chain: &str, key: &str) -> TlsCertificate {
-    TlsCertificate { certificate_chain: inline(chain), private_key: inline(key), ..Default::default() }
+    TlsCertificate {
+        certificate_chain: inline(chain),
+        private_key: inline(key),
+        ..Default::default()
+    }
 }
 
-/// Adds the secrets that the contexts refer to, when something has such a context. `trusted`: CAs by trust domain, that of the mesh included.
+/// Adds the secrets that the contexts refer to, when something has such a context. `trusted`: CAs
+/// by trust domain, that of the mesh included.
 pub(crate) fn add_secrets(
     set: &mut ResourceSet,
     membership: &Membership,
@@ -302,31 +422,79 @@ pub(crate) fn add_secrets(
         return Ok(());
     }
     let missing = |name: &String| GenerateError::NoSecret(name.clone());
-    let (chain, key) = secrets.identity.as_ref().ok_or_else(|| missing(&membership.certificate))?;
+    let (chain, key) = secrets
+        .identity
+        .as_ref()
+        .ok_or_else(|| missing(&membership.certificate))?;
     let context = if membership.has_bundle() {
-        let domain = |(name, pem): (String, String)| TrustDomain { name, trust_bundle: inline(&pem), ..Default::default() };
+        let domain = |(name, pem): (String, String)| TrustDomain {
+            name,
+            trust_bundle: inline(&pem),
+            ..Default::default()
+        };
         let trust_domains: Vec<TrustDomain> = trusted().into_iter().map(domain).collect();
         if trust_domains.is_empty() {
             return Err(missing(&membership.authorities));
         }
-        let config = pack(&SpiffeCertValidatorConfig { trust_domains, ..Default::default() });
-        let validator = TypedExtensionConfig { name: "envoy.tls.cert_validator.spiffe".to_owned(), typed_config: Some(config) };
-        CertificateValidationContext { custom_validator_config: Some(validator), ..Default::default() }
+        let config = pack(&SpiffeCertValidatorConfig {
+            trust_domains,
+            ..Default::default()
+        });
+        let validator = TypedExtensionConfig {
+            name: "envoy.tls.cert_validator.spiffe".to_owned(),
+            typed_config: Some(config),
+        };
+        CertificateValidationContext {
+            custom_validator_config: Some(validator),
+            ..Default::default()
+        }
     } else {
-        let root = secrets.mesh_ca.as_ref().ok_or_else(|| missing(&membership.authorities))?;
-        CertificateValidationContext { trusted_ca: inline(root), ..Default::default() }
+        let root = secrets
+            .mesh_ca
+            .as_ref()
+            .ok_or_else(|| missing(&membership.authorities))?;
+        CertificateValidationContext {
+            trusted_ca: inline(root),
+            ..Default::default()
+        }
     };
     for (name, secret) in [
-        (&membership.certificate, secret::Type::TlsCertificate(certificate_of(chain, key))),
-        (&membership.authorities, secret::Type::ValidationContext(context)),
+        (
+            &membership.certificate,
+            secret::Type::TlsCertificate(certificate_of(chain, key)),
+        ),
+        (
+            &membership.authorities,
+            secret::Type::ValidationContext(context),
+        ),
     ] {
-        set.secrets.insert(name.clone(), encoded(type_urls::SECRET, name, &Secret { name: name.clone(), r#type: Some(secret) }));
+        set.secrets.insert(
+            name.clone(),
+            encoded(
+                type_urls::SECRET,
+                name,
+                &Secret {
+                    name: name.clone(),
+                    r#type: Some(secret),
+                },
+            ),
+        );
     }
     Ok(())
 }
 
 /// Adds a secret with CAs.
 pub(crate) fn add_authority(set: &mut ResourceSet, name: &str, pem: &str) {
-    let context = secret::Type::ValidationContext(CertificateValidationContext { trusted_ca: inline(pem), ..Default::default() });
-    set.add_ready(encoded(type_urls::SECRET, name, &Secret { name: name.to_owned(), r#type: Some(context) }));
+    let context = secret::Type::ValidationContext(CertificateValidationContext {
+        trusted_ca: inline(pem),
+        ..Default::default()
+    });
+    set.add_ready(encoded(
+        type_urls::SECRET,
+        name,
+        &Secret {
+            name: name.to_owned(),
+            r#type: Some(context),
+        },
+    ));
 }

@@ -30,8 +30,14 @@ impl Remembered for InstancesKey {
 fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
     let mut cluster = eds_cluster(&way.cluster);
     cluster.track();
-    let endpoints = ClusterLoadAssignment { cluster_name: way.cluster.clone(), ..way.destination.local_endpoints(mesh_view) };
-    [encoded(type_urls::CLUSTER, &way.cluster, &cluster.finish()), encoded(type_urls::ENDPOINT, &way.cluster, &endpoints)]
+    let endpoints = ClusterLoadAssignment {
+        cluster_name: way.cluster.clone(),
+        ..way.destination.local_endpoints(mesh_view)
+    };
+    [
+        encoded(type_urls::CLUSTER, &way.cluster, &cluster.finish()),
+        encoded(type_urls::ENDPOINT, &way.cluster, &endpoints),
+    ]
 }
 
 /// Adds clusters and endpoints, and gives the chains that lead to them.
@@ -41,7 +47,11 @@ pub(super) fn chains(proxy: &ProxyView<'_>, set: &mut ResourceSet) -> Vec<Chain>
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
     let chain = |way: ServedPort<'_>| {
         let key = InstancesKey(ByPtr(way.destination.clone()), way.cluster.clone());
-        let [cluster, endpoints] = proxy.remembered(key, |mesh_view| Ok(budget::temporary(|| instances(mesh_view, &way)))).ok()?;
+        let [cluster, endpoints] = proxy
+            .remembered(key, |mesh_view| {
+                Ok(budget::temporary(|| instances(mesh_view, &way)))
+            })
+            .ok()?;
         set.put_ready_cluster(cluster);
         set.add_endpoints(endpoints);
         Some(pass(way.sni, &way.cluster, &Tags::new()))

@@ -34,11 +34,24 @@ pub(crate) struct Role<'a> {
 }
 
 /// Everything that the proxy gets.
-pub(crate) fn generate(context: &ProxyContext<'_>, memo: &Memo, role: Role<'_>) -> Result<Vec<Generated>, GenerateError> {
+pub(crate) fn generate(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    role: Role<'_>,
+) -> Result<Vec<Generated>, GenerateError> {
     // To generators that sidecars have too, it is a Dataplane with nothing but an address.
     let mut dataplane = Dataplane::default();
-    dataplane.networking.address = if role.address.is_empty() { "127.0.0.1" } else { role.address }.to_owned();
-    let naming = Naming { unified: context.metadata.has_feature("feature-unified-resource-naming") };
+    dataplane.networking.address = if role.address.is_empty() {
+        "127.0.0.1"
+    } else {
+        role.address
+    }
+    .to_owned();
+    let naming = Naming {
+        unified: context
+            .metadata
+            .has_feature("feature-unified-resource-naming"),
+    };
     let mesh_view = MeshView {
         world: Tracked::new(context.world, context.settings),
         memo,
@@ -49,60 +62,128 @@ pub(crate) fn generate(context: &ProxyContext<'_>, memo: &Memo, role: Role<'_>) 
         membership: &Arc::new(Membership::of_mesh(naming, "", [].iter())),
         ipv6: context.metadata.ipv6_enabled,
     };
-    let proxy = ProxyView { mesh_view, context, dataplane: &dataplane };
+    let proxy = ProxyView {
+        mesh_view,
+        context,
+        dataplane: &dataplane,
+    };
     let (mut set, mut chains) = (ResourceSet::default(), Vec::new());
     admin::generate(&proxy, &mut set, false)?;
-    for (mesh_name, mesh) in context.world.list(Kind::Mesh).filter_map(|r| Some((r.name(), r.view::<Mesh>()?))) {
-        let trusted = if has_identities(mesh) { trust_bundles(context.world, mesh_name) } else { Default::default() };
-        let membership = &Arc::new(Membership::of_mesh(naming, mesh_name, trusted.keys()).among_meshes(mesh_name));
-        let in_mesh = ProxyView { mesh_view: MeshView { mesh_name, mesh, membership, ..proxy.again() }, ..proxy };
+    for (mesh_name, mesh) in context
+        .world
+        .list(Kind::Mesh)
+        .filter_map(|r| Some((r.name(), r.view::<Mesh>()?)))
+    {
+        let trusted = if has_identities(mesh) {
+            trust_bundles(context.world, mesh_name)
+        } else {
+            Default::default()
+        };
+        let membership = &Arc::new(
+            Membership::of_mesh(naming, mesh_name, trusted.keys()).among_meshes(mesh_name),
+        );
+        let in_mesh = ProxyView {
+            mesh_view: MeshView {
+                mesh_name,
+                mesh,
+                membership,
+                ..proxy.again()
+            },
+            ..proxy
+        };
         chains.extend(add_mesh(&in_mesh, &mut set, &(role.passages)(&in_mesh))?);
     }
     // Envoy would refuse the listener, for all meshes, if two chains had one name.
     let mut names = HashSet::new();
-    chains.retain(|chain| chain.filter_chain_match.iter().flat_map(|m| &m.server_names).all(|name| names.insert(name.to_ascii_lowercase())));
+    chains.retain(|chain| {
+        chain
+            .filter_chain_match
+            .iter()
+            .flat_map(|m| &m.server_names)
+            .all(|name| names.insert(name.to_ascii_lowercase()))
+    });
     if chains.is_empty() {
         chains.extend(role.idle.clone().map(Chain::finish));
     }
     if !chains.is_empty() {
-        let mut listener = Listener { filter_chains: chains, ..listener(&proxy, &role)? };
+        let mut listener = Listener {
+            filter_chains: chains,
+            ..listener(&proxy, &role)?
+        };
         inspectors::limit_wait(&mut listener);
         set.add_ready_listener(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
     set.finish()
 }
 
-/// Adds the clusters and secrets of one mesh, and gives its chains. A mesh whose CA is missing does not hold up the others.
-fn add_mesh(proxy: &ProxyView<'_>, set: &mut ResourceSet, passages: &[Arc<Passage>]) -> Result<Vec<FilterChain>, GenerateError> {
+/// Adds the clusters and secrets of one mesh, and gives its chains. A mesh whose CA is missing does
+/// not hold up the others.
+fn add_mesh(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    passages: &[Arc<Passage>],
+) -> Result<Vec<FilterChain>, GenerateError> {
     let secrets = proxy.context.secrets.meshes.get(proxy.mesh_name);
     let mut chains = Vec::new();
     for passage in passages {
         if set.add_ready_cluster(&passage.cluster) {
-            passage.endpoints.iter().for_each(|endpoints| set.add_endpoints(endpoints.clone()));
-            chains.extend(passage.chains.iter().filter(|chain| chain.transport_socket.is_none() || secrets.is_some()).cloned());
+            passage
+                .endpoints
+                .iter()
+                .for_each(|endpoints| set.add_endpoints(endpoints.clone()));
+            chains.extend(
+                passage
+                    .chains
+                    .iter()
+                    .filter(|chain| chain.transport_socket.is_none() || secrets.is_some())
+                    .cloned(),
+            );
         }
     }
     if let Some(secrets) = secrets {
         set.uses_mesh_secrets = chains.iter().any(|chain| chain.transport_socket.is_some());
-        tls::add_secrets(set, proxy.membership, secrets, || identity::trusted(proxy, secrets.mesh_ca.as_ref()))?;
+        tls::add_secrets(set, proxy.membership, secrets, || {
+            identity::trusted(proxy, secrets.mesh_ca.as_ref())
+        })?;
     }
     Ok(chains)
 }
 
 /// Without its chains.
 fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, GenerateError> {
-    let unresolved = || proxy.invalid(format!("address {:?} is not an IP address and could not be resolved", role.address));
-    let address = if role.address.is_empty() { "0.0.0.0" } else { proxy.world.resolve(role.address).ok_or_else(unresolved)? };
-    let unified = proxy.naming.unified.then(|| format!("self_inbound_{}_{}", proxy.context.dataplane.kind().descriptor().short, role.port));
+    let unresolved = || {
+        proxy.invalid(format!(
+            "address {:?} is not an IP address and could not be resolved",
+            role.address
+        ))
+    };
+    let address = if role.address.is_empty() {
+        "0.0.0.0"
+    } else {
+        proxy.world.resolve(role.address).ok_or_else(unresolved)?
+    };
+    let unified = proxy.naming.unified.then(|| {
+        format!(
+            "self_inbound_{}_{}",
+            proxy.context.dataplane.kind().descriptor().short,
+            role.port
+        )
+    });
     let listener = Listener {
-        name: unified.clone().unwrap_or_else(|| format!("inbound:{}", host_port(address, role.port))),
+        name: unified
+            .clone()
+            .unwrap_or_else(|| format!("inbound:{}", host_port(address, role.port))),
         stat_prefix: unified.unwrap_or_default(),
         address: socket(address, role.port),
         traffic_direction: TrafficDirection::Inbound as i32,
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
         ..Default::default()
     };
-    let mut item = ListenerItem { listener, chains: Vec::new(), part: ProxyPart::System };
+    let mut item = ListenerItem {
+        listener,
+        chains: Vec::new(),
+        part: ProxyPart::System,
+    };
     item.inspect_tls();
     Ok(item.finish())
 }

@@ -1,4 +1,5 @@
-//! What a ZoneIngress and a ZoneEgress have in common: one listener for all meshes, on which the SNI says where a connection goes.
+//! What a ZoneIngress and a ZoneEgress have in common: one listener for all meshes, on which the
+//! SNI says where a connection goes.
 
 pub(crate) mod generate;
 pub(crate) mod subsets;
@@ -36,11 +37,16 @@ pub(crate) struct Passage {
 }
 
 impl Passage {
-    pub(crate) fn new(chains: Vec<Chain>, cluster: ClusterItem, endpoints: Option<ClusterLoadAssignment>) -> Passage {
+    pub(crate) fn new(
+        chains: Vec<Chain>,
+        cluster: ClusterItem,
+        endpoints: Option<ClusterLoadAssignment>,
+    ) -> Passage {
         let cluster = cluster.finish();
         Passage {
             chains: chains.into_iter().map(Chain::finish).collect(),
-            endpoints: endpoints.map(|endpoints| encoded(type_urls::ENDPOINT, &cluster.name, &endpoints)),
+            endpoints: endpoints
+                .map(|endpoints| encoded(type_urls::ENDPOINT, &cluster.name, &endpoints)),
             cluster: encoded(type_urls::CLUSTER, &cluster.name, &cluster),
         }
     }
@@ -79,13 +85,23 @@ impl Remembered for PassageKey {
     const LIMIT: usize = 64 << 20;
 
     fn weight(passage: &Arc<Passage>) -> usize {
-        let encoded = passage.endpoints.iter().chain([&passage.cluster]).map(|g| g.bytes.len());
-        1024 + encoded.chain(passage.chains.iter().map(Message::encoded_len)).sum::<usize>()
+        let encoded = passage
+            .endpoints
+            .iter()
+            .chain([&passage.cluster])
+            .map(|g| g.bytes.len());
+        1024 + encoded
+            .chain(passage.chains.iter().map(Message::encoded_len))
+            .sum::<usize>()
     }
 }
 
 /// A passage, which is made only when something has changed that it is made from.
-pub(crate) fn passage(proxy: &ProxyView<'_>, goal: Goal, make: impl FnOnce(&ProxyView<'_>) -> Passage) -> Arc<Passage> {
+pub(crate) fn passage(
+    proxy: &ProxyView<'_>,
+    goal: Goal,
+    make: impl FnOnce(&ProxyView<'_>) -> Passage,
+) -> Arc<Passage> {
     let key = PassageKey {
         proxy: proxy.context.dataplane.kind(),
         goal,
@@ -96,29 +112,46 @@ pub(crate) fn passage(proxy: &ProxyView<'_>, goal: Goal, make: impl FnOnce(&Prox
     if let Some((known, _)) = proxy.memo.get(proxy.tick, &key) {
         return known;
     }
-    let again = ProxyView { mesh_view: proxy.mesh_view.again(), ..*proxy };
+    let again = ProxyView {
+        mesh_view: proxy.mesh_view.again(),
+        ..*proxy
+    };
     let (made, cost) = budget::measure(|| {
         let made = budget::temporary(|| Arc::new(make(&again)));
         budget::bytes(PassageKey::weight(&made));
         made
     });
-    proxy.memo.put(key, made.clone(), again.world.trace(proxy.tick), cost);
+    proxy
+        .memo
+        .put(key, made.clone(), again.world.trace(proxy.tick), cost);
     made
 }
 
 /// Takes TLS connections with this SNI.
 pub(crate) fn by_sni(sni: String) -> Option<FilterChainMatch> {
-    Some(FilterChainMatch { transport_protocol: "tls".to_owned(), server_names: vec![sni], ..Default::default() })
+    Some(FilterChainMatch {
+        transport_protocol: "tls".to_owned(),
+        server_names: vec![sni],
+        ..Default::default()
+    })
 }
 
-/// Hands connections with this SNI, unread, to the endpoints of a cluster that have the tags of `subset`.
+/// Hands connections with this SNI, unread, to the endpoints of a cluster that have the tags of
+/// `subset`.
 pub(crate) fn pass(sni: String, cluster: &str, subset: &Tags) -> Chain {
     let mut proxy = tcp_proxy(cluster, cluster);
     proxy.metadata_match = subset_match(subset);
-    Chain { filter_chain_match: by_sni(sni), filters: vec![NetworkFilter::TcpProxy(Box::new(proxy))], ..Default::default() }
+    Chain {
+        filter_chain_match: by_sni(sni),
+        filters: vec![NetworkFilter::TcpProxy(Box::new(proxy))],
+        ..Default::default()
+    }
 }
 
 /// Chooses the endpoints with these tags.
 pub(crate) fn subset_match(subset: &Tags) -> Option<Metadata> {
-    (!subset.is_empty()).then(|| Metadata { filter_metadata: [("envoy.lb".to_owned(), string_struct(subset))].into(), ..Default::default() })
+    (!subset.is_empty()).then(|| Metadata {
+        filter_metadata: [("envoy.lb".to_owned(), string_struct(subset))].into(),
+        ..Default::default()
+    })
 }

@@ -1,4 +1,5 @@
-//! The tags by which clients may ask for a legacy service. Each selection has an SNI, which a zone proxy has to know.
+//! The tags by which clients may ask for a legacy service. Each selection has an SNI, which a zone
+//! proxy has to know.
 
 use crate::{
     destination::spread,
@@ -9,7 +10,10 @@ use crate::{
 use envoy_types::pb::envoy::config::{
     cluster::v3::cluster::{
         LbSubsetConfig,
-        lb_subset_config::{LbSubsetFallbackPolicy, LbSubsetSelector, lb_subset_selector::LbSubsetSelectorFallbackPolicy},
+        lb_subset_config::{
+            LbSubsetFallbackPolicy, LbSubsetSelector,
+            lb_subset_selector::LbSubsetSelectorFallbackPolicy,
+        },
     },
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
 };
@@ -31,7 +35,13 @@ use std::{
 };
 
 /// Kinds that name subsets.
-pub const ROUTE_KINDS: [Kind; 5] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Kind::TrafficRoute, Kind::MeshGatewayRoute, Kind::MeshGateway];
+pub const ROUTE_KINDS: [Kind; 5] = [
+    Kind::MeshHTTPRoute,
+    Kind::MeshTCPRoute,
+    Kind::TrafficRoute,
+    Kind::MeshGatewayRoute,
+    Kind::MeshGateway,
+];
 
 /// The other tags by service; `*` stands for every service.
 type Selections = BTreeMap<String, BTreeSet<Tags>>;
@@ -48,9 +58,13 @@ impl Remembered for SelectionsKey {
 
 /// Finds the references to subsets in a part of a route: of backends and of mirrors.
 fn collect(part: &Value, out: &mut Selections) {
-    let tags = |field: &str| part.get(field).and_then(|tags| Tags::deserialize(tags).ok());
+    let tags = |field: &str| {
+        part.get(field)
+            .and_then(|tags| Tags::deserialize(tags).ok())
+    };
     let of_reference = || Some((part.get("name")?.as_str()?.to_owned(), tags("tags")?));
-    let of_destination = || tags("destination").and_then(|mut tags| Some((tags.remove(TAG_SERVICE)?, tags)));
+    let of_destination =
+        || tags("destination").and_then(|mut tags| Some((tags.remove(TAG_SERVICE)?, tags)));
     if let Some((service, mut tags)) = of_reference().or_else(of_destination) {
         // Envoy takes no such name.
         tags.retain(|key, value| !key.contains('*') && !value.contains('*'));
@@ -58,12 +72,16 @@ fn collect(part: &Value, out: &mut Selections) {
     }
     match part {
         Value::Array(items) => items.iter().for_each(|item| collect(item, out)),
-        Value::Object(fields) => fields.iter().filter(|(name, _)| *name != "targetRef").for_each(|(_, field)| collect(field, out)),
+        Value::Object(fields) => fields
+            .iter()
+            .filter(|(name, _)| *name != "targetRef")
+            .for_each(|(_, field)| collect(field, out)),
         _ => {}
     }
 }
 
-/// Clients in other meshes know a cross-mesh listener by the tags of its selector, its MeshGateway and itself.
+/// Clients in other meshes know a cross-mesh listener by the tags of its selector, its MeshGateway
+/// and itself.
 fn collect_listeners(gateway: &Resource, out: &mut Selections) {
     let mut room = MAX_OFFERED_BYTES;
     for Entrance { mut tags, .. } in entrances(gateway, "", &mut room) {
@@ -75,30 +93,62 @@ fn collect_listeners(gateway: &Resource, out: &mut Selections) {
 }
 
 fn selections(mesh_view: &MeshView<'_>) -> Arc<Selections> {
-    let found = mesh_view.remembered(SelectionsKey { mesh: mesh_view.mesh_name.to_owned() }, |mesh_view| {
-        let mut all = Selections::new();
-        for route in ROUTE_KINDS.into_iter().flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name)) {
-            match route.kind() {
-                Kind::MeshGateway => collect_listeners(route, &mut all),
-                _ => collect(&route.spec.parsed(), &mut all),
+    let found = mesh_view.remembered(
+        SelectionsKey {
+            mesh: mesh_view.mesh_name.to_owned(),
+        },
+        |mesh_view| {
+            let mut all = Selections::new();
+            for route in ROUTE_KINDS
+                .into_iter()
+                .flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name))
+            {
+                match route.kind() {
+                    Kind::MeshGateway => collect_listeners(route, &mut all),
+                    _ => collect(&route.spec.parsed(), &mut all),
+                }
             }
-        }
-        Ok(Arc::new(all))
-    });
+            Ok(Arc::new(all))
+        },
+    );
     found.unwrap_or_default()
 }
 
 /// The subsets of a service that VirtualOutbounds give host names to.
-fn of_virtual_outbounds(mesh_view: &MeshView<'_>, service: &str, endpoints: &[&LbEndpoint]) -> BTreeSet<Tags> {
-    let policies: Vec<_> = mesh_view.world.list_in(Kind::VirtualOutbound, mesh_view.mesh_name).collect();
+fn of_virtual_outbounds(
+    mesh_view: &MeshView<'_>,
+    service: &str,
+    endpoints: &[&LbEndpoint],
+) -> BTreeSet<Tags> {
+    let policies: Vec<_> = mesh_view
+        .world
+        .list_in(Kind::VirtualOutbound, mesh_view.mesh_name)
+        .collect();
     let mut all = BTreeSet::new();
     for endpoint in endpoints.iter().filter(|_| !policies.is_empty()) {
-        let keys = endpoint.metadata.iter().filter_map(|metadata| metadata.filter_metadata.get(spread::TAGS)).flat_map(|tags| tags.fields.keys());
-        let mut tags: Tags = keys.filter_map(|key| Some((key.clone(), spread::tag(endpoint, spread::TAGS, key)?.to_string()))).collect();
+        let keys = endpoint
+            .metadata
+            .iter()
+            .filter_map(|metadata| metadata.filter_metadata.get(spread::TAGS))
+            .flat_map(|tags| tags.fields.keys());
+        let mut tags: Tags = keys
+            .filter_map(|key| {
+                Some((
+                    key.clone(),
+                    spread::tag(endpoint, spread::TAGS, key)?.to_string(),
+                ))
+            })
+            .collect();
         tags.insert(TAG_SERVICE.to_owned(), service.to_owned());
-        budget::for_kind(Kind::VirtualOutbound, || budget::steps(policies.len() * tags.len()));
-        let matching = policies.iter().filter(|policy| best_rank(sources(policy), &[&tags]).is_some());
-        for mut subset in matching.filter_map(|policy| Some(policy.view::<VirtualOutbound>()?.conf.subset(&tags))) {
+        budget::for_kind(Kind::VirtualOutbound, || {
+            budget::steps(policies.len() * tags.len())
+        });
+        let matching = policies
+            .iter()
+            .filter(|policy| best_rank(sources(policy), &[&tags]).is_some());
+        for mut subset in
+            matching.filter_map(|policy| Some(policy.view::<VirtualOutbound>()?.conf.subset(&tags)))
+        {
             subset.remove(TAG_SERVICE);
             all.insert(subset);
         }
@@ -106,15 +156,36 @@ fn of_virtual_outbounds(mesh_view: &MeshView<'_>, service: &str, endpoints: &[&L
     all
 }
 
-/// Every SNI of a service, with the tags that choose among its endpoints; the cluster learns to choose by them.
-pub(crate) fn divide(mesh_view: &MeshView<'_>, service: &str, cluster: &mut ClusterItem, endpoints: &ClusterLoadAssignment) -> Vec<(String, Tags)> {
+/// Every SNI of a service, with the tags that choose among its endpoints; the cluster learns to
+/// choose by them.
+pub(crate) fn divide(
+    mesh_view: &MeshView<'_>,
+    service: &str,
+    cluster: &mut ClusterItem,
+    endpoints: &ClusterLoadAssignment,
+) -> Vec<(String, Tags)> {
     let (all, whole) = (selections(mesh_view), Tags::new());
-    let endpoints: Vec<&LbEndpoint> = endpoints.endpoints.iter().flat_map(|l| &l.lb_endpoints).collect();
+    let endpoints: Vec<&LbEndpoint> = endpoints
+        .endpoints
+        .iter()
+        .flat_map(|l| &l.lb_endpoints)
+        .collect();
     let named = of_virtual_outbounds(mesh_view, service, &endpoints);
-    let asked: BTreeSet<&Tags> = [service, "*"].into_iter().filter_map(|s| all.get(s)).flatten().chain(&named).chain([&whole]).collect();
+    let asked: BTreeSet<&Tags> = [service, "*"]
+        .into_iter()
+        .filter_map(|s| all.get(s))
+        .flatten()
+        .chain(&named)
+        .chain([&whole])
+        .collect();
     let subset = |tags: &Tags| {
         budget::for_kind(Kind::MeshHTTPRoute, || {
-            budget::bytes(1024 + tags.iter().map(|(key, value)| 2 * (key.len() + value.len())).sum::<usize>());
+            budget::bytes(
+                1024 + tags
+                    .iter()
+                    .map(|(key, value)| 2 * (key.len() + value.len()))
+                    .sum::<usize>(),
+            );
             budget::steps(tags.len() * endpoints.len());
         });
         let (mut named, mut choosing) = (tags.clone(), tags.clone());
@@ -123,8 +194,16 @@ pub(crate) fn divide(mesh_view: &MeshView<'_>, service: &str, cluster: &mut Clus
         (legacy_sni(&named, mesh_view.mesh_name), choosing)
     };
     let subsets: Vec<(String, Tags)> = asked.into_iter().map(subset).collect();
-    let keys: BTreeSet<Vec<String>> = subsets.iter().filter(|(_, tags)| !tags.is_empty()).map(|(_, tags)| tags.keys().cloned().collect()).collect();
-    let selector = |keys| LbSubsetSelector { keys, fallback_policy: LbSubsetSelectorFallbackPolicy::NoFallback as i32, ..Default::default() };
+    let keys: BTreeSet<Vec<String>> = subsets
+        .iter()
+        .filter(|(_, tags)| !tags.is_empty())
+        .map(|(_, tags)| tags.keys().cloned().collect())
+        .collect();
+    let selector = |keys| LbSubsetSelector {
+        keys,
+        fallback_policy: LbSubsetSelectorFallbackPolicy::NoFallback as i32,
+        ..Default::default()
+    };
     cluster.cluster.lb_subset_config = (!keys.is_empty()).then(|| LbSubsetConfig {
         fallback_policy: LbSubsetFallbackPolicy::AnyEndpoint as i32,
         subset_selectors: keys.into_iter().map(selector).collect(),
@@ -133,8 +212,16 @@ pub(crate) fn divide(mesh_view: &MeshView<'_>, service: &str, cluster: &mut Clus
     subsets
 }
 
-/// Envoy keeps one of the endpoints at an address. So a tag that every address has must not choose: it may be lost.
+/// Envoy keeps one of the endpoints at an address. So a tag that every address has must not choose:
+/// it may be lost.
 fn is_at_every_address(endpoints: &[&LbEndpoint], key: &str, value: &str) -> bool {
-    let has = |endpoint: &LbEndpoint| spread::tag(endpoint, spread::TAGS, key).is_some_and(|v| v == value);
-    endpoints.iter().all(|one| has(one) || endpoints.iter().any(|other| other.host_identifier == one.host_identifier && has(other)))
+    let has = |endpoint: &LbEndpoint| {
+        spread::tag(endpoint, spread::TAGS, key).is_some_and(|v| v == value)
+    };
+    endpoints.iter().all(|one| {
+        has(one)
+            || endpoints
+                .iter()
+                .any(|other| other.host_identifier == one.host_identifier && has(other))
+    })
 }

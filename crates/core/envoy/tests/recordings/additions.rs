@@ -1,4 +1,5 @@
-//! What Ikada adds to Kuma's configuration gives way to policies, patches and templates, and Envoy accepts the result.
+//! What Ikada adds to Kuma's configuration gives way to policies, patches and templates, and Envoy
+//! accepts the result.
 
 use crate::{
     common::Filler,
@@ -16,21 +17,32 @@ fn policy(w: &mut Filler, kind: &str, spec: Value) {
 }
 
 fn patch(w: &mut Filler, modifications: Value) {
-    policy(w, "MeshProxyPatch", json!({"default": {"appendModifications": modifications}}));
+    policy(
+        w,
+        "MeshProxyPatch",
+        json!({"default": {"appendModifications": modifications}}),
+    );
 }
 
 fn merged(what: &str, value: Value) -> Value {
-    json!({what: {"operation": "Patch", "match": {"origin": "outbound"}, "value": value.to_string()}})
+    json!({
+        what: {"operation": "Patch", "match": {"origin": "outbound"}, "value": value.to_string()},
+    })
 }
 
 /// The configuration of a proxy, once Envoy has accepted it.
 fn accepted(w: &Filler, proxy: &str) -> Value {
     let (xds, dir) = (of(w, proxy), tempfile::tempdir().unwrap());
-    validate(&ikada_testkit::envoy(), &dir.path().join("envoy.json"), &xds);
+    validate(
+        &ikada_testkit::envoy(),
+        &dir.path().join("envoy.json"),
+        &xds,
+    );
     xds
 }
 
-/// Which of the additions a cluster has: the limit of requests, ejection, the panic threshold, TCP keepalive and pings.
+/// Which of the additions a cluster has: the limit of requests, ejection, the panic threshold, TCP
+/// keepalive and pings.
 fn additions(cluster: &Value) -> [bool; 5] {
     let http = &cluster["typedExtensionProtocolOptions"][HTTP];
     [
@@ -38,87 +50,245 @@ fn additions(cluster: &Value) -> [bool; 5] {
         cluster["outlierDetection"]["consecutiveLocalOriginFailure"] == 3,
         cluster["commonLbConfig"]["healthyPanicThreshold"]["value"].as_f64() == Some(1.0),
         cluster["upstreamConnectionOptions"]["tcpKeepalive"]["keepaliveProbes"] == 3,
-        http["explicitHttpConfig"]["http2ProtocolOptions"]["connectionKeepalive"]["interval"] == "5s",
+        http["explicitHttpConfig"]["http2ProtocolOptions"]["connectionKeepalive"]["interval"]
+            == "5s",
     ]
 }
 
 #[test]
 fn a_patch_displaces_only_the_additions_that_it_contests() {
-    let edited = |op: &str, path: &str, value: Value| json!({"cluster": {"operation": "Patch", "match": {"name": EVERYWHERE}, "jsonPatches": [{"op": op, "path": path, "value": value}]}});
+    let edited = |op: &str, path: &str, value: Value| {
+        json!({
+            "cluster": {
+                "operation": "Patch",
+                "match": {"name": EVERYWHERE},
+                "jsonPatches": [{"op": op, "path": path, "value": value}],
+            },
+        })
+    };
     let http2 = json!({"http2ProtocolOptions": {"connectionKeepalive": {"timeout": "9s"}}});
-    let pings = json!({"@type": format!("type.googleapis.com/{HTTP}"), "explicitHttpConfig": http2});
+    let pings =
+        json!({"@type": format!("type.googleapis.com/{HTTP}"), "explicitHttpConfig": http2});
     let cases = [
         (merged("cluster", json!({"connectTimeout": "3s"})), &[][..]),
-        (merged("cluster", json!({"max_requests_per_connection": 7})), &[0]),
+        (
+            merged("cluster", json!({"max_requests_per_connection": 7})),
+            &[0],
+        ),
         (edited("add", "/maxRequestsPerConnection", json!(1)), &[0]),
-        (merged("cluster", json!({"circuitBreakers": {"thresholds": [{"maxConnections": 5}]}})), &[0]),
-        (merged("cluster", json!({"circuitBreakers": {"thresholds": [{"maxConnections": 5000}]}})), &[]),
-        (merged("cluster", json!({"outlierDetection": {"maxEjectionPercent": 100}})), &[1, 2]),
-        (edited("add", "/outlierDetection/consecutive5xx", json!(2)), &[1, 2]),
-        (edited("replace", "/outlierDetection/baseEjectionTime", json!("20s")), &[]),
-        (merged("cluster", json!({"commonLbConfig": {"zoneAwareLbConfig": {"failTrafficOnPanic": true}}})), &[2]),
-        (merged("cluster", json!({"upstreamConnectionOptions": {"tcpKeepalive": {"keepaliveTime": 300}}})), &[3]),
-        (merged("cluster", json!({"typedExtensionProtocolOptions": {HTTP: pings}})), &[0, 4]),
-        (edited("add", &format!("/typedExtensionProtocolOptions/{HTTP}/{KEEPALIVE}/timeout"), json!("9s")), &[4]),
+        (
+            merged(
+                "cluster",
+                json!({"circuitBreakers": {"thresholds": [{"maxConnections": 5}]}}),
+            ),
+            &[0],
+        ),
+        (
+            merged(
+                "cluster",
+                json!({"circuitBreakers": {"thresholds": [{"maxConnections": 5000}]}}),
+            ),
+            &[],
+        ),
+        (
+            merged(
+                "cluster",
+                json!({"outlierDetection": {"maxEjectionPercent": 100}}),
+            ),
+            &[1, 2],
+        ),
+        (
+            edited("add", "/outlierDetection/consecutive5xx", json!(2)),
+            &[1, 2],
+        ),
+        (
+            edited(
+                "replace",
+                "/outlierDetection/baseEjectionTime",
+                json!("20s"),
+            ),
+            &[],
+        ),
+        (
+            merged(
+                "cluster",
+                json!({"commonLbConfig": {"zoneAwareLbConfig": {"failTrafficOnPanic": true}}}),
+            ),
+            &[2],
+        ),
+        (
+            merged(
+                "cluster",
+                json!({"upstreamConnectionOptions": {"tcpKeepalive": {"keepaliveTime": 300}}}),
+            ),
+            &[3],
+        ),
+        (
+            merged(
+                "cluster",
+                json!({"typedExtensionProtocolOptions": {HTTP: pings}}),
+            ),
+            &[0, 4],
+        ),
+        (
+            edited(
+                "add",
+                &format!("/typedExtensionProtocolOptions/{HTTP}/{KEEPALIVE}/timeout"),
+                json!("9s"),
+            ),
+            &[4],
+        ),
     ];
     let mut w = east();
     for (modification, displaced) in &cases {
         patch(&mut w, json!([modification]));
         let cluster = &of(&w, "web")[CLUSTER][EVERYWHERE];
-        assert_eq!(additions(cluster), std::array::from_fn(|i| !displaced.contains(&i)), "{modification}: {cluster:#}");
+        assert_eq!(
+            additions(cluster),
+            std::array::from_fn(|i| !displaced.contains(&i)),
+            "{modification}: {cluster:#}"
+        );
     }
-    patch(&mut w, cases.into_iter().map(|(modification, _)| modification).filter(|m| m["cluster"]["value"].is_string()).collect());
-    assert_eq!(accepted(&w, "web")[CLUSTER][EVERYWHERE]["outlierDetection"], json!({"maxEjectionPercent": 100}));
+    patch(
+        &mut w,
+        cases
+            .into_iter()
+            .map(|(modification, _)| modification)
+            .filter(|m| m["cluster"]["value"].is_string())
+            .collect(),
+    );
+    assert_eq!(
+        accepted(&w, "web")[CLUSTER][EVERYWHERE]["outlierDetection"],
+        json!({"maxEjectionPercent": 100})
+    );
 }
 
 #[test]
 fn a_template_displaces_them_too() {
     let mut w = east();
-    let modification = json!({"cluster": {"operation": "patch", "value": "maxRequestsPerConnection: 7"}});
-    w.put(&json!({"type": "ProxyTemplate", "mesh": "default", "name": "t", "selectors": [{"match": {"kuma.io/service": "*"}}],
-        "conf": {"imports": ["default-proxy"], "modifications": [modification]}}));
-    assert_eq!(additions(&accepted(&w, "web")[CLUSTER][EVERYWHERE]), [false, true, true, true, true]);
+    let modification =
+        json!({"cluster": {"operation": "patch", "value": "maxRequestsPerConnection: 7"}});
+    w.put(&json!({
+        "type": "ProxyTemplate",
+        "mesh": "default",
+        "name": "t",
+        "selectors": [{"match": {"kuma.io/service": "*"}}],
+        "conf": {"imports": ["default-proxy"], "modifications": [modification]},
+    }));
+    assert_eq!(
+        additions(&accepted(&w, "web")[CLUSTER][EVERYWHERE]),
+        [false, true, true, true, true]
+    );
 }
 
 #[test]
 fn a_policy_that_decides_on_ejection_or_panic_gets_envoys_threshold() {
     for (kind, conf, has_ejection) in [
-        ("MeshCircuitBreaker", json!({"outlierDetection": {"detectors": {"totalFailures": {"consecutive": 9}}}}), false),
-        ("MeshCircuitBreaker", json!({"outlierDetection": {"disabled": true}}), false),
-        ("MeshHealthCheck", json!({"failTrafficOnPanic": true, "http": {"path": "/"}}), true),
+        (
+            "MeshCircuitBreaker",
+            json!({"outlierDetection": {"detectors": {"totalFailures": {"consecutive": 9}}}}),
+            false,
+        ),
+        (
+            "MeshCircuitBreaker",
+            json!({"outlierDetection": {"disabled": true}}),
+            false,
+        ),
+        (
+            "MeshHealthCheck",
+            json!({"failTrafficOnPanic": true, "http": {"path": "/"}}),
+            true,
+        ),
     ] {
         let mut w = east();
-        policy(&mut w, kind, json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}));
-        assert_eq!(additions(&of(&w, "web")[CLUSTER][EVERYWHERE]), [true, has_ejection, false, true, true], "{conf}");
+        policy(
+            &mut w,
+            kind,
+            json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}),
+        );
+        assert_eq!(
+            additions(&of(&w, "web")[CLUSTER][EVERYWHERE]),
+            [true, has_ejection, false, true, true],
+            "{conf}"
+        );
     }
 }
 
 #[test]
 fn the_additions_to_listeners_give_way() {
     let mut w = east();
-    w.put(&json!({"type": "Mesh", "name": "default", "networking": {"webSockets": true},
-        "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin", "mode": "PERMISSIVE"}]}}));
+    w.put(&json!({
+        "type": "Mesh",
+        "name": "default",
+        "networking": {"webSockets": true},
+        "mtls": {
+            "enabledBackend": "ca",
+            "backends": [{"name": "ca", "type": "builtin", "mode": "PERMISSIVE"}],
+        },
+    }));
     let inbound = |xds: &Value| xds[LISTENER]["inbound:10.0.0.1:80"].clone();
     assert_eq!(inbound(&of(&w, "web"))["listenerFiltersTimeout"], "1s");
-    let manager = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
+    let manager = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.\
+                   v3.HttpConnectionManager";
     let upgrades = json!([{"upgradeType": "WebSocket", "enabled": false}]);
-    let filter = json!({"name": "envoy.filters.network.http_connection_manager", "typedConfig": {"@type": manager, "upgradeConfigs": upgrades}});
-    let of_filter = json!({"operation": "Patch", "match": {"name": filter["name"]}, "value": filter.to_string()});
-    let of_listener = json!({"operation": "Patch", "match": {"origin": "inbound"}, "value": "continue_on_listener_filters_timeout: false"});
-    patch(&mut w, json!([{ "networkFilter": of_filter }, { "listener": of_listener }]));
+    let filter = json!({
+        "name": "envoy.filters.network.http_connection_manager",
+        "typedConfig": {"@type": manager, "upgradeConfigs": upgrades},
+    });
+    let of_filter = json!({
+        "operation": "Patch",
+        "match": {"name": filter["name"]},
+        "value": filter.to_string(),
+    });
+    let of_listener = json!({
+        "operation": "Patch",
+        "match": {"origin": "inbound"},
+        "value": "continue_on_listener_filters_timeout: false",
+    });
+    patch(
+        &mut w,
+        json!([{ "networkFilter": of_filter }, { "listener": of_listener }]),
+    );
     let xds = accepted(&w, "web");
-    assert_eq!([&inbound(&xds)["listenerFiltersTimeout"], &inbound(&xds)["continueOnListenerFiltersTimeout"]], [&Value::Null; 2]);
-    assert_eq!(xds[LISTENER]["outbound:127.0.0.1:1002"]["filterChains"][0]["filters"][0]["typedConfig"]["upgradeConfigs"], upgrades);
+    assert_eq!(
+        [
+            &inbound(&xds)["listenerFiltersTimeout"],
+            &inbound(&xds)["continueOnListenerFiltersTimeout"]
+        ],
+        [&Value::Null; 2]
+    );
+    assert_eq!(
+        xds[LISTENER]["outbound:127.0.0.1:1002"]["filterChains"][0]["filters"][0]["typedConfig"]["upgradeConfigs"],
+        upgrades
+    );
 }
 
 #[test]
 fn the_retries_of_an_egress_give_way() {
     let mut w = east();
-    let endpoints = json!([{"address": "192.0.2.1", "port": 80}, {"address": "192.0.2.2", "port": 80, "priority": 1}]);
-    policy(&mut w, "MeshExternalService", json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "endpoints": endpoints}));
+    let endpoints = json!([
+        {"address": "192.0.2.1", "port": 80},
+        {"address": "192.0.2.2", "port": 80, "priority": 1},
+    ]);
+    policy(
+        &mut w,
+        "MeshExternalService",
+        json!({
+            "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
+            "endpoints": endpoints,
+        }),
+    );
     for (max_retries, has_budget) in [(3, true), (20, false)] {
         let conf = json!({"connectionLimits": {"maxRetries": max_retries}});
-        policy(&mut w, "MeshCircuitBreaker", json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}));
-        assert_eq!(of(&w, "out")[CLUSTER].to_string().contains("retryBudget"), has_budget, "{max_retries}");
+        policy(
+            &mut w,
+            "MeshCircuitBreaker",
+            json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}),
+        );
+        assert_eq!(
+            of(&w, "out")[CLUSTER].to_string().contains("retryBudget"),
+            has_budget,
+            "{max_retries}"
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! The bootstrap suite of the conformance corpus, and the recorded bootstraps of a stock control plane.
+//! The bootstrap suite of the conformance corpus, and the recorded bootstraps of a stock control
+//! plane.
 
 use ikada_envoy::bootstrap::{
-    BootstrapError, BootstrapParams, BootstrapRequest, Response, ServerCertificate, Subject, check, check_dataplane, dialled_host, generate, respond,
+    BootstrapError, BootstrapParams, BootstrapRequest, Response, ServerCertificate, Subject, check,
+    check_dataplane, dialled_host, generate, respond,
 };
 use ikada_model::{Dataplane, Json, Key, Kind, Resource};
 use ikada_testkit::exceptions;
@@ -17,14 +19,26 @@ fn yaml(path: &Path) -> Value {
 fn load(path: &Path) -> BTreeMap<Key, Resource> {
     let text = fs::read_to_string(path).unwrap();
     let documents: Vec<Value> = serde_saphyr::from_multiple(&text).unwrap();
-    documents.iter().filter(|d| !d.is_null()).map(resource).map(|r| (r.key.clone(), r)).collect()
+    documents
+        .iter()
+        .filter(|d| !d.is_null())
+        .map(resource)
+        .map(|r| (r.key.clone(), r))
+        .collect()
 }
 
 fn resource(document: &Value) -> Resource {
     let mut spec = document.as_object().unwrap().clone();
-    let mut take = |k: &str| spec.remove(k).and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default();
+    let mut take = |k: &str| {
+        spec.remove(k)
+            .and_then(|v| v.as_str().map(str::to_owned))
+            .unwrap_or_default()
+    };
     let (kind, mesh, name) = (take("type"), take("mesh"), take("name"));
-    Resource::new(Key::new(Kind::by_name(&kind).unwrap(), &mesh, &name), Json::from_value(&Value::Object(spec)))
+    Resource::new(
+        Key::new(Kind::by_name(&kind).unwrap(), &mesh, &name),
+        Json::from_value(&Value::Object(spec)),
+    )
 }
 
 fn params(env: &Value) -> BootstrapParams {
@@ -33,20 +47,29 @@ fn params(env: &Value) -> BootstrapParams {
         let v = value.as_str().unwrap().to_owned();
         match name.as_str() {
             "KUMA_BOOTSTRAP_SERVER_PARAMS_ADMIN_PORT" => p.admin_port = v.parse().unwrap(),
-            "KUMA_BOOTSTRAP_SERVER_PARAMS_ENVOY_ADMIN_UNIX_SOCKET" => p.envoy_admin_unix_socket = v.parse().unwrap(),
+            "KUMA_BOOTSTRAP_SERVER_PARAMS_ENVOY_ADMIN_UNIX_SOCKET" => {
+                p.envoy_admin_unix_socket = v.parse().unwrap()
+            }
             "KUMA_BOOTSTRAP_SERVER_PARAMS_ADMIN_ADDRESS" => p.admin_address = v,
             "KUMA_BOOTSTRAP_SERVER_PARAMS_ADMIN_ACCESS_LOG_PATH" => p.admin_access_log_path = v,
             "KUMA_BOOTSTRAP_SERVER_PARAMS_XDS_HOST" => p.xds_host = v,
             "KUMA_BOOTSTRAP_SERVER_PARAMS_XDS_PORT" => p.xds_port = v.parse().unwrap(),
             "KUMA_BOOTSTRAP_SERVER_PARAMS_XDS_CONNECT_TIMEOUT" => {
-                p.xds_connect_timeout = Duration::from_secs(v.strip_suffix('s').unwrap().parse().unwrap());
+                p.xds_connect_timeout =
+                    Duration::from_secs(v.strip_suffix('s').unwrap().parse().unwrap());
             }
-            "KUMA_BOOTSTRAP_SERVER_PARAMS_XDS_GRPC_MAX_RECEIVE_MESSAGE_BYTES" => p.xds_grpc_max_receive_message_bytes = v.parse().unwrap(),
+            "KUMA_BOOTSTRAP_SERVER_PARAMS_XDS_GRPC_MAX_RECEIVE_MESSAGE_BYTES" => {
+                p.xds_grpc_max_receive_message_bytes = v.parse().unwrap()
+            }
             "KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE" => p.dp_token_required = v != "none",
             "KUMA_DP_SERVER_AUTHN_ZONE_PROXY_TYPE" => p.zone_token_required = v != "none",
-            "KUMA_DP_SERVER_AUTHN_ENABLE_RELOADABLE_TOKENS" => p.enable_reloadable_tokens = v.parse().unwrap(),
+            "KUMA_DP_SERVER_AUTHN_ENABLE_RELOADABLE_TOKENS" => {
+                p.enable_reloadable_tokens = v.parse().unwrap()
+            }
             "KUMA_DP_SERVER_HDS_ENABLED" => p.hds_enabled = v.parse().unwrap(),
-            "KUMA_PROXY_GATEWAY_GLOBAL_DOWNSTREAM_MAX_CONNECTIONS" => p.gateway_global_downstream_max_connections = v.parse().unwrap(),
+            "KUMA_PROXY_GATEWAY_GLOBAL_DOWNSTREAM_MAX_CONNECTIONS" => {
+                p.gateway_global_downstream_max_connections = v.parse().unwrap()
+            }
             other => panic!("the test does not know {other}"),
         }
     }
@@ -54,9 +77,18 @@ fn params(env: &Value) -> BootstrapParams {
 }
 
 /// What a server does with one request.
-fn answer(body: &[u8], accept: Option<&str>, store: &BTreeMap<Key, Resource>, params: &BootstrapParams) -> Result<Response, BootstrapError> {
+fn answer(
+    body: &[u8],
+    accept: Option<&str>,
+    store: &BTreeMap<Key, Resource>,
+    params: &BootstrapParams,
+) -> Result<Response, BootstrapError> {
     let request = BootstrapRequest::parse(body)?;
-    let server = ServerCertificate { pem: "PEM", sans: vec!["127.0.0.1".into(), "localhost".into()], names_host: true };
+    let server = ServerCertificate {
+        pem: "PEM",
+        sans: vec!["127.0.0.1".into(), "localhost".into()],
+        names_host: true,
+    };
     let host = &dialled_host("127.0.0.1:5678");
     check(&request, host, params, &server, |_| Some(true))?;
     let inline = request.inline_resource()?.map(|v| resource(&v));
@@ -64,9 +96,20 @@ fn answer(body: &[u8], accept: Option<&str>, store: &BTreeMap<Key, Resource>, pa
     let subject = inline.as_ref().or(stored).ok_or(BootstrapError::NotFound)?;
     let mesh = store.get(&Key::new(Kind::Mesh, "", subject.mesh()));
     if inline.is_some() {
-        check_dataplane(&request, subject.mesh(), mesh.is_some(), subject.view::<Dataplane>().unwrap())?;
+        check_dataplane(
+            &request,
+            subject.mesh(),
+            mesh.is_some(),
+            subject.view::<Dataplane>().unwrap(),
+        )?;
     }
-    let subject = Subject { resource: subject, mesh: Some(mesh.ok_or(BootstrapError::NotFound)?), host, ipv4_only: false, server_pem: server.pem };
+    let subject = Subject {
+        resource: subject,
+        mesh: Some(mesh.ok_or(BootstrapError::NotFound)?),
+        host,
+        ipv4_only: false,
+        server_pem: server.pem,
+    };
     let bootstrap = generate(&request, &subject, params)?;
     respond(accept, &bootstrap, &request, &subject, params)
 }
@@ -103,7 +146,11 @@ fn conformance_suite() {
             let body = fs::read(case_dir.join(step["body"].as_str().unwrap())).unwrap();
             let answer = answer(&body, None, &store, &params);
             let status = answer.as_ref().map_or_else(BootstrapError::status, |_| 200);
-            assert_eq!(u64::from(status), step["status"].as_u64().unwrap(), "{name}: {answer:?}");
+            assert_eq!(
+                u64::from(status),
+                step["status"].as_u64().unwrap(),
+                "{name}: {answer:?}"
+            );
             let text = answer.map_or_else(|e| e.body(), |r| r.body);
             match step["compare"].as_str().unwrap() {
                 "yaml" => {
@@ -111,10 +158,20 @@ fn conformance_suite() {
                     let mut got: Value = serde_saphyr::from_str(&text).unwrap();
                     mask(&mut expected);
                     mask(&mut got);
-                    assert_eq!(got, exceptions::expected(&format!("bootstrap/{name}"), &expected, &got), "{name}");
+                    assert_eq!(
+                        got,
+                        exceptions::expected(&format!("bootstrap/{name}"), &expected, &got),
+                        "{name}"
+                    );
                 }
                 "text" => {
-                    assert_eq!(text.trim_end(), fs::read_to_string(case_dir.join(step["expect"].as_str().unwrap())).unwrap().trim_end(), "{name}")
+                    assert_eq!(
+                        text.trim_end(),
+                        fs::read_to_string(case_dir.join(step["expect"].as_str().unwrap()))
+                            .unwrap()
+                            .trim_end(),
+                        "{name}"
+                    )
                 }
                 "status" => {}
                 other => panic!("{name}: compare {other}"),
@@ -131,24 +188,51 @@ fn conformance_suite() {
 fn recorded_bootstraps() {
     let dir = ikada_testkit::shared("live");
     for name in ["bootstrap-sotw", "bootstrap-delta", "bootstrap-no-mesh"] {
-        let text = fs::read_to_string(dir.join("01-defaults/rest").join(format!("{name}.txt"))).unwrap();
+        let text =
+            fs::read_to_string(dir.join("01-defaults/rest").join(format!("{name}.txt"))).unwrap();
         let (first, yaml) = text.split_once('\n').unwrap();
         assert_eq!(first, "# POST /bootstrap -> 200 text/x-yaml");
         let mut expected: Value = serde_saphyr::from_str(yaml).unwrap();
         let metadata = &expected["node"]["metadata"];
-        let (mesh, proxy) = expected["node"]["id"].as_str().unwrap().split_once('.').unwrap();
+        let (mesh, proxy) = expected["node"]["id"]
+            .as_str()
+            .unwrap()
+            .split_once('.')
+            .unwrap();
         let request = serde_json::json!({
-            "mesh": mesh, "name": proxy, "dataplaneToken": "TOKEN",
-            "dataplaneResource": metadata["dataplane.resource"], "features": metadata["features"], "version": metadata["version"],
-            "workdir": metadata["workdir"], "readinessPort": 9912,
+            "mesh": mesh,
+            "name": proxy,
+            "dataplaneToken": "TOKEN",
+            "dataplaneResource": metadata["dataplane.resource"],
+            "features": metadata["features"],
+            "version": metadata["version"],
+            "workdir": metadata["workdir"],
+            "readinessPort": 9912,
         });
-        let mesh = serde_json::json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}});
-        let store = [resource(&mesh)].into_iter().map(|r| (r.key.clone(), r)).collect();
-        let response = answer(request.to_string().as_bytes(), Some("*/*"), &store, &BootstrapParams::default()).unwrap();
+        let mesh = serde_json::json!({
+            "type": "Mesh",
+            "name": "default",
+            "meshServices": {"mode": "Exclusive"},
+        });
+        let store = [resource(&mesh)]
+            .into_iter()
+            .map(|r| (r.key.clone(), r))
+            .collect();
+        let response = answer(
+            request.to_string().as_bytes(),
+            Some("*/*"),
+            &store,
+            &BootstrapParams::default(),
+        )
+        .unwrap();
         assert_eq!(response.content_type, "text/x-yaml");
         let mut got: Value = serde_saphyr::from_str(&response.body).unwrap();
         mask(&mut got);
         mask(&mut expected);
-        assert_eq!(got, exceptions::expected(&format!("live/01-defaults/{name}"), &expected, &got), "{name}");
+        assert_eq!(
+            got,
+            exceptions::expected(&format!("live/01-defaults/{name}"), &expected, &got),
+            "{name}"
+        );
     }
 }

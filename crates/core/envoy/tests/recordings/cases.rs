@@ -1,7 +1,10 @@
 //! Cases of the conformance corpus that generation alone can answer.
 
 use crate::common::{Filler, differences_from_kuma, recorded, yaml};
-use ikada_envoy::{Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, generate_base, json, json_patch_diff};
+use ikada_envoy::{
+    Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate,
+    generate_base, json, json_patch_diff,
+};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
 use regex::{Captures, Regex};
@@ -15,7 +18,10 @@ use std::{
 
 fn cases(suite: &str) -> Vec<PathBuf> {
     let root = ikada_testkit::shared("conformance");
-    let mut all: Vec<PathBuf> = fs::read_dir(root.join(suite)).unwrap().map(|e| e.unwrap().path()).collect();
+    let mut all: Vec<PathBuf> = fs::read_dir(root.join(suite))
+        .unwrap()
+        .map(|e| e.unwrap().path())
+        .collect();
     all.sort();
     assert!(!all.is_empty(), "{suite} has no cases");
     all
@@ -28,8 +34,15 @@ fn one(path: &Path) -> Value {
 /// Node metadata from `context` and `params` of an xds-part case.
 fn metadata(case: &Value) -> ProxyMetadata {
     let (context, params) = (&case["context"], &case["params"]);
-    let flags = [params, &params["dataplaneMeta"]].into_iter().find_map(|p| p.get("features").or(p.get("Features"))?.as_object());
-    let features: Vec<&String> = flags.into_iter().flatten().filter(|(_, on)| **on == json!(true)).map(|(f, _)| f).collect();
+    let flags = [params, &params["dataplaneMeta"]]
+        .into_iter()
+        .find_map(|p| p.get("features").or(p.get("Features"))?.as_object());
+    let features: Vec<&String> = flags
+        .into_iter()
+        .flatten()
+        .filter(|(_, on)| **on == json!(true))
+        .map(|(f, _)| f)
+        .collect();
     let port = |v: &Value| v.as_u64().unwrap_or(0).to_string();
     ProxyMetadata::from_json(&json!({
         "features": features,
@@ -47,7 +60,11 @@ fn dataplane(case: &Path) -> Value {
         Value::Object(m) => m,
         _ => Map::new(),
     };
-    for (k, v) in [("type", "Dataplane"), ("mesh", "default"), ("name", "web-1")] {
+    for (k, v) in [
+        ("type", "Dataplane"),
+        ("mesh", "default"),
+        ("name", "web-1"),
+    ] {
         dp.entry(k).or_insert_with(|| v.into());
     }
     let networking = dp.entry("networking").or_insert_with(|| json!({}));
@@ -60,14 +77,20 @@ fn dataplane(case: &Path) -> Value {
 fn mesh(case: &Path, spec: &Value) -> Value {
     let stored = case.join("resources.yaml");
     let mut mesh = match stored.is_file() {
-        true => yaml(&stored).into_iter().find(|d| d["type"] == "Mesh").unwrap(),
+        true => yaml(&stored)
+            .into_iter()
+            .find(|d| d["type"] == "Mesh")
+            .unwrap(),
         false => json!({"type": "Mesh", "name": "default"}),
     };
     let params = &spec["params"];
     if let Some(mode) = params.get("mode") {
         mesh["mtls"]["backends"][0]["mode"] = mode.clone();
     }
-    if let Some(mode) = params.get("meshServiceMode").or(params.get("meshServicesMode")) {
+    if let Some(mode) = params
+        .get("meshServiceMode")
+        .or(params.get("meshServicesMode"))
+    {
         mesh["meshServices"] = json!({"mode": mode});
     }
     mesh
@@ -75,22 +98,34 @@ fn mesh(case: &Path, spec: &Value) -> Value {
 
 fn settings(spec: &Value) -> Settings {
     // "fc00::/7 (prefix length 128)": the whole text before the blank is the address.
-    let cidrs = spec["context"]["internal_addresses"].as_array().map(|list| {
-        list.iter()
-            .filter_map(Value::as_str)
-            .map(|c| {
-                c.split_once(" (prefix length ").map_or_else(
-                    || if c.contains(':') { format!("{c}/128") } else { c.to_owned() },
-                    |(a, n)| format!("{a}/{}", n.trim_end_matches(')')),
-                )
-            })
-            .collect()
-    });
+    let cidrs = spec["context"]["internal_addresses"]
+        .as_array()
+        .map(|list| {
+            list.iter()
+                .filter_map(Value::as_str)
+                .map(|c| {
+                    c.split_once(" (prefix length ").map_or_else(
+                        || {
+                            if c.contains(':') {
+                                format!("{c}/128")
+                            } else {
+                                c.to_owned()
+                            }
+                        },
+                        |(a, n)| format!("{a}/{}", n.trim_end_matches(')')),
+                    )
+                })
+                .collect()
+        });
     let defaults = Settings::default();
-    Settings { known_internal_cidrs: cidrs.unwrap_or(defaults.known_internal_cidrs.clone()), ..defaults }
+    Settings {
+        known_internal_cidrs: cidrs.unwrap_or(defaults.known_internal_cidrs.clone()),
+        ..defaults
+    }
 }
 
-/// Generates what the case's generator makes and compares the resources that the case expects by type and name.
+/// Generates what the case's generator makes and compares the resources that the case expects by
+/// type and name.
 fn check_part(case: &Path, world: Filler) {
     let spec = one(&case.join("case.yaml"));
     let title = spec["title"].as_str().unwrap_or_default();
@@ -99,25 +134,56 @@ fn check_part(case: &Path, world: Filler) {
     world.put(&mesh(case, &spec));
     world.put(&body);
     let world = world.world();
-    let dp = world.find(Kind::Dataplane, "default", body["name"].as_str().unwrap()).unwrap().clone();
+    let dp = world
+        .find(Kind::Dataplane, "default", body["name"].as_str().unwrap())
+        .unwrap()
+        .clone();
     let admin = &spec["context"]["envoy_admin_mtls"];
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
-    let secrets =
-        ProxySecrets { admin_server: Some((text(&admin["cert"]), text(&admin["key"]))), admin_ca: Some(text(&admin["ca"])), ..Default::default() };
+    let secrets = ProxySecrets {
+        admin_server: Some((text(&admin["cert"]), text(&admin["key"]))),
+        admin_ca: Some(text(&admin["ca"])),
+        ..Default::default()
+    };
     let (metadata, settings) = (metadata(&spec), settings(&spec));
-    let context = ProxyContext { world: &world, dataplane: &dp, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false };
+    let context = ProxyContext {
+        world: &world,
+        dataplane: &dp,
+        metadata: &metadata,
+        settings: &settings,
+        secrets: &secrets,
+        include_shadow: false,
+    };
     let got = generate_base(&context).unwrap_or_else(|e| panic!("{title}: {e}"));
     let expected = one(&case.join("expected.yaml"));
     let mut wrong = Vec::new();
     for want in expected["resources"].as_array().into_iter().flatten() {
-        let (name, type_url) = (want["name"].as_str().unwrap(), want["resource"]["@type"].as_str().unwrap());
+        let (name, type_url) = (
+            want["name"].as_str().unwrap(),
+            want["resource"]["@type"].as_str().unwrap(),
+        );
         let mut resource = want["resource"].clone();
         resource.as_object_mut().unwrap().remove("@type");
-        let found: Option<&Generated> = got.iter().find(|g| &*g.name == name && g.type_url == type_url);
-        let value = found.map_or(Value::Null, |g| json::to_value(g.type_url, &g.bytes).unwrap());
-        differences_from_kuma(spec["id"].as_str().unwrap(), "", &json!({name: value}), &json!({name: resource}), &mut wrong);
+        let found: Option<&Generated> = got
+            .iter()
+            .find(|g| &*g.name == name && g.type_url == type_url);
+        let value = found.map_or(Value::Null, |g| {
+            json::to_value(g.type_url, &g.bytes).unwrap()
+        });
+        differences_from_kuma(
+            spec["id"].as_str().unwrap(),
+            "",
+            &json!({name: value}),
+            &json!({name: resource}),
+            &mut wrong,
+        );
     }
-    assert!(wrong.is_empty(), "{title}: {} differences\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{title}: {} differences\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]
@@ -135,13 +201,33 @@ fn xds_dns() {
         let spec = one(&case.join("case.yaml"));
         let mut world = Filler::default();
         let opened = dataplane(&case)["networking"]["outbound"].clone();
-        for (i, vip) in spec["context"]["vip_domains"].as_array().into_iter().flatten().enumerate() {
-            if !opened.as_array().into_iter().flatten().any(|o| o["address"] == vip["address"]) {
+        for (i, vip) in spec["context"]["vip_domains"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .enumerate()
+        {
+            if !opened
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|o| o["address"] == vip["address"])
+            {
                 continue;
             }
-            let addresses: Vec<Value> = vip["domains"].as_array().unwrap().iter().map(|d| json!({"hostname": d})).collect();
-            world.put(&json!({"type": "MeshService", "mesh": "default", "name": format!("s{i}"), "spec": {"ports": [{"port": 80}]},
-                "status": {"vips": [{"ip": vip["address"]}], "addresses": addresses}}));
+            let addresses: Vec<Value> = vip["domains"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|d| json!({"hostname": d}))
+                .collect();
+            world.put(&json!({
+                "type": "MeshService",
+                "mesh": "default",
+                "name": format!("s{i}"),
+                "spec": {"ports": [{"port": 80}]},
+                "status": {"vips": [{"ip": vip["address"]}], "addresses": addresses},
+            }));
         }
         check_part(&case, world);
     }
@@ -152,7 +238,10 @@ fn xds_dns() {
 fn xds_direct_access() {
     for case in cases("xds-direct-access") {
         let mut world = Filler::default();
-        for body in yaml(&case.join("resources.yaml")).iter().filter(|d| d["type"] == "Dataplane") {
+        for body in yaml(&case.join("resources.yaml"))
+            .iter()
+            .filter(|d| d["type"] == "Dataplane")
+        {
             world.put(body);
         }
         check_part(&case, world);
@@ -189,30 +278,71 @@ const BUILT: [&str; 10] = [
 /// A MeshService as the generator, the updater and the allocator would leave it.
 fn service(name: &str, port: u64, protocol: &str, vip: usize) -> Value {
     json!({
-        "type": "MeshService", "mesh": MESH, "name": name,
-        "labels": {"kuma.io/display-name": name, "kuma.io/env": "universal", "kuma.io/managed-by": "meshservice-generator",
-            "kuma.io/mesh": MESH, "kuma.io/origin": "zone", "kuma.io/zone": ZONE},
-        "spec": {"state": "Available", "selector": {"dataplaneTags": {"kuma.io/service": name}},
-            "ports": [{"name": port.to_string(), "port": port, "targetPort": port, "appProtocol": protocol}],
-            "identities": [{"type": "ServiceTag", "value": name}]},
-        "status": {"addresses": [{"hostname": format!("{name}.svc.mesh.local")}], "vips": [{"ip": format!("241.0.0.{vip}")}],
-            "tls": {"status": "Ready"}},
+        "type": "MeshService",
+        "mesh": MESH,
+        "name": name,
+        "labels": {
+            "kuma.io/display-name": name,
+            "kuma.io/env": "universal",
+            "kuma.io/managed-by": "meshservice-generator",
+            "kuma.io/mesh": MESH,
+            "kuma.io/origin": "zone",
+            "kuma.io/zone": ZONE,
+        },
+        "spec": {
+            "state": "Available",
+            "selector": {"dataplaneTags": {"kuma.io/service": name}},
+            "ports": [{
+                "name": port.to_string(),
+                "port": port,
+                "targetPort": port,
+                "appProtocol": protocol,
+            }],
+            "identities": [{"type": "ServiceTag", "value": name}],
+        },
+        "status": {
+            "addresses": [{"hostname": format!("{name}.svc.mesh.local")}],
+            "vips": [{"ip": format!("241.0.0.{vip}")}],
+            "tls": {"status": "Ready"},
+        },
     })
 }
 
 fn sidecar(world: &World, dp: &Arc<Resource>, include_shadow: bool) -> Value {
     let metadata = ProxyMetadata::from_json(&json!({
-        "features": ["feature-tcp-accesslog-via-named-pipe", "feature-otel-via-kuma-dp", "feature-embedded-dns",
-            "feature-strict-inbound-ports", "feature-reuse-port"],
-        "workdir": "/tmp", "ipv6Enabled": false,
-        "dataplane.admin.port": "9901", "dataplane.readinessReporter.port": "9902", "dataplane.dns.port": "15054",
+        "features": [
+            "feature-tcp-accesslog-via-named-pipe",
+            "feature-otel-via-kuma-dp",
+            "feature-embedded-dns",
+            "feature-strict-inbound-ports",
+            "feature-reuse-port",
+        ],
+        "workdir": "/tmp",
+        "ipv6Enabled": false,
+        "dataplane.admin.port": "9901",
+        "dataplane.readinessReporter.port": "9902",
+        "dataplane.dns.port": "15054",
     }));
-    let (settings, secrets) = (Settings { zone: ZONE.into(), ..Default::default() }, ProxySecrets::dummy());
-    let context = ProxyContext { world, dataplane: dp, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow };
+    let (settings, secrets) = (
+        Settings {
+            zone: ZONE.into(),
+            ..Default::default()
+        },
+        ProxySecrets::dummy(),
+    );
+    let context = ProxyContext {
+        world,
+        dataplane: dp,
+        metadata: &metadata,
+        settings: &settings,
+        secrets: &secrets,
+        include_shadow,
+    };
     config_view(&generate(&context).unwrap()).unwrap()
 }
 
-/// The suite has `dnsLookupFamily` removed. Its proxies have IPv4 addresses, so Kuma gave every cluster with DNS names `V4_ONLY`.
+/// The suite has `dnsLookupFamily` removed. Its proxies have IPv4 addresses, so Kuma gave every
+/// cluster with DNS names `V4_ONLY`.
 fn restore_lookup_family(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(restore_lookup_family),
@@ -242,7 +372,11 @@ impl Normalizer {
         let v6 = |c: &Captures<'_>| {
             let token = &c[0];
             let is = token.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok();
-            if is { "IP_REDACTED".to_owned() } else { token.to_owned() }
+            if is {
+                "IP_REDACTED".to_owned()
+            } else {
+                token.to_owned()
+            }
         };
         self.v6.replace_all(&s, v6).into_owned()
     }
@@ -253,7 +387,11 @@ impl Normalizer {
             Value::Object(m) => {
                 let mut out = Map::new();
                 for (k, x) in m {
-                    let x = if k == "statPrefix" && x.is_string() { "STAT_PREFIX_REDACTED".into() } else { self.value(x) };
+                    let x = if k == "statPrefix" && x.is_string() {
+                        "STAT_PREFIX_REDACTED".into()
+                    } else {
+                        self.value(x)
+                    };
                     out.insert(self.text(k), x);
                 }
                 Value::Object(out)
@@ -264,19 +402,43 @@ impl Normalizer {
     fn config(&self, xds: &Value, diff: &Value) -> Value {
         let mut xds = xds.clone();
         for (t, resources) in xds.as_object_mut().into_iter().flatten() {
-            let Some(resources) = resources.as_object_mut() else { continue };
+            let Some(resources) = resources.as_object_mut() else {
+                continue;
+            };
             resources.remove("_kuma:dynamicconfig");
-            for (_, r) in resources.iter_mut().filter(|(n, _)| matches!(n.as_str(), "kuma:envoy:admin" | "kuma:readiness")) {
-                let at = if t.ends_with("Listener") { "/address" } else { "/loadAssignment/endpoints/0/lbEndpoints/0/endpoint/address" };
+            for (_, r) in resources
+                .iter_mut()
+                .filter(|(n, _)| matches!(n.as_str(), "kuma:envoy:admin" | "kuma:readiness"))
+            {
+                let at = if t.ends_with("Listener") {
+                    "/address"
+                } else {
+                    "/loadAssignment/endpoints/0/lbEndpoints/0/endpoint/address"
+                };
                 if let Some(a) = r.pointer_mut(at) {
                     *a = json!({"socketAddress": {"address": "ADMIN_REDACTED", "portValue": 0}});
                 }
             }
         }
-        let ops = diff.as_array().into_iter().flatten().filter(|o| o["op"] != "test");
-        let ops = ops.filter(|o| !o["path"].as_str().unwrap_or_default().ends_with("maxDirectResponseBodySizeBytes"));
+        let ops = diff
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|o| o["op"] != "test");
+        let ops = ops.filter(|o| {
+            !o["path"]
+                .as_str()
+                .unwrap_or_default()
+                .ends_with("maxDirectResponseBodySizeBytes")
+        });
         let mut ops: Vec<Value> = ops.map(|o| self.value(o)).collect();
-        ops.sort_by_key(|o| (o["path"].to_string(), o["op"] != "remove", o["value"].to_string()));
+        ops.sort_by_key(|o| {
+            (
+                o["path"].to_string(),
+                o["op"] != "remove",
+                o["value"].to_string(),
+            )
+        });
         json!({"xds": self.value(&xds), "diff": ops})
     }
 }
@@ -289,8 +451,14 @@ fn envoyconfig_sidecars() {
     let normalizer = Normalizer::new();
     for case in cases("envoyconfig-sidecars") {
         let name = case.file_name().unwrap().to_string_lossy().into_owned();
-        let policies: Vec<Value> = yaml(&case.join("policies.yaml")).into_iter().filter(|p| !p.is_null()).collect();
-        if policies.iter().any(|p| !BUILT.contains(&p["type"].as_str().unwrap_or_default())) {
+        let policies: Vec<Value> = yaml(&case.join("policies.yaml"))
+            .into_iter()
+            .filter(|p| !p.is_null())
+            .collect();
+        if policies
+            .iter()
+            .any(|p| !BUILT.contains(&p["type"].as_str().unwrap_or_default()))
+        {
             left_out.push(name);
             continue;
         }
@@ -309,10 +477,25 @@ fn envoyconfig_sidecars() {
             let mut want = recorded(&case.join(format!("expected.{proxy}.json")));
             restore_lookup_family(&mut want);
             let want = normalizer.config(&want["xds"], &want["diff"]);
-            differences_from_kuma(&format!("envoyconfig-sidecars/{name}"), &format!("{name} {proxy}"), &got, &want, &mut wrong);
+            differences_from_kuma(
+                &format!("envoyconfig-sidecars/{name}"),
+                &format!("{name} {proxy}"),
+                &got,
+                &want,
+                &mut wrong,
+            );
         }
         answered.push(name);
     }
-    println!("answered {}: {answered:?}; left out {}: {left_out:?}", answered.len(), left_out.len());
-    assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
+    println!(
+        "answered {}: {answered:?}; left out {}: {left_out:?}",
+        answered.len(),
+        left_out.len()
+    );
+    assert!(
+        wrong.is_empty(),
+        "{} differences\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }

@@ -1,6 +1,8 @@
-//! Golden files of generated configuration, from inputs in `tests/golden`. They need nothing beside the repository.
+//! Golden files of generated configuration, from inputs in `tests/golden`. They need nothing beside
+//! the repository.
 //!
-//! A policy's file shows only what the policy changes, so that a change to the common part touches one file. `make golden` rewrites them.
+//! A policy's file shows only what the policy changes, so that a change to the common part touches
+//! one file. `make golden` rewrites them.
 
 use crate::{
     common::{Filler, yaml},
@@ -21,7 +23,9 @@ use std::{
 const ZONE: &str = "east";
 
 fn input(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/golden")
+        .join(name)
 }
 
 fn zone() -> Filler {
@@ -30,13 +34,28 @@ fn zone() -> Filler {
 
 fn zone_of(file: &str) -> Filler {
     let mut zone = Filler::default();
-    yaml(&input(file)).iter().for_each(|resource| zone.put_in_zone(resource, ZONE));
+    yaml(&input(file))
+        .iter()
+        .for_each(|resource| zone.put_in_zone(resource, ZONE));
     zone
 }
 
 fn generated(zone: &Filler, proxy: &str) -> Value {
-    let metadata = json!({"features": ["feature-embedded-dns", "feature-strict-inbound-ports", "feature-opa-via-ikada-dp"], "dataplane.dns.port": "15053", "workdir": "/run/ikada"});
-    configuration(&zone.world, ZONE, proxy, &ProxyMetadata::from_json(&metadata))
+    let metadata = json!({
+        "features": [
+            "feature-embedded-dns",
+            "feature-strict-inbound-ports",
+            "feature-opa-via-ikada-dp",
+        ],
+        "dataplane.dns.port": "15053",
+        "workdir": "/run/ikada",
+    });
+    configuration(
+        &zone.world,
+        ZONE,
+        proxy,
+        &ProxyMetadata::from_json(&metadata),
+    )
 }
 
 fn assert_golden(name: &str, value: &Value) {
@@ -45,17 +64,26 @@ fn assert_golden(name: &str, value: &Value) {
     });
 }
 
-/// Returns the parts of `after` that differ from `before`. A list of the same length becomes a map from the indexes that differ.
+/// Returns the parts of `after` that differ from `before`. A list of the same length becomes a map
+/// from the indexes that differ.
 fn changes(before: &Value, after: &Value) -> Option<Value> {
     match (before, after) {
         _ if before == after => None,
         (Value::Object(old), Value::Object(new)) => {
             let keys: BTreeSet<_> = old.keys().chain(new.keys()).collect();
-            Some(keys.into_iter().filter_map(|key| Some((key.clone(), changes(&before[key], &after[key])?))).collect())
+            Some(
+                keys.into_iter()
+                    .filter_map(|key| Some((key.clone(), changes(&before[key], &after[key])?)))
+                    .collect(),
+            )
         }
-        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
-            Some(old.iter().zip(new).enumerate().filter_map(|(i, (old, new))| Some((format!("[{i}]"), changes(old, new)?))).collect())
-        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => Some(
+            old.iter()
+                .zip(new)
+                .enumerate()
+                .filter_map(|(i, (old, new))| Some((format!("[{i}]"), changes(old, new)?)))
+                .collect(),
+        ),
         (_, Value::Null) => Some("(removed)".into()),
         _ => Some(after.clone()),
     }
@@ -73,7 +101,11 @@ fn each_type_of_proxy_without_policies() {
 #[test]
 fn each_policy_on_a_sidecar() {
     for kind in POLICIES.iter().map(|policy| policy.kind) {
-        let proxy = if kind == Kind::MeshPassthrough { "transparent" } else { "shop" };
+        let proxy = if kind == Kind::MeshPassthrough {
+            "transparent"
+        } else {
+            "shop"
+        };
         assert_change(zone(), proxy, kind, "policies");
     }
 }
@@ -81,35 +113,59 @@ fn each_policy_on_a_sidecar() {
 fn assert_change(mut zone: Filler, proxy: &str, kind: Kind, folder: &str) {
     let before = generated(&zone, proxy);
     for policy in yaml(&input(&format!("{folder}/{}.yaml", kind.name()))) {
-        decode::decode(kind, &policy).unwrap_or_else(|error| panic!("the input of {} is not valid: {error:?}", kind.name()));
+        decode::decode(kind, &policy)
+            .unwrap_or_else(|error| panic!("the input of {} is not valid: {error:?}", kind.name()));
         zone.put_in_zone(&policy, ZONE);
     }
-    let changed = changes(&before, &generated(&zone, proxy)).unwrap_or_else(|| panic!("{} changes nothing", kind.name()));
+    let changed = changes(&before, &generated(&zone, proxy))
+        .unwrap_or_else(|| panic!("{} changes nothing", kind.name()));
     assert_golden(kind.name(), &changed);
 }
 
-/// A VirtualOutbound reaches sidecars through the virtual IPs that a controller stores, so its file shows an ingress.
+/// A VirtualOutbound reaches sidecars through the virtual IPs that a controller stores, so its file
+/// shows an ingress.
 #[test]
 fn each_legacy_policy() {
     for kind in ikada_envoy::legacy_kinds().chain([Kind::ExternalService, Kind::VirtualOutbound]) {
-        assert_change(zone_of("legacy/mesh.yaml"), if kind == Kind::VirtualOutbound { "ingress" } else { "shop" }, kind, "legacy");
+        assert_change(
+            zone_of("legacy/mesh.yaml"),
+            if kind == Kind::VirtualOutbound {
+                "ingress"
+            } else {
+                "shop"
+            },
+            kind,
+            "legacy",
+        );
     }
 }
 
 #[test]
 fn a_proxy_without_an_evaluator_denies_requests_and_gets_no_modules() {
     let mut zone = zone();
-    yaml(&input("policies/MeshOPA.yaml")).iter().for_each(|policy| zone.put_in_zone(policy, ZONE));
-    let (own, stock) = (generated(&zone, "shop").to_string(), configuration(&zone.world, ZONE, "shop", &ProxyMetadata::default()).to_string());
+    yaml(&input("policies/MeshOPA.yaml"))
+        .iter()
+        .for_each(|policy| zone.put_in_zone(policy, ZONE));
+    let (own, stock) = (
+        generated(&zone, "shop").to_string(),
+        configuration(&zone.world, ZONE, "shop", &ProxyMetadata::default()).to_string(),
+    );
     assert!(own.contains("failureModeAllow") && own.contains("package reads"));
-    assert!(stock.contains("ExtAuthz") && !stock.contains("failureModeAllow") && !stock.contains("package reads"));
+    assert!(
+        stock.contains("ExtAuthz")
+            && !stock.contains("failureModeAllow")
+            && !stock.contains("package reads")
+    );
 }
 
 #[test]
 fn a_mesh_health_check_replaces_a_health_check() {
     let with = |files: &[&str]| {
         let mut zone = zone_of("legacy/mesh.yaml");
-        files.iter().flat_map(|file| yaml(&input(file))).for_each(|policy| zone.put_in_zone(&policy, ZONE));
+        files
+            .iter()
+            .flat_map(|file| yaml(&input(file)))
+            .for_each(|policy| zone.put_in_zone(&policy, ZONE));
         generated(&zone, "shop")[ikada_envoy::type_urls::CLUSTER]["stock"]["healthChecks"].clone()
     };
     let (old, new) = ("legacy/HealthCheck.yaml", "policies/MeshHealthCheck.yaml");
@@ -120,74 +176,136 @@ fn a_mesh_health_check_replaces_a_health_check() {
 /// The configuration of "shop" in the legacy mesh, with these resources added.
 fn legacy_shop_with(resources: &[Value]) -> Value {
     let mut zone = zone_of("legacy/mesh.yaml");
-    resources.iter().for_each(|resource| zone.put_in_zone(resource, ZONE));
+    resources
+        .iter()
+        .for_each(|resource| zone.put_in_zone(resource, ZONE));
     generated(&zone, "shop")
 }
 
 fn outbound_filter(xds: &Value, port: u32) -> Value {
-    xds[ikada_envoy::type_urls::LISTENER][format!("outbound:127.0.0.1:{port}")]["filterChains"][0]["filters"][0]["typedConfig"].clone()
+    xds[ikada_envoy::type_urls::LISTENER][format!("outbound:127.0.0.1:{port}")]["filterChains"][0]
+        ["filters"][0]["typedConfig"]
+        .clone()
 }
 
 fn from_shop(kind: &str, service: &str, conf: Value) -> Value {
-    let [sources, destinations] = ["shop", service].map(|name| json!([{"match": {"kuma.io/service": name}}]));
-    json!({"type": kind, "mesh": "default", "name": service, "sources": sources, "destinations": destinations, "conf": conf})
+    let [sources, destinations] =
+        ["shop", service].map(|name| json!([{"match": {"kuma.io/service": name}}]));
+    json!({
+        "type": kind,
+        "mesh": "default",
+        "name": service,
+        "sources": sources,
+        "destinations": destinations,
+        "conf": conf,
+    })
 }
 
 #[test]
 fn a_traffic_route_carries_web_sockets() {
-    let xds = legacy_shop_with(&[json!({"type": "Mesh", "name": "default", "networking": {"webSockets": true}})]);
-    assert_eq!(outbound_filter(&xds, 7001)["upgradeConfigs"][0]["upgradeType"], "websocket");
+    let xds = legacy_shop_with(&[
+        json!({"type": "Mesh", "name": "default", "networking": {"webSockets": true}}),
+    ]);
+    assert_eq!(
+        outbound_filter(&xds, 7001)["upgradeConfigs"][0]["upgradeType"],
+        "websocket"
+    );
 }
 
 #[test]
 fn a_service_that_only_a_traffic_route_makes_http_keeps_its_timeout() {
-    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "15s"}}}]);
+    let to =
+        json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "15s"}}}]);
     let xds = legacy_shop_with(&[
-        from_shop("TrafficRoute", "payments", json!({"destination": {"kuma.io/service": "stock"}})),
-        from_shop("Timeout", "payments", json!({"http": {"requestTimeout": "60s", "idleTimeout": "40s"}})),
+        from_shop(
+            "TrafficRoute",
+            "payments",
+            json!({"destination": {"kuma.io/service": "stock"}}),
+        ),
+        from_shop(
+            "Timeout",
+            "payments",
+            json!({"http": {"requestTimeout": "60s", "idleTimeout": "40s"}}),
+        ),
         json!({"type": "MeshTimeout", "mesh": "default", "name": "all", "spec": {"to": to}}),
     ]);
-    let timeout = |port: u32| outbound_filter(&xds, port)["routeConfig"]["virtualHosts"][0]["routes"][0]["route"]["timeout"].clone();
+    let timeout = |port: u32| {
+        outbound_filter(&xds, port)["routeConfig"]["virtualHosts"][0]["routes"][0]["route"]
+            ["timeout"]
+            .clone()
+    };
     assert_eq!([timeout(7001), timeout(7004)], ["15s", "60s"]);
-    assert_eq!(outbound_filter(&xds, 7004)["commonHttpProtocolOptions"]["idleTimeout"], "40s");
+    assert_eq!(
+        outbound_filter(&xds, 7004)["commonHttpProtocolOptions"]["idleTimeout"],
+        "40s"
+    );
 }
 
 #[test]
 fn a_route_to_a_mesh_external_service_leaves_the_traffic_routes_in_force() {
-    let canary = from_shop("TrafficRoute", "stock", json!({"destination": {"kuma.io/service": "stock", "version": "v2"}}));
-    let outside =
-        json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "endpoints": [{"address": "a.example", "port": 80}]});
+    let canary = from_shop(
+        "TrafficRoute",
+        "stock",
+        json!({"destination": {"kuma.io/service": "stock", "version": "v2"}}),
+    );
+    let outside = json!({
+        "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
+        "endpoints": [{"address": "a.example", "port": 80}],
+    });
     let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/a"}}], "default": {}});
-    let to = json!([{"targetRef": {"kind": "MeshExternalService", "name": "outside"}, "rules": [rule]}]);
+    let to =
+        json!([{"targetRef": {"kind": "MeshExternalService", "name": "outside"}, "rules": [rule]}]);
     let all = [
         canary,
-        json!({"type": "MeshExternalService", "mesh": "default", "name": "outside", "spec": outside}),
+        json!({
+            "type": "MeshExternalService",
+            "mesh": "default",
+            "name": "outside",
+            "spec": outside,
+        }),
         json!({"type": "MeshHTTPRoute", "mesh": "default", "name": "outside", "spec": {"to": to}}),
     ];
-    assert_eq!(outbound_filter(&legacy_shop_with(&all), 7001), outbound_filter(&legacy_shop_with(&all[..1]), 7001));
+    assert_eq!(
+        outbound_filter(&legacy_shop_with(&all), 7001),
+        outbound_filter(&legacy_shop_with(&all[..1]), 7001)
+    );
 }
 
 #[test]
 fn a_raw_resource_replaces_the_one_with_its_inner_name() {
-    let raw = json!({"name": "other", "version": "v1", "resource": "{'@type': type.googleapis.com/envoy.config.cluster.v3.Cluster, name: ledger}"});
+    let raw = json!({
+        "name": "other",
+        "version": "v1",
+        "resource": "{'@type': type.googleapis.com/envoy.config.cluster.v3.Cluster, name: ledger}",
+    });
     let conf = json!({"imports": ["default-proxy"], "resources": [raw]});
-    let xds = legacy_shop_with(&[json!({"type": "ProxyTemplate", "mesh": "default", "name": "raw", "conf": conf})]);
+    let xds = legacy_shop_with(&[
+        json!({"type": "ProxyTemplate", "mesh": "default", "name": "raw", "conf": conf}),
+    ]);
     let clusters = &xds[ikada_envoy::type_urls::CLUSTER];
-    assert_eq!((&clusters["ledger"], &clusters["other"]), (&json!({"name": "ledger"}), &Value::Null));
+    assert_eq!(
+        (&clusters["ledger"], &clusters["other"]),
+        (&json!({"name": "ledger"}), &Value::Null)
+    );
 }
 
 #[test]
 fn a_gateway_and_its_policies() {
     let mut zone = zone();
-    zone.put(&gateways::secret("shop-example", &gateways::certificate().bundle()));
+    zone.put(&gateways::secret(
+        "shop-example",
+        &gateways::certificate().bundle(),
+    ));
     let mut with = |file: &str| {
         for resource in yaml(&input(file)) {
             let kind = resource["type"].as_str().and_then(Kind::by_name).unwrap();
-            decode::decode(kind, &resource).unwrap_or_else(|error| panic!("{kind} in {file} is not valid: {error:?}"));
+            decode::decode(kind, &resource)
+                .unwrap_or_else(|error| panic!("{kind} in {file} is not valid: {error:?}"));
             zone.put_in_zone(&resource, ZONE);
         }
         let mut xds = generated(&zone, "edge");
-        xds[ikada_envoy::type_urls::SECRET]["cert.ecdsa:secret:shop-example"]["tlsCertificate"] = "(new for each run)".into();
+        xds[ikada_envoy::type_urls::SECRET]["cert.ecdsa:secret:shop-example"]["tlsCertificate"] =
+            "(new for each run)".into();
         xds
     };
     let (plain, edited) = (with("gateway.yaml"), with("gateway-policies.yaml"));
@@ -198,12 +316,35 @@ fn a_gateway_and_its_policies() {
 #[test]
 fn the_bootstrap_of_each_type_of_proxy() {
     let world = zone().world();
-    for (name, proxy_type, mesh) in [("shop", "dataplane", "default"), ("ingress", "ingress", ""), ("egress", "egress", "")] {
-        let request = json!({"mesh": mesh, "name": name, "proxyType": proxy_type, "dataplaneToken": "token", "workdir": "/run/ikada",
-            "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}}});
+    for (name, proxy_type, mesh) in [
+        ("shop", "dataplane", "default"),
+        ("ingress", "ingress", ""),
+        ("egress", "egress", ""),
+    ] {
+        let request = json!({
+            "mesh": mesh,
+            "name": name,
+            "proxyType": proxy_type,
+            "dataplaneToken": "token",
+            "workdir": "/run/ikada",
+            "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}},
+        });
         let request = BootstrapRequest::parse(request.to_string().as_bytes()).unwrap();
-        let resource = ProxyKind::ALL.into_iter().flat_map(|kind| world.list(kind.resource())).find(|proxy| proxy.name() == name).unwrap();
-        let subject = Subject { resource, mesh: world.mesh(mesh).map(|mesh| &**mesh), host: "cp.example", ipv4_only: false, server_pem: "PEM" };
-        assert_golden(&format!("bootstrap-{name}"), &generate(&request, &subject, &BootstrapParams::default()).unwrap());
+        let resource = ProxyKind::ALL
+            .into_iter()
+            .flat_map(|kind| world.list(kind.resource()))
+            .find(|proxy| proxy.name() == name)
+            .unwrap();
+        let subject = Subject {
+            resource,
+            mesh: world.mesh(mesh).map(|mesh| &**mesh),
+            host: "cp.example",
+            ipv4_only: false,
+            server_pem: "PEM",
+        };
+        assert_golden(
+            &format!("bootstrap-{name}"),
+            &generate(&request, &subject, &BootstrapParams::default()).unwrap(),
+        );
     }
 }

@@ -1,7 +1,10 @@
-//! The recorded configurations of a running stock Kuma: the same resources must give the same configuration.
+//! The recorded configurations of a running stock Kuma: the same resources must give the same
+//! configuration.
 
 use crate::common::{Filler, differences_from_kuma, recorded, yaml};
-use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, type_urls};
+use ikada_envoy::{
+    ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, type_urls,
+};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
 use serde_json::{Value, json};
@@ -10,7 +13,12 @@ use std::{path::Path, sync::Arc};
 /// What the recorded proxies sent.
 fn metadata(name: &str, readiness: u32) -> ProxyMetadata {
     ProxyMetadata::from_json(&json!({
-        "features": ["feature-tcp-accesslog-via-named-pipe", "feature-otel-via-kuma-dp", "feature-strict-inbound-ports", "feature-reuse-port"],
+        "features": [
+            "feature-tcp-accesslog-via-named-pipe",
+            "feature-otel-via-kuma-dp",
+            "feature-strict-inbound-ports",
+            "feature-reuse-port",
+        ],
         "workdir": format!("/workdir/{name}"),
         "dataplane.admin.port": "9901",
         "dataplane.admin.socketPath": format!("/workdir/{name}/kuma-envoy-admin.sock"),
@@ -24,8 +32,16 @@ fn base(live: &Path) -> Filler {
     let mut w = Filler::default();
     let rest = live.join("01-defaults/rest");
     w.put(&recorded(&rest.join("mesh.txt")));
-    for list in ["meshcircuitbreakers", "meshretries", "meshtimeouts", "meshtrafficpermissions"] {
-        for item in recorded(&rest.join(format!("{list}.txt")))["items"].as_array().unwrap() {
+    for list in [
+        "meshcircuitbreakers",
+        "meshretries",
+        "meshtimeouts",
+        "meshtrafficpermissions",
+    ] {
+        for item in recorded(&rest.join(format!("{list}.txt")))["items"]
+            .as_array()
+            .unwrap()
+        {
             w.put(item);
         }
     }
@@ -35,7 +51,10 @@ fn base(live: &Path) -> Filler {
 /// The base, services as recorded, dataplanes and the scenario's own resources as applied.
 fn world(live: &Path, scenario: Option<&str>) -> World {
     let mut w = base(live);
-    for item in recorded(&live.join("01-defaults/rest/meshservices.txt"))["items"].as_array().unwrap() {
+    for item in recorded(&live.join("01-defaults/rest/meshservices.txt"))["items"]
+        .as_array()
+        .unwrap()
+    {
         w.put(item);
     }
     for input in ["cli", "web", "permit-all"].into_iter().chain(scenario) {
@@ -47,37 +66,80 @@ fn world(live: &Path, scenario: Option<&str>) -> World {
 }
 
 fn dataplane(world: &World, name: &str) -> Arc<Resource> {
-    world.find(Kind::Dataplane, "default", name).unwrap().clone()
+    world
+        .find(Kind::Dataplane, "default", name)
+        .unwrap()
+        .clone()
 }
 
 /// `redacted`: as `_config` shows it, from which the recordings are.
 fn view(world: &World, name: &str, metadata: &ProxyMetadata, redacted: bool) -> Value {
     let dp = dataplane(world, name);
-    let (settings, secrets) = (Settings::default(), ProxySecrets { redacted, ..ProxySecrets::dummy() });
-    let context = ProxyContext { world, dataplane: &dp, metadata, settings: &settings, secrets: &secrets, include_shadow: false };
+    let (settings, secrets) = (
+        Settings::default(),
+        ProxySecrets {
+            redacted,
+            ..ProxySecrets::dummy()
+        },
+    );
+    let context = ProxyContext {
+        world,
+        dataplane: &dp,
+        metadata,
+        settings: &settings,
+        secrets: &secrets,
+        include_shadow: false,
+    };
     config_view(&generate(&context).unwrap()).unwrap()
 }
 
 /// As kuma-dp with transparent proxying and CoreDNS.
 fn transparent_metadata(name: &str, readiness: u32) -> ProxyMetadata {
-    ProxyMetadata { dns_port: 15054, ..metadata(name, readiness) }
+    ProxyMetadata {
+        dns_port: 15054,
+        ..metadata(name, readiness)
+    }
 }
 
-/// MeshServices as the generator and the allocator made them while 09 and 10 were recorded: addresses in the order web, db, cli.
+/// MeshServices as the generator and the allocator made them while 09 and 10 were recorded:
+/// addresses in the order web, db, cli.
 fn with_virtual_addresses(w: &mut Filler) {
-    for (i, (name, port, section, protocol)) in
-        [("web", 21000, "http", "http"), ("db", 21020, "tcp", "tcp"), ("cli", 21010, "21010", "http")].iter().enumerate()
+    for (i, (name, port, section, protocol)) in [
+        ("web", 21000, "http", "http"),
+        ("db", 21020, "tcp", "tcp"),
+        ("cli", 21010, "21010", "http"),
+    ]
+    .iter()
+    .enumerate()
     {
         w.put(&json!({
-            "type": "MeshService", "mesh": "default", "name": name,
-            "labels": {"kuma.io/display-name": name, "kuma.io/env": "universal", "kuma.io/managed-by": "meshservice-generator",
-                "kuma.io/mesh": "default", "kuma.io/origin": "zone", "kuma.io/zone": "default"},
+            "type": "MeshService",
+            "mesh": "default",
+            "name": name,
+            "labels": {
+                "kuma.io/display-name": name,
+                "kuma.io/env": "universal",
+                "kuma.io/managed-by": "meshservice-generator",
+                "kuma.io/mesh": "default",
+                "kuma.io/origin": "zone",
+                "kuma.io/zone": "default",
+            },
             "spec": {
-                "state": "Available", "selector": {"dataplaneTags": {"kuma.io/service": name}},
-                "ports": [{"name": section, "port": port, "targetPort": port, "appProtocol": protocol}],
-                "identities": [{"type": "ServiceTag", "value": name}]},
-            "status": {"addresses": [{"hostname": format!("{name}.svc.mesh.local")}], "vips": [{"ip": format!("241.0.0.{i}")}],
-                "tls": {"status": "Ready"}},
+                "state": "Available",
+                "selector": {"dataplaneTags": {"kuma.io/service": name}},
+                "ports": [{
+                    "name": section,
+                    "port": port,
+                    "targetPort": port,
+                    "appProtocol": protocol,
+                }],
+                "identities": [{"type": "ServiceTag", "value": name}],
+            },
+            "status": {
+                "addresses": [{"hostname": format!("{name}.svc.mesh.local")}],
+                "vips": [{"ip": format!("241.0.0.{i}")}],
+                "tls": {"status": "Ready"},
+            },
         }));
     }
 }
@@ -95,15 +157,24 @@ fn transparent(live: &Path, cli: &str) -> Filler {
 
 fn check(scenario: &str, input: Option<&str>) {
     let live = ikada_testkit::shared("live");
-    let proxies = [("cli", metadata("cli", 9912)), ("web", metadata("web", 9911))];
+    let proxies = [
+        ("cli", metadata("cli", 9912)),
+        ("web", metadata("web", 9911)),
+    ];
     compare(&live, scenario, &world(&live, input), &proxies);
 }
 
 /// The recordings have no certificates.
 fn mask_trust_bundle(config: &mut Value) {
-    let domains = "/system_trust_bundle/validationContext/customValidatorConfig/typedConfig/trustDomains";
-    let domains = config["xds"].get_mut(type_urls::SECRET).and_then(|secrets| secrets.pointer_mut(domains)?.as_array_mut());
-    domains.into_iter().flatten().for_each(|domain| domain["trustBundle"]["inlineBytes"] = "MASKED".into());
+    let domains =
+        "/system_trust_bundle/validationContext/customValidatorConfig/typedConfig/trustDomains";
+    let domains = config["xds"]
+        .get_mut(type_urls::SECRET)
+        .and_then(|secrets| secrets.pointer_mut(domains)?.as_array_mut());
+    domains
+        .into_iter()
+        .flatten()
+        .for_each(|domain| domain["trustBundle"]["inlineBytes"] = "MASKED".into());
 }
 
 fn compare(live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMetadata)]) {
@@ -112,10 +183,24 @@ fn compare(live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMe
         let want = recorded(&live.join(scenario).join(format!("{name}._config.json")));
         let mut got = view(world, name, metadata, true);
         mask_trust_bundle(&mut got);
-        assert!(want["xds"].as_object().is_some_and(|t| t.len() >= 2), "{scenario}: the recording is empty");
-        differences_from_kuma(&format!("live/{scenario}"), name, &got["xds"], &want["xds"], &mut wrong);
+        assert!(
+            want["xds"].as_object().is_some_and(|t| t.len() >= 2),
+            "{scenario}: the recording is empty"
+        );
+        differences_from_kuma(
+            &format!("live/{scenario}"),
+            name,
+            &got["xds"],
+            &want["xds"],
+            &mut wrong,
+        );
     }
-    assert!(wrong.is_empty(), "{scenario}: {} differences\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{scenario}: {} differences\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]
@@ -176,9 +261,24 @@ fn mesh_tls() {
 #[ignore = "needs shared"]
 fn mesh_tls_opens_no_ipv6_listener_on_a_machine_without_ipv6() {
     let live = ikada_testkit::shared("live");
-    let got = view(&world(&live, Some("14-meshtls")), "web", &ProxyMetadata { ipv6_enabled: false, ..metadata("web", 9911) }, false);
-    let names: Vec<_> = got["xds"][type_urls::LISTENER].as_object().unwrap().keys().collect();
-    assert_eq!(names, ["inbound:127.0.0.1:21000", "inbound:passthrough:ipv4"]);
+    let got = view(
+        &world(&live, Some("14-meshtls")),
+        "web",
+        &ProxyMetadata {
+            ipv6_enabled: false,
+            ..metadata("web", 9911)
+        },
+        false,
+    );
+    let names: Vec<_> = got["xds"][type_urls::LISTENER]
+        .as_object()
+        .unwrap()
+        .keys()
+        .collect();
+    assert_eq!(
+        names,
+        ["inbound:127.0.0.1:21000", "inbound:passthrough:ipv4"]
+    );
 }
 
 #[test]
@@ -224,13 +324,19 @@ fn mesh_rate_limit() {
 fn ready(w: &mut Filler, identity: &Value) {
     let pattern = format!(
         "spiffe://{}{}",
-        identity["spec"]["spiffeID"]["trustDomain"].as_str().unwrap(),
+        identity["spec"]["spiffeID"]["trustDomain"]
+            .as_str()
+            .unwrap(),
         identity["spec"]["spiffeID"]["path"].as_str().unwrap()
     );
     let mut identity = identity.clone();
     identity["labels"] = json!({"kuma.io/origin": "zone", "kuma.io/zone": "default"});
-    identity["status"] =
-        json!({"conditions": [{"type": "SpiffeIDProvider", "status": "True", "message": pattern}, {"type": "Ready", "status": "True"}]});
+    identity["status"] = json!({
+        "conditions": [
+            {"type": "SpiffeIDProvider", "status": "True", "message": pattern},
+            {"type": "Ready", "status": "True"},
+        ],
+    });
     w.put(&identity);
 }
 
@@ -239,18 +345,41 @@ fn ready(w: &mut Filler, identity: &Value) {
 fn mesh_identity() {
     let live = ikada_testkit::shared("live");
     let mut w = base(&live);
-    for list in [live.join("01-defaults/rest/meshservices.txt"), live.join("24-meshidentity/meshtrusts.txt")] {
-        recorded(&list)["items"].as_array().unwrap().iter().for_each(|item| w.put(item));
+    for list in [
+        live.join("01-defaults/rest/meshservices.txt"),
+        live.join("24-meshidentity/meshtrusts.txt"),
+    ] {
+        recorded(&list)["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .for_each(|item| w.put(item));
     }
     for input in ["cli", "web", "permit-all"] {
-        yaml(&live.join(format!("inputs/{input}.yaml"))).iter().for_each(|body| w.put_in_zone(body, "default"));
+        yaml(&live.join(format!("inputs/{input}.yaml")))
+            .iter()
+            .for_each(|body| w.put_in_zone(body, "default"));
     }
     ready(&mut w, &yaml(&live.join("inputs/24-meshidentity.yaml"))[0]);
     let world = w.world();
-    compare(&live, "24-meshidentity", &world, &[("cli", metadata("cli", 9912)), ("web", metadata("web", 9911))]);
-    // The path is made of a label that these proxies lack, so what they are sent stays with the mesh's CA.
+    compare(
+        &live,
+        "24-meshidentity",
+        &world,
+        &[
+            ("cli", metadata("cli", 9912)),
+            ("web", metadata("web", 9911)),
+        ],
+    );
+    // The path is made of a label that these proxies lack, so what they are sent stays with the
+    // mesh's CA.
     let sent = view(&world, "web", &metadata("web", 9911), false);
-    assert!(sent["xds"][type_urls::LISTENER].to_string().contains("identity_cert:secret:default"), "{sent}");
+    assert!(
+        sent["xds"][type_urls::LISTENER]
+            .to_string()
+            .contains("identity_cert:secret:default"),
+        "{sent}"
+    );
 }
 
 #[test]
@@ -270,7 +399,8 @@ fn mesh_proxy_patch() {
 fn transparent_proxying() {
     let live = ikada_testkit::shared("live");
     let world = transparent(&live, "transparent/cli").world();
-    let proxies = [("cli", 9912), ("web", 9911), ("db", 9913)].map(|(n, p)| (n, transparent_metadata(n, p)));
+    let proxies =
+        [("cli", 9912), ("web", 9911), ("db", 9913)].map(|(n, p)| (n, transparent_metadata(n, p)));
     compare(&live, "09-transparent", &world, &proxies);
 }
 #[test]
@@ -278,19 +408,41 @@ fn transparent_proxying() {
 fn reachable_backends() {
     let live = ikada_testkit::shared("live");
     let world = transparent(&live, "transparent/cli-reach").world();
-    compare(&live, "10-reachable-backends", &world, &[("cli", transparent_metadata("cli", 9912))]);
+    compare(
+        &live,
+        "10-reachable-backends",
+        &world,
+        &[("cli", transparent_metadata("cli", 9912))],
+    );
 }
 #[test]
 #[ignore = "needs shared"]
 fn reachable_services() {
     let live = ikada_testkit::shared("live");
     let mut w = transparent(&live, "transparent/cli-reach-services");
-    w.put(&json!({"type": "Mesh", "name": "default", "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}}));
+    w.put(&json!({
+        "type": "Mesh",
+        "name": "default",
+        "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]},
+    }));
     for service in ["web", "db", "cli"] {
         w.delete(Kind::MeshService, service);
     }
-    let vips = json!({"0:cli": {"address": "240.0.0.0", "outbounds": [{"Port": 0, "TagSet": {"kuma.io/service": "cli"}, "Origin": "service"}]},
-        "0:web": {"address": "240.0.0.2", "outbounds": [{"Port": 0, "TagSet": {"kuma.io/service": "web"}, "Origin": "service"}]}});
+    let vips = json!({
+        "0:cli": {
+            "address": "240.0.0.0",
+            "outbounds": [{"Port": 0, "TagSet": {"kuma.io/service": "cli"}, "Origin": "service"}],
+        },
+        "0:web": {
+            "address": "240.0.0.2",
+            "outbounds": [{"Port": 0, "TagSet": {"kuma.io/service": "web"}, "Origin": "service"}],
+        },
+    });
     w.put(&json!({"type": "Config", "name": "kuma-default-dns-vips", "config": vips.to_string()}));
-    compare(&live, "12-reachable-services", &w.world(), &[("cli", transparent_metadata("cli", 9912))]);
+    compare(
+        &live,
+        "12-reachable-services",
+        &w.world(),
+        &[("cli", transparent_metadata("cli", 9912))],
+    );
 }

@@ -1,4 +1,5 @@
-//! Generation judged by what a stock Kuma 2.14.3 was recorded to generate, and by its own test data.
+//! Generation judged by what a stock Kuma 2.14.3 was recorded to generate, and by its own test
+//! data.
 
 mod additions;
 mod bootstrap;

@@ -1,7 +1,10 @@
 //! What is made anew after a change, whether or not it comes out equal.
 
 use crate::common::Filler;
-use ikada_envoy::{Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate_shared, type_urls};
+use ikada_envoy::{
+    Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view,
+    generate_shared, type_urls,
+};
 use ikada_model::Kind;
 use serde_json::{Value, json};
 
@@ -10,11 +13,23 @@ fn mesh() -> Filler {
     w.put(&json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}}));
     let mut outbounds = Vec::new();
     for (n, name) in [(1, "a"), (2, "b")] {
-        w.put(&json!({"type": "MeshService", "mesh": "default", "name": name, "spec": {"ports": [{"port": 80, "appProtocol": "http"}]},
-            "status": {"vips": [{"ip": format!("127.1.0.{n}")}]}}));
-        outbounds.push(json!({"port": n, "backendRef": {"kind": "MeshService", "name": name, "port": 80}}));
+        w.put(&json!({
+            "type": "MeshService",
+            "mesh": "default",
+            "name": name,
+            "spec": {"ports": [{"port": 80, "appProtocol": "http"}]},
+            "status": {"vips": [{"ip": format!("127.1.0.{n}")}]},
+        }));
+        outbounds.push(
+            json!({"port": n, "backendRef": {"kind": "MeshService", "name": name, "port": 80}}),
+        );
     }
-    w.put(&json!({"type": "Dataplane", "mesh": "default", "name": "cli", "networking": {"address": "10.0.0.1", "inbound": [{"port": 9}], "outbound": outbounds}}));
+    w.put(&json!({
+        "type": "Dataplane",
+        "mesh": "default",
+        "name": "cli",
+        "networking": {"address": "10.0.0.1", "inbound": [{"port": 9}], "outbound": outbounds},
+    }));
     w
 }
 
@@ -23,9 +38,27 @@ fn generate(w: &Filler, memo: &Memo, features: &[&str]) -> Vec<Generated> {
 }
 
 fn generate_for(name: &str, w: &Filler, memo: &Memo, features: &[&str]) -> Vec<Generated> {
-    let (world, metadata) = (&w.world, &ProxyMetadata::from_json(&json!({"features": features})));
-    let (dataplane, settings, secrets) = (world.find(Kind::Dataplane, "default", name).unwrap(), &Settings::default(), &ProxySecrets::dummy());
-    generate_shared(&ProxyContext { world, dataplane, metadata, settings, secrets, include_shadow: false }, memo).unwrap()
+    let (world, metadata) = (
+        &w.world,
+        &ProxyMetadata::from_json(&json!({"features": features})),
+    );
+    let (dataplane, settings, secrets) = (
+        world.find(Kind::Dataplane, "default", name).unwrap(),
+        &Settings::default(),
+        &ProxySecrets::dummy(),
+    );
+    generate_shared(
+        &ProxyContext {
+            world,
+            dataplane,
+            metadata,
+            settings,
+            secrets,
+            include_shadow: false,
+        },
+        memo,
+    )
+    .unwrap()
 }
 
 #[test]
@@ -35,26 +68,73 @@ fn a_policy_makes_anew_only_what_it_speaks_about() {
         let before = generate(&w, &memo, &[]);
         item["targetRef"] = json!({"kind": "MeshService", "name": service});
         w.put(&json!({"type": kind, "mesh": "default", "name": service, "spec": {"to": [item]}}));
-        let new = generate(&w, &memo, &[]).into_iter().filter(|r| before.iter().all(|old| old.bytes.as_ptr() != r.bytes.as_ptr()));
+        let new = generate(&w, &memo, &[]).into_iter().filter(|r| {
+            before
+                .iter()
+                .all(|old| old.bytes.as_ptr() != r.bytes.as_ptr())
+        });
         new.map(|r| r.name.to_string()).collect::<Vec<_>>()
     };
     let (cluster, listener) = ("default_a___msvc_80", "outbound:127.0.0.1:1");
     let backend = json!({"backendRefs": [{"kind": "MeshService", "name": "a", "port": 80}]});
     let rules = json!({"rules": [{"matches": [{"method": "PUT"}], "default": backend}]});
-    assert_eq!(remade("MeshHTTPRoute", "b", rules.clone()), ["outbound:127.0.0.1:2"]);
-    assert_eq!(remade("MeshRetry", "a", json!({"default": {"http": {"numRetries": 1}}})), [listener]);
-    assert_eq!(remade("MeshHealthCheck", "a", json!({"default": {"tcp": {}}})), [cluster]);
-    remade("MeshTimeout", "a", json!({"default": {"connectionTimeout": "1s"}}));
-    assert_eq!(remade("MeshTimeout", "a", json!({"default": {"connectionTimeout": "2s"}})), [cluster]);
-    assert_eq!(remade("MeshTimeout", "a", json!({"default": {"idleTimeout": "2s"}})), [cluster, listener]);
+    assert_eq!(
+        remade("MeshHTTPRoute", "b", rules.clone()),
+        ["outbound:127.0.0.1:2"]
+    );
+    assert_eq!(
+        remade(
+            "MeshRetry",
+            "a",
+            json!({"default": {"http": {"numRetries": 1}}})
+        ),
+        [listener]
+    );
+    assert_eq!(
+        remade("MeshHealthCheck", "a", json!({"default": {"tcp": {}}})),
+        [cluster]
+    );
+    remade(
+        "MeshTimeout",
+        "a",
+        json!({"default": {"connectionTimeout": "1s"}}),
+    );
+    assert_eq!(
+        remade(
+            "MeshTimeout",
+            "a",
+            json!({"default": {"connectionTimeout": "2s"}})
+        ),
+        [cluster]
+    );
+    assert_eq!(
+        remade(
+            "MeshTimeout",
+            "a",
+            json!({"default": {"idleTimeout": "2s"}})
+        ),
+        [cluster, listener]
+    );
     assert_eq!(remade("MeshHTTPRoute", "a", rules), [listener]);
 }
 
 #[test]
 fn bound_outbounds_are_those_of_the_virtual_addresses() {
-    let view = config_view(&generate(&mesh(), &Memo::default(), &["feature-bind-outbounds"])).unwrap();
+    let view = config_view(&generate(
+        &mesh(),
+        &Memo::default(),
+        &["feature-bind-outbounds"],
+    ))
+    .unwrap();
     let listeners = view["xds"][type_urls::LISTENER].as_object().unwrap();
-    assert_eq!(listeners.keys().collect::<Vec<_>>(), ["inbound:10.0.0.1:9", "outbound:127.1.0.1:80", "outbound:127.1.0.2:80"]);
+    assert_eq!(
+        listeners.keys().collect::<Vec<_>>(),
+        [
+            "inbound:10.0.0.1:9",
+            "outbound:127.1.0.1:80",
+            "outbound:127.1.0.2:80"
+        ]
+    );
     assert!(listeners.values().all(|l| l["bindToPort"].is_null()));
 }
 
@@ -63,34 +143,75 @@ fn twins(service: &str, inbounds: [Value; 2]) -> Filler {
     let mut w = Filler::default();
     w.put(&json!({"type": "Mesh", "name": "default"}));
     for (name, inbound) in ["one", "two"].into_iter().zip(inbounds) {
-        let networking = json!({"address": "10.0.0.1", "inbound": [inbound], "outbound": [{"port": 1, "tags": {"kuma.io/service": service}}]});
-        w.put(&json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": networking}));
+        let networking = json!({
+            "address": "10.0.0.1",
+            "inbound": [inbound],
+            "outbound": [{"port": 1, "tags": {"kuma.io/service": service}}],
+        });
+        w.put(&json!({
+            "type": "Dataplane",
+            "mesh": "default",
+            "name": name,
+            "networking": networking,
+        }));
     }
     w
 }
 
 #[test]
 fn a_service_that_is_called_like_a_cluster_of_one_proxy_stays_a_service_for_the_other() {
-    let (w, memo) = (twins("localhost:80", [json!({"port": 80}), json!({"port": 81})]), Memo::default());
+    let (w, memo) = (
+        twins("localhost:80", [json!({"port": 80}), json!({"port": 81})]),
+        Memo::default(),
+    );
     for (name, discovery) in [("one", "STATIC"), ("two", "EDS"), ("one", "STATIC")] {
         let all = generate_for(name, &w, &memo, &[]);
         let xds = &config_view(&all).unwrap()["xds"];
-        assert_eq!(xds[type_urls::CLUSTER]["localhost:80"]["type"], discovery, "{name}");
+        assert_eq!(
+            xds[type_urls::CLUSTER]["localhost:80"]["type"],
+            discovery,
+            "{name}"
+        );
         // Its cluster, and endpoints only where that takes them.
-        assert_eq!(all.iter().filter(|r| &*r.name == "localhost:80").count(), if discovery == "EDS" { 2 } else { 1 }, "{name}");
+        assert_eq!(
+            all.iter().filter(|r| &*r.name == "localhost:80").count(),
+            if discovery == "EDS" { 2 } else { 1 },
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn proxies_with_the_same_outbounds_prefer_each_its_own_rack() {
-    let inbound = |port: u32, rack: &str| json!({"port": port, "tags": {"kuma.io/service": "web", "rack": rack}});
-    let (mut w, memo) = (twins("web", [inbound(80, "left"), inbound(81, "right")]), Memo::default());
+    let inbound = |port: u32, rack: &str| {
+        json!({
+            "port": port,
+            "tags": {"kuma.io/service": "web", "rack": rack},
+        })
+    };
+    let (mut w, memo) = (
+        twins("web", [inbound(80, "left"), inbound(81, "right")]),
+        Memo::default(),
+    );
     let near = json!({"localityAwareness": {"localZone": {"affinityTags": [{"key": "rack"}]}}});
-    w.put(&json!({"type": "MeshLoadBalancingStrategy", "mesh": "default", "name": "near", "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": near}]}}));
+    w.put(&json!({
+        "type": "MeshLoadBalancingStrategy",
+        "mesh": "default",
+        "name": "near",
+        "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": near}]},
+    }));
     for (name, port) in [("one", 80), ("two", 81)] {
         let view = config_view(&generate_for(name, &w, &memo, &[])).unwrap();
-        let groups = view["xds"][type_urls::ENDPOINT]["web"]["endpoints"].as_array().unwrap();
-        let preferred = groups.iter().max_by_key(|group| group["loadBalancingWeight"].as_u64()).unwrap();
-        assert_eq!(preferred["lbEndpoints"][0]["endpoint"]["address"]["socketAddress"]["portValue"], port, "{name}: {groups:?}");
+        let groups = view["xds"][type_urls::ENDPOINT]["web"]["endpoints"]
+            .as_array()
+            .unwrap();
+        let preferred = groups
+            .iter()
+            .max_by_key(|group| group["loadBalancingWeight"].as_u64())
+            .unwrap();
+        assert_eq!(
+            preferred["lbEndpoints"][0]["endpoint"]["address"]["socketAddress"]["portValue"], port,
+            "{name}: {groups:?}"
+        );
     }
 }

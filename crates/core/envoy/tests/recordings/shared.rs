@@ -4,7 +4,9 @@ use crate::{
     common::Filler,
     robust::{dataplane, policy},
 };
-use ikada_envoy::{Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared, generate_traced};
+use ikada_envoy::{
+    Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared, generate_traced,
+};
 use ikada_model::Kind;
 use ikada_world::World;
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -38,29 +40,72 @@ fn service() -> impl Strategy<Value = Value> {
     ]);
     let ports = select(vec![
         json!([{"port": 80, "targetPort": 80, "appProtocol": "http"}]),
-        json!([{"port": 80, "targetPort": "in", "appProtocol": "tcp"}, {"port": 8080, "name": "odd", "appProtocol": "grpc"}]),
+        json!([
+            {"port": 80, "targetPort": "in", "appProtocol": "tcp"},
+            {"port": 8080, "name": "odd", "appProtocol": "grpc"},
+        ]),
         json!([{"port": 80, "appProtocol": "http2"}, {"port": 80, "appProtocol": "http"}]),
     ]);
-    let labels = select(vec![json!({}), json!({"team": "x"}), json!({"kuma.io/display-name": "web"}), json!({"kuma.io/origin": "global"})]);
-    let ids = select(vec![json!([]), json!([{"type": "ServiceTag", "value": "web"}])]);
-    let addresses = |ip: &str, name: &str| json!({"vips": [{"ip": ip}], "addresses": [{"hostname": name}]});
-    let status = select(vec![json!({}), addresses("241.0.0.1", "web.mesh.local"), addresses("241.0.0.2", "other.mesh.local")]);
-    (select(vec!["web", "other"]), selector, ports, labels, ids, status).prop_map(|(name, selector, ports, labels, ids, status)| {
-        json!({"type": "MeshService", "mesh": "default", "name": name, "labels": labels, "status": status,
-            "spec": {"selector": selector, "ports": ports, "identities": ids}})
-    })
+    let labels = select(vec![
+        json!({}),
+        json!({"team": "x"}),
+        json!({"kuma.io/display-name": "web"}),
+        json!({"kuma.io/origin": "global"}),
+    ]);
+    let ids = select(vec![
+        json!([]),
+        json!([{"type": "ServiceTag", "value": "web"}]),
+    ]);
+    let addresses =
+        |ip: &str, name: &str| json!({"vips": [{"ip": ip}], "addresses": [{"hostname": name}]});
+    let status = select(vec![
+        json!({}),
+        addresses("241.0.0.1", "web.mesh.local"),
+        addresses("241.0.0.2", "other.mesh.local"),
+    ]);
+    (
+        select(vec!["web", "other"]),
+        selector,
+        ports,
+        labels,
+        ids,
+        status,
+    )
+        .prop_map(|(name, selector, ports, labels, ids, status)| {
+            json!({
+                "type": "MeshService",
+                "mesh": "default",
+                "name": name,
+                "labels": labels,
+                "status": status,
+                "spec": {"selector": selector, "ports": ports, "identities": ids},
+            })
+        })
 }
 
 fn mesh() -> impl Strategy<Value = Value> {
-    let mode = select(vec!["Exclusive", "Everywhere", "Disabled", "ReachableBackends"]);
-    (mode, select(vec![json!(null), json!("STRICT"), json!("PERMISSIVE")]), any::<bool>()).prop_map(|(mode, tls, locality)| {
-        let mut mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": mode},
+    let mode = select(vec![
+        "Exclusive",
+        "Everywhere",
+        "Disabled",
+        "ReachableBackends",
+    ]);
+    (
+        mode,
+        select(vec![json!(null), json!("STRICT"), json!("PERMISSIVE")]),
+        any::<bool>(),
+    )
+        .prop_map(|(mode, tls, locality)| {
+            let mut mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": mode},
             "routing": {"localityAwareLoadBalancing": locality}});
-        if tls.is_string() {
-            mesh["mtls"] = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin", "mode": tls}]});
-        }
-        mesh
-    })
+            if tls.is_string() {
+                mesh["mtls"] = json!({
+                    "enabledBackend": "ca",
+                    "backends": [{"name": "ca", "type": "builtin", "mode": tls}],
+                });
+            }
+            mesh
+        })
 }
 
 /// A policy that is well formed, about one of a few things.
@@ -83,11 +128,32 @@ fn sensible() -> impl Strategy<Value = Value> {
         json!({"kind": "Dataplane", "name": "db"}),
         json!({"kind": "MeshHTTPRoute", "name": "r"}),
     ]);
-    let timeout = (1u8..4).prop_map(|s| ("MeshTimeout", json!({"http": {"requestTimeout": format!("{s}s")}, "idleTimeout": "5s"})));
-    let retry = (1u8..4).prop_map(|n| ("MeshRetry", json!({"http": {"numRetries": n}, "tcp": {"maxConnectAttempt": n}})));
-    let breaker = (1u8..4).prop_map(|n| ("MeshCircuitBreaker", json!({"connectionLimits": {"maxConnections": n}})));
-    let check = (1u8..4).prop_map(|s| ("MeshHealthCheck", json!({"interval": format!("{s}s"), "http": {}})));
-    let access = select(vec!["Allow", "Deny"]).prop_map(|a| ("MeshTrafficPermission", json!({ "action": a })));
+    let timeout = (1u8..4).prop_map(|s| {
+        (
+            "MeshTimeout",
+            json!({"http": {"requestTimeout": format!("{s}s")}, "idleTimeout": "5s"}),
+        )
+    });
+    let retry = (1u8..4).prop_map(|n| {
+        (
+            "MeshRetry",
+            json!({"http": {"numRetries": n}, "tcp": {"maxConnectAttempt": n}}),
+        )
+    });
+    let breaker = (1u8..4).prop_map(|n| {
+        (
+            "MeshCircuitBreaker",
+            json!({"connectionLimits": {"maxConnections": n}}),
+        )
+    });
+    let check = (1u8..4).prop_map(|s| {
+        (
+            "MeshHealthCheck",
+            json!({"interval": format!("{s}s"), "http": {}}),
+        )
+    });
+    let access = select(vec!["Allow", "Deny"])
+        .prop_map(|a| ("MeshTrafficPermission", json!({ "action": a })));
     let route = (target(), 0u8..3).prop_map(|(backend, weight)| {
         let backend = |port: u32, weight: u8| {
             let mut b = backend.clone();
@@ -100,45 +166,83 @@ fn sensible() -> impl Strategy<Value = Value> {
         ("MeshHTTPRoute", rule)
     });
     let tcp = target().prop_map(|b| ("MeshTCPRoute", json!({"default": {"backendRefs": [b]}})));
-    let tls = select(vec!["Strict", "Permissive"]).prop_map(|m| ("MeshTLS", json!({"mode": m, "tlsVersion": {"min": "TLS12"}})));
-    let fault = (1u8..4).prop_map(|n| ("MeshFaultInjection", json!({"http": [{"abort": {"httpStatus": 500, "percentage": n}}]})));
+    let tls = select(vec!["Strict", "Permissive"]).prop_map(|m| {
+        (
+            "MeshTLS",
+            json!({"mode": m, "tlsVersion": {"min": "TLS12"}}),
+        )
+    });
+    let fault = (1u8..4).prop_map(|n| {
+        (
+            "MeshFaultInjection",
+            json!({"http": [{"abort": {"httpStatus": 500, "percentage": n}}]}),
+        )
+    });
     let balancer = select(vec!["app", "version"]).prop_map(|tag| {
         let near = json!({"localZone": {"affinityTags": [{"key": tag}]}});
-        ("MeshLoadBalancingStrategy", json!({"loadBalancer": {"type": "Maglev"}, "localityAwareness": near}))
+        (
+            "MeshLoadBalancingStrategy",
+            json!({"loadBalancer": {"type": "Maglev"}, "localityAwareness": near}),
+        )
     });
     let patch = (1u8..4).prop_map(|s| {
         let patch = json!([{"op": "add", "path": "/connectTimeout", "value": format!("{s}s")}]);
-        let change = |origin: &str| json!({"cluster": {"operation": "Patch", "match": {"origin": origin}, "jsonPatches": patch}});
+        let change = |origin: &str| json!({
+            "cluster": {"operation": "Patch", "match": {"origin": origin}, "jsonPatches": patch},
+        });
         ("MeshProxyPatch", json!({"appendModifications": [change("outbound"), change("inbound")]}))
     });
-    let conf = prop_oneof![timeout, retry, breaker, check, access, route, tcp, tls, fault, balancer, patch];
+    let conf = prop_oneof![
+        timeout, retry, breaker, check, access, route, tcp, tls, fault, balancer, patch
+    ];
     (conf, top, target(), select(vec!["p", "q", "r"])).prop_map(|((kind, conf), top, to, name)| {
         let spec = match kind {
-            "MeshHTTPRoute" | "MeshTCPRoute" => json!({"targetRef": top, "to": [{"targetRef": to, "rules": [conf]}]}),
+            "MeshHTTPRoute" | "MeshTCPRoute" => json!({
+                "targetRef": top,
+                "to": [{"targetRef": to, "rules": [conf]}],
+            }),
             "MeshProxyPatch" => json!({"targetRef": top, "default": conf}),
-            "MeshTrafficPermission" => json!({"targetRef": top, "from": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}),
-            _ => json!({"targetRef": top, "to": [{"targetRef": to, "default": conf}], "rules": [{"default": conf}]}),
+            "MeshTrafficPermission" => json!({
+                "targetRef": top,
+                "from": [{"targetRef": {"kind": "Mesh"}, "default": conf}],
+            }),
+            _ => json!({
+                "targetRef": top,
+                "to": [{"targetRef": to, "default": conf}],
+                "rules": [{"default": conf}],
+            }),
         };
         json!({"type": kind, "mesh": "default", "name": name, "spec": spec})
     })
 }
 
 fn labelled(name: &'static str) -> impl Strategy<Value = Value> {
-    (dataplane(name), select(vec![json!({}), json!({"app": "a"}), json!({"app": "b"})]), 0u8..4).prop_map(|(mut dp, labels, lists)| {
-        dp["labels"] = labels;
-        let n = &mut dp["networking"];
-        if n["transparentProxying"].is_object() && lists == 1 {
-            n["transparentProxying"]["reachableServices"] = json!(["web"]);
-            n["transparentProxying"]["directAccessServices"] = json!(["db"]);
-        }
-        // Outbounds that lead somewhere.
-        if let Some(outbound) = n["outbound"].as_array_mut() {
-            outbound.push(json!({"port": 9000, "backendRef": {"kind": "MeshService", "name": "web", "port": 80}}));
-            outbound.push(json!({"port": 9001, "backendRef": {"kind": "MeshService", "labels": {"team": "x"}, "port": 80}}));
-            outbound.push(json!({"port": 9002, "tags": {"kuma.io/service": "db"}}));
-        }
-        dp
-    })
+    (
+        dataplane(name),
+        select(vec![json!({}), json!({"app": "a"}), json!({"app": "b"})]),
+        0u8..4,
+    )
+        .prop_map(|(mut dp, labels, lists)| {
+            dp["labels"] = labels;
+            let n = &mut dp["networking"];
+            if n["transparentProxying"].is_object() && lists == 1 {
+                n["transparentProxying"]["reachableServices"] = json!(["web"]);
+                n["transparentProxying"]["directAccessServices"] = json!(["db"]);
+            }
+            // Outbounds that lead somewhere.
+            if let Some(outbound) = n["outbound"].as_array_mut() {
+                outbound.push(json!({
+                    "port": 9000,
+                    "backendRef": {"kind": "MeshService", "name": "web", "port": 80},
+                }));
+                outbound.push(json!({
+                    "port": 9001,
+                    "backendRef": {"kind": "MeshService", "labels": {"team": "x"}, "port": 80},
+                }));
+                outbound.push(json!({"port": 9002, "tags": {"kuma.io/service": "db"}}));
+            }
+            dp
+        })
 }
 
 fn legacy_addresses(service: &str) -> Value {
@@ -147,11 +251,20 @@ fn legacy_addresses(service: &str) -> Value {
 }
 
 fn replica(name: &str, address: &str) -> Value {
-    json!({"type": "Dataplane", "mesh": "default", "name": name, "labels": {"kuma.io/workload": name}, "networking": {
-        "address": address,
-        "inbound": [{"port": 80, "tags": {"kuma.io/service": "web", "kuma.io/protocol": "http"}}],
-        "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001},
-    }})
+    json!({
+        "type": "Dataplane",
+        "mesh": "default",
+        "name": name,
+        "labels": {"kuma.io/workload": name},
+        "networking": {
+            "address": address,
+            "inbound": [{
+                "port": 80,
+                "tags": {"kuma.io/service": "web", "kuma.io/protocol": "http"},
+            }],
+            "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001},
+        },
+    })
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -172,32 +285,62 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The outbounds that replicas share have a listener at the address of one replica's inbound, and that replica must not get it.
+/// The outbounds that replicas share have a listener at the address of one replica's inbound, and
+/// that replica must not get it.
 #[test]
 fn a_shared_outbound_never_takes_the_address_of_an_inbound() {
     let mut filler = Filler::default();
     filler.put(&json!({"type": "Mesh", "name": "default"}));
-    [legacy_addresses("db"), replica("first", "10.0.0.1"), replica("second", "240.0.0.1")].iter().for_each(|body| filler.put(body));
+    [
+        legacy_addresses("db"),
+        replica("first", "10.0.0.1"),
+        replica("second", "240.0.0.1"),
+    ]
+    .iter()
+    .for_each(|body| filler.put(body));
     let (world, memo, metadata) = (filler.world(), Memo::default(), ProxyMetadata::default());
     let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
     let has_outbound = |name: &str| {
         let dataplane = world.find(Kind::Dataplane, "default", name).unwrap();
-        let context = ProxyContext { world: &world, dataplane, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false };
-        generate_shared(&context, &memo).unwrap().iter().any(|resource| &*resource.name == "outbound:240.0.0.1:80")
+        let context = ProxyContext {
+            world: &world,
+            dataplane,
+            metadata: &metadata,
+            settings: &settings,
+            secrets: &secrets,
+            include_shadow: false,
+        };
+        generate_shared(&context, &memo)
+            .unwrap()
+            .iter()
+            .any(|resource| &*resource.name == "outbound:240.0.0.1:80")
     };
-    assert_eq!(["first", "second", "first"].map(has_outbound), [true, false, true]);
+    assert_eq!(
+        ["first", "second", "first"].map(has_outbound),
+        [true, false, true]
+    );
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// In every world of a history, also when it goes back, each proxy gets what it would get alone; and leaves the same trace.
+    /// In every world of a history, also when it goes back, each proxy gets what it would get
+    /// alone; and leaves the same trace.
     #[test]
     fn shared_is_as_alone(start in mesh(), steps in vec(step(), 1..24)) {
         let features = json!(["feature-unified-resource-naming"]);
-        let dns = |workdir: &str| json!({"dataplane.dns.port": "15053", "features": ["feature-embedded-dns"], "workdir": workdir});
-        let metadata = [json!({}), json!({"dataplane.admin.port": "9901", "dataplane.readinessReporter.port": 9902,
-            "dataplane.dns.port": "15053", "features": features, "ipv6Enabled": false}), dns("/a"), dns("/b"),
+        let dns = |workdir: &str| json!({
+            "dataplane.dns.port": "15053",
+            "features": ["feature-embedded-dns"],
+            "workdir": workdir,
+        });
+        let metadata = [json!({}), json!({
+            "dataplane.admin.port": "9901",
+            "dataplane.readinessReporter.port": 9902,
+            "dataplane.dns.port": "15053",
+            "features": features,
+            "ipv6Enabled": false,
+        }), dns("/a"), dns("/b"),
             json!({"features": ["feature-bind-outbounds"]})].map(|m| ProxyMetadata::from_json(&m));
         let (secrets, shared) = (ProxySecrets::dummy(), Memo::default());
         let mut filler = Filler::default();
@@ -210,7 +353,10 @@ proptest! {
                 Step::Twins(mut body, version, app) => {
                     filler.put(&body);
                     (body["name"], body["labels"]) = (json!("twin"), json!({ "app": app }));
-                    body["networking"]["inbound"] = json!([{"port": 80, "tags": {"kuma.io/service": "web", "version": version}}]);
+                    body["networking"]["inbound"] = json!([{
+                        "port": 80,
+                        "tags": {"kuma.io/service": "web", "version": version},
+                    }]);
                     filler.put(&body);
                 }
                 Step::Replicas(address) => [replica("first", "10.0.0.1"), replica("second", address)].iter().for_each(|body| filler.put(body)),

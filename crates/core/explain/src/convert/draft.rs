@@ -16,12 +16,26 @@ pub struct Draft {
 impl Draft {
     /// Whether both may apply to one call.
     pub fn overlaps(&self, other: &Draft) -> bool {
-        let mut tags = self.spec["targetRef"]["tags"].as_object().into_iter().flatten();
-        let share_proxies = tags.all(|(tag, value)| other.spec["targetRef"]["tags"].get(tag).is_none_or(|wanted| wanted == value));
+        let mut tags = self.spec["targetRef"]["tags"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        let share_proxies = tags.all(|(tag, value)| {
+            other.spec["targetRef"]["tags"]
+                .get(tag)
+                .is_none_or(|wanted| wanted == value)
+        });
         let services = |draft: &Draft| -> Option<Vec<Value>> {
-            draft.spec["to"].as_array()?.iter().map(|item| item["targetRef"].get("name").cloned()).collect()
+            draft.spec["to"]
+                .as_array()?
+                .iter()
+                .map(|item| item["targetRef"].get("name").cloned())
+                .collect()
         };
-        share_proxies && services(self).zip(services(other)).is_none_or(|(own, others)| own.iter().any(|service| others.contains(service)))
+        share_proxies
+            && services(self)
+                .zip(services(other))
+                .is_none_or(|(own, others)| own.iter().any(|service| others.contains(service)))
     }
 }
 
@@ -41,15 +55,26 @@ pub enum Unconvertible {
     BinaryHealthCheck,
     #[error("a MeshRateLimit cannot select clients by their tags")]
     RateLimitByClient,
-    #[error("a MeshProxyPatch only modifies the generated configuration. Add `imports`, and turn `resources` into modifications")]
+    #[error(
+        "a MeshProxyPatch only modifies the generated configuration. Add `imports`, and turn \
+         `resources` into modifications"
+    )]
     RawResources,
-    #[error("it may exempt some clients from another TrafficRoute, and a route to \"*\" has no successor")]
+    #[error(
+        "it may exempt some clients from another TrafficRoute, and a route to \"*\" has no \
+         successor"
+    )]
     RouteExemptsClients,
-    #[error("a MeshHTTPRoute or MeshTCPRoute must name the service that it routes, and this route is for \"*\"")]
+    #[error(
+        "a MeshHTTPRoute or MeshTCPRoute must name the service that it routes, and this route is \
+         for \"*\""
+    )]
     RouteToAnyService,
     #[error("no Dataplane here has a service that it leads to, so their protocol is unknown")]
     UnknownProtocol,
-    #[error("it has rules for HTTP, and a MeshHTTPRoute applies only to a service with HTTP inbounds")]
+    #[error(
+        "it has rules for HTTP, and a MeshHTTPRoute applies only to a service with HTTP inbounds"
+    )]
     HttpRulesForTcp,
     #[error("a MeshHTTPRoute matches a method only exactly")]
     InexactMethod,
@@ -57,13 +82,21 @@ pub enum Unconvertible {
     RegexRewrite,
     #[error("it selects no MeshGateway, and its successor must name one")]
     NoGateway,
-    #[error("it has several modules, and one is in a Secret, so it is unknown which of them decide")]
+    #[error(
+        "it has several modules, and one is in a Secret, so it is unknown which of them decide"
+    )]
     ModuleInSecret,
-    #[error("its package envoy.authz has a rule deny, which only a MeshOPA enforces by itself. Rename the rule")]
+    #[error(
+        "its package envoy.authz has a rule deny, which only a MeshOPA enforces by itself. Rename \
+         the rule"
+    )]
     RuleDeny,
     #[error("no module has the package envoy.authz, so it denies every request")]
     NoDecision,
-    #[error("it may select the same proxies as {0:?}. Only the closest OPAPolicy applies, whereas MeshOPAs add up")]
+    #[error(
+        "it may select the same proxies as {0:?}. Only the closest OPAPolicy applies, whereas \
+         MeshOPAs add up"
+    )]
     AddsUp(String),
     #[error("the name {0:?} of its successor is in use")]
     NameInUse(String),
@@ -73,7 +106,8 @@ pub enum Unconvertible {
     Invalid(String),
 }
 
-/// The mesh with its legacy policies, their successors and the resources that decide whether they can be converted.
+/// The mesh with its legacy policies, their successors and the resources that decide whether they
+/// can be converted.
 pub struct Input<'a> {
     pub mesh: &'a Mesh,
     pub all: &'a [Resource],
@@ -81,7 +115,9 @@ pub struct Input<'a> {
 
 impl<'a> Input<'a> {
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> + use<'a> {
-        self.all.iter().filter(move |resource| resource.kind() == kind)
+        self.all
+            .iter()
+            .filter(move |resource| resource.kind() == kind)
     }
 
     pub fn has(&self, kind: Kind) -> bool {
@@ -100,29 +136,50 @@ fn is_any_service(key: &str, value: &str) -> bool {
 
 /// Whether a selector matches every service.
 pub fn is_everything(selector: &Tags) -> bool {
-    selector.iter().all(|(key, value)| is_any_service(key, value))
+    selector
+        .iter()
+        .all(|(key, value)| is_any_service(key, value))
 }
 
-/// The reference to the proxies that a selector matches. All but the widest have the same kind, so that their names decide which one wins.
+/// The reference to the proxies that a selector matches. All but the widest have the same kind, so
+/// that their names decide which one wins.
 pub fn proxies(selector: &Tags) -> Value {
-    let tags: BTreeMap<_, _> = selector.iter().filter(|(key, value)| !is_any_service(key, value)).collect();
-    if tags.is_empty() { json!({"kind": "Mesh"}) } else { json!({"kind": "MeshSubset", "tags": tags}) }
+    let tags: BTreeMap<_, _> = selector
+        .iter()
+        .filter(|(key, value)| !is_any_service(key, value))
+        .collect();
+    if tags.is_empty() {
+        json!({"kind": "Mesh"})
+    } else {
+        json!({"kind": "MeshSubset", "tags": tags})
+    }
 }
 
-/// One draft for each source of a policy that clients apply, with the named destinations apart from `*`, because they rank higher.
+/// One draft for each source of a policy that clients apply, with the named destinations apart from
+/// `*`, because they rank higher.
 pub fn of_clients(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
     let mut by_rank: BTreeMap<Rank, Vec<Value>> = BTreeMap::new();
     for destination in destinations(policy) {
-        let to = match destination.get(TAG_SERVICE).filter(|service| *service != "*") {
+        let to = match destination
+            .get(TAG_SERVICE)
+            .filter(|service| *service != "*")
+        {
             Some(service) => json!({"kind": "MeshService", "name": service}),
             None => json!({"kind": "Mesh"}),
         };
-        by_rank.entry(rank(destination)).or_default().push(json!({"targetRef": to, "default": conf}));
+        by_rank
+            .entry(rank(destination))
+            .or_default()
+            .push(json!({"targetRef": to, "default": conf}));
     }
     let mut drafts = Vec::new();
     for source in sources(policy) {
         for (closeness, to) in &by_rank {
-            drafts.push(Draft { kind, rank: rank(source) + *closeness, spec: json!({"targetRef": proxies(source), "to": to}) });
+            drafts.push(Draft {
+                kind,
+                rank: rank(source) + *closeness,
+                spec: json!({"targetRef": proxies(source), "to": to}),
+            });
         }
     }
     drafts

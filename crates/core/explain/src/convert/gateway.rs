@@ -1,4 +1,5 @@
-//! Converts a MeshGatewayRoute to a MeshHTTPRoute or a MeshTCPRoute for each MeshGateway that it selects.
+//! Converts a MeshGatewayRoute to a MeshHTTPRoute or a MeshTCPRoute for each MeshGateway that it
+//! selects.
 
 use super::draft::{Draft, Drafts, Input, Unconvertible, spec};
 use ikada_model::{
@@ -18,11 +19,20 @@ pub(super) fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
     let conf = route.conf.as_ref().ok_or(Unconvertible::Unreadable)?;
     let rules = rules_of_gateway_route(&Arc::new(policy.clone()), conf.http.is_some());
     let (kind, mut to) = match &conf.http {
-        Some(http) => {
-            (Kind::MeshHTTPRoute, json!({"hostnames": http.hostnames, "rules": rules.iter().map(|rule| http_rule(rule)).collect::<Value>()}))
-        }
+        Some(http) => (
+            Kind::MeshHTTPRoute,
+            json!({
+                "hostnames": http.hostnames,
+                "rules": rules.iter().map(|rule| http_rule(rule)).collect::<Value>(),
+            }),
+        ),
         // The backends of all rules share the connections.
-        None => (Kind::MeshTCPRoute, json!({"rules": [{"default": {"backendRefs": backends(rules.iter().map(|rule| &**rule))}}]})),
+        None => (
+            Kind::MeshTCPRoute,
+            json!({
+                "rules": [{"default": {"backendRefs": backends(rules.iter().map(|rule| &**rule))}}],
+            }),
+        ),
     };
     to["targetRef"] = json!({"kind": "Mesh"});
     tidy(&mut to);
@@ -34,19 +44,40 @@ pub(super) fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
             return Err(Unconvertible::WildcardTag(key.clone()));
         }
         for gateway in input.of_kind(Kind::MeshGateway) {
-            let served: Vec<_> = spec::<MeshGateway>(gateway)?.selectors.iter().filter_map(|selector| selector.tags.get(TAG_SERVICE)).collect();
+            let served: Vec<_> = spec::<MeshGateway>(gateway)?
+                .selectors
+                .iter()
+                .filter_map(|selector| selector.tags.get(TAG_SERVICE))
+                .collect();
             let mut tags = tags.clone();
             match &service {
-                Some(service) if !served.iter().any(|other| *other == service || *other == "*") => continue,
-                Some(service) if served.iter().any(|other| *other != service) => drop(tags.insert(TAG_SERVICE.to_owned(), service.clone())),
+                Some(service)
+                    if !served
+                        .iter()
+                        .any(|other| *other == service || *other == "*") =>
+                {
+                    continue;
+                }
+                Some(service) if served.iter().any(|other| *other != service) => {
+                    drop(tags.insert(TAG_SERVICE.to_owned(), service.clone()))
+                }
                 _ => {}
             }
-            let mut target = json!({"kind": "MeshGateway", "name": gateway.display_name(), "tags": tags});
+            let mut target =
+                json!({"kind": "MeshGateway", "name": gateway.display_name(), "tags": tags});
             tidy(&mut target);
-            drafts.push(Draft { kind, rank: Rank::default(), spec: json!({"targetRef": target, "to": [to]}) });
+            drafts.push(Draft {
+                kind,
+                rank: Rank::default(),
+                spec: json!({"targetRef": target, "to": [to]}),
+            });
         }
     }
-    if drafts.is_empty() { Err(Unconvertible::NoGateway) } else { Ok(drafts) }
+    if drafts.is_empty() {
+        Err(Unconvertible::NoGateway)
+    } else {
+        Ok(drafts)
+    }
 }
 
 /// If no backend has a weight, all get the same share.
@@ -56,30 +87,61 @@ fn backends<'r>(rules: impl Iterator<Item = &'r Rule>) -> Vec<Value> {
     all.iter()
         .map(|backend| json!(backend))
         .map(|mut backend| {
-            backend["weight"] = if has_weights { backend["weight"].take() } else { json!(1) };
+            backend["weight"] = if has_weights {
+                backend["weight"].take()
+            } else {
+                json!(1)
+            };
             backend
         })
         .collect()
 }
 
 fn http_rule(rule: &Rule) -> Value {
-    json!({"matches": rule.matches, "default": {"filters": rule.filters, "backendRefs": backends([rule].into_iter())}})
+    json!({
+        "matches": rule.matches,
+        "default": {"filters": rule.filters, "backendRefs": backends([rule].into_iter())},
+    })
 }
 
 /// Removes what is empty, and spells the rest as the successors demand.
 fn tidy(value: &mut Value) {
     value.as_array_mut().into_iter().flatten().for_each(tidy);
-    let Some(fields) = value.as_object_mut() else { return };
+    let Some(fields) = value.as_object_mut() else {
+        return;
+    };
     fields.values_mut().for_each(tidy);
-    fields.retain(|field, value| ![json!(null), json!([]), json!(false)].contains(value) && (field != "tags" || *value != json!({})));
+    fields.retain(|field, value| {
+        ![json!(null), json!([]), json!(false)].contains(value)
+            && (field != "tags" || *value != json!({}))
+    });
     let is_header = fields.contains_key("name") && fields.contains_key("value");
     match (value["type"].as_str(), value["value"].as_str()) {
-        (Some("PathPrefix"), Some(prefix)) => value["value"] = format!("/{}", prefix.trim_matches('/')).into(),
-        (None, _) if is_header => value["name"] = value["name"].as_str().unwrap_or_default().to_lowercase().into(),
-        _ if value["kind"] == "MeshServiceSubset" && value["tags"].is_null() => value["kind"] = "MeshService".into(),
+        (Some("PathPrefix"), Some(prefix)) => {
+            value["value"] = format!("/{}", prefix.trim_matches('/')).into()
+        }
+        (None, _) if is_header => {
+            value["name"] = value["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_lowercase()
+                .into()
+        }
+        _ if value["kind"] == "MeshServiceSubset" && value["tags"].is_null() => {
+            value["kind"] = "MeshService".into()
+        }
         _ => {}
     }
-    for header in value.get_mut("headers").and_then(Value::as_array_mut).into_iter().flatten() {
-        header["name"] = header["name"].as_str().unwrap_or_default().to_lowercase().into();
+    for header in value
+        .get_mut("headers")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        header["name"] = header["name"]
+            .as_str()
+            .unwrap_or_default()
+            .to_lowercase()
+            .into();
     }
 }

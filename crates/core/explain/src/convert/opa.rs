@@ -1,4 +1,5 @@
-//! Converts an OPAPolicy. Only its package `envoy.authz` decides, and a proxy has only one such policy, whereas all MeshOPAs add up.
+//! Converts an OPAPolicy. Only its package `envoy.authz` decides, and a proxy has only one such
+//! policy, whereas all MeshOPAs add up.
 
 use super::{
     draft::{Drafts, Input, Unconvertible, spec},
@@ -16,8 +17,20 @@ use serde_json::{Value, json};
 pub fn drafts(input: &Input<'_>, policy: &Resource) -> Drafts {
     let mut conf = spec::<OpaPolicy>(policy)?.conf.successor();
     let is_alone = conf.items().len() == 1;
-    for item in conf.append_policies.iter_mut().flatten().filter(|item| !is_alone || item.rego.secret().is_none()) {
-        let alone = Document::of(Kind::OPAPolicy, &Conf { append_policies: Some(vec![item.clone()]), ..Conf::default() }, |_| None);
+    for item in conf
+        .append_policies
+        .iter_mut()
+        .flatten()
+        .filter(|item| !is_alone || item.rego.secret().is_none())
+    {
+        let alone = Document::of(
+            Kind::OPAPolicy,
+            &Conf {
+                append_policies: Some(vec![item.clone()]),
+                ..Conf::default()
+            },
+            |_| None,
+        );
         let module = alone.modules.first().ok_or(Unconvertible::ModuleInSecret)?;
         if module.ignores_deny {
             return Err(Unconvertible::RuleDeny);
@@ -28,7 +41,18 @@ pub fn drafts(input: &Input<'_>, policy: &Resource) -> Drafts {
         return Err(Unconvertible::NoDecision);
     }
     let own = of_proxies(policy, Kind::MeshOPA, &json!(conf));
-    let mut others = input.of_kind(Kind::OPAPolicy).filter(|other| other.key != policy.key);
-    let overlaps = |other: &&Resource| of_proxies(other, Kind::MeshOPA, &Value::Null).iter().any(|other| own.iter().any(|own| own.overlaps(other)));
-    others.find(overlaps).map_or(Ok(()), |other| Err(Unconvertible::AddsUp(other.name().to_owned()))).map(|()| own)
+    let mut others = input
+        .of_kind(Kind::OPAPolicy)
+        .filter(|other| other.key != policy.key);
+    let overlaps = |other: &&Resource| {
+        of_proxies(other, Kind::MeshOPA, &Value::Null)
+            .iter()
+            .any(|other| own.iter().any(|own| own.overlaps(other)))
+    };
+    others
+        .find(overlaps)
+        .map_or(Ok(()), |other| {
+            Err(Unconvertible::AddsUp(other.name().to_owned()))
+        })
+        .map(|()| own)
 }

@@ -1,6 +1,7 @@
 //! Decides which legacy policies are converted, and writes their successors.
 //!
-//! A kind is converted as a whole or not at all. Otherwise the successor of a weak policy would override a stronger policy that stays.
+//! A kind is converted as a whole or not at all. Otherwise the successor of a weak policy would
+//! override a stronger policy that stays.
 
 use super::{
     draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec},
@@ -36,7 +37,8 @@ use std::{
     fmt,
 };
 
-/// Each legacy kind with its successor. TrafficRoute is last, because it must stay if a kind that depends on it stays.
+/// Each legacy kind with its successor. TrafficRoute is last, because it must stay if a kind that
+/// depends on it stays.
 pub const SUCCESSORS: [(Kind, Kind); 13] = [
     (Kind::MeshGatewayRoute, Kind::MeshHTTPRoute),
     (Kind::TrafficPermission, Kind::MeshTrafficPermission),
@@ -54,7 +56,13 @@ pub const SUCCESSORS: [(Kind, Kind); 13] = [
 ];
 
 /// The kinds that sidecars apply only while the mesh has a TrafficRoute.
-const NEED_ROUTES: [Kind; 5] = [Kind::Timeout, Kind::Retry, Kind::HealthCheck, Kind::CircuitBreaker, Kind::TrafficLog];
+const NEED_ROUTES: [Kind; 5] = [
+    Kind::Timeout,
+    Kind::Retry,
+    Kind::HealthCheck,
+    Kind::CircuitBreaker,
+    Kind::TrafficLog,
+];
 
 /// The short form of a report has this many differences.
 const SHOWN: usize = 20;
@@ -106,20 +114,38 @@ impl Plan {
     pub(super) fn without(mesh: &Mesh, all: &[Resource], held: &BTreeMap<Kind, String>) -> Plan {
         let (input, mut plan) = (Input { mesh, all }, Plan::default());
         for (kind, successor) in SUCCESSORS.into_iter().filter(|(kind, _)| input.has(*kind)) {
-            let obstacle = plan.obstacle(&input, kind).or_else(|| held.get(&kind).cloned());
+            let obstacle = plan
+                .obstacle(&input, kind)
+                .or_else(|| held.get(&kind).cloned());
             let reason = obstacle.or_else(|| {
-                plan.convert(&input, kind, successor).err().map(|(policy, why)| format!("{:?} cannot be converted: {why}", policy.name()))
+                plan.convert(&input, kind, successor)
+                    .err()
+                    .map(|(policy, why)| format!("{:?} cannot be converted: {why}", policy.name()))
             });
-            reason.into_iter().for_each(|reason| plan.keep(&input, kind, &reason));
+            reason
+                .into_iter()
+                .for_each(|reason| plan.keep(&input, kind, &reason));
         }
-        plan.keep(&input, Kind::ExternalService, "a MeshExternalService has another host name");
-        plan.keep(&input, Kind::VirtualOutbound, "a HostnameGenerator names MeshServices, and cannot select instances by their tags");
+        plan.keep(
+            &input,
+            Kind::ExternalService,
+            "a MeshExternalService has another host name",
+        );
+        plan.keep(
+            &input,
+            Kind::VirtualOutbound,
+            "a HostnameGenerator names MeshServices, and cannot select instances by their tags",
+        );
         plan
     }
 
     /// The write that makes the conversion.
     pub fn batch(&self) -> BatchRequest {
-        BatchRequest { resources: self.created.clone(), delete: self.deleted.clone(), ..BatchRequest::default() }
+        BatchRequest {
+            resources: self.created.clone(),
+            delete: self.deleted.clone(),
+            ..BatchRequest::default()
+        }
     }
 
     pub(super) fn converts(&self, kind: Kind) -> bool {
@@ -127,59 +153,121 @@ impl Plan {
     }
 
     fn keep(&mut self, input: &Input<'_>, kind: Kind, reason: &str) {
-        self.kept.extend(input.of_kind(kind).map(|resource| Kept { id: ResourceId::from(&resource.key), reason: reason.to_owned() }));
+        self.kept.extend(input.of_kind(kind).map(|resource| Kept {
+            id: ResourceId::from(&resource.key),
+            reason: reason.to_owned(),
+        }));
     }
 
     /// Takes the differences from the impact of [`Plan::batch`].
     pub(super) fn add_differences(&mut self, impact: &Impact) {
         if impact.evaluated == 0 && !impact.changes.is_empty() {
-            self.notes.insert("This control plane is too old to compare the traffic, so it is unknown whether that stays the same.".to_owned());
+            self.notes.insert(
+                "This control plane is too old to compare the traffic, so it is unknown whether \
+                 that stays the same."
+                    .to_owned(),
+            );
             return;
         }
         let mut proxies = vec![Vec::new(); impact.changes.len()];
         for proxy in &impact.proxies {
-            proxy.changes.iter().for_each(|at| proxies.get_mut(*at).into_iter().for_each(|names| names.push(proxy.id.name.clone())));
+            proxy.changes.iter().for_each(|at| {
+                proxies
+                    .get_mut(*at)
+                    .into_iter()
+                    .for_each(|names| names.push(proxy.id.name.clone()))
+            });
         }
         for (change, proxies) in impact.changes.iter().zip(proxies) {
-            let unknown = || vec![TrafficChange { path: "(it has too many routes to compare)".to_owned(), ..TrafficChange::default() }];
+            let unknown = || {
+                vec![TrafficChange {
+                    path: "(it has too many routes to compare)".to_owned(),
+                    ..TrafficChange::default()
+                }]
+            };
             let resource = format!("{} {}", change.kind, change.name);
             let all = change.traffic.clone().unwrap_or_else(unknown).into_iter();
-            self.differences.extend(all.map(|change| Difference { resource: resource.clone(), proxies: proxies.clone(), change }));
+            self.differences.extend(all.map(|change| Difference {
+                resource: resource.clone(),
+                proxies: proxies.clone(),
+                change,
+            }));
         }
-        self.differences.sort_by_key(|difference| difference.change.minor);
+        self.differences
+            .sort_by_key(|difference| difference.change.minor);
     }
 
     /// Why the conversion does not keep the traffic as it is.
     pub(super) fn objection(&self) -> Option<String> {
-        self.differences.iter().find(|difference| !difference.change.minor).map(|first| format!("the successors would change traffic. {first}"))
+        self.differences
+            .iter()
+            .find(|difference| !difference.change.minor)
+            .map(|first| format!("the successors would change traffic. {first}"))
     }
 
     /// Why no policy of a kind can be converted in this mesh.
     fn obstacle(&self, input: &Input<'_>, kind: Kind) -> Option<String> {
-        if matches!(kind, Kind::TrafficPermission | Kind::TrafficRoute | Kind::RateLimit) && input.has(Kind::ExternalService) {
-            return Some("the kind also governs the calls to ExternalServices. Replace those with MeshExternalServices first".to_owned());
+        if matches!(
+            kind,
+            Kind::TrafficPermission | Kind::TrafficRoute | Kind::RateLimit
+        ) && input.has(Kind::ExternalService)
+        {
+            return Some(
+                "the kind also governs the calls to ExternalServices. Replace those with \
+                 MeshExternalServices first"
+                    .to_owned(),
+            );
         }
         if NEED_ROUTES.contains(&kind) && !input.has(Kind::TrafficRoute) {
-            return Some("the kind has no effect on sidecars, because the mesh has no TrafficRoute, and its successor would have one".to_owned());
+            return Some(
+                "the kind has no effect on sidecars, because the mesh has no TrafficRoute, and \
+                 its successor would have one"
+                    .to_owned(),
+            );
         }
-        let dependent = NEED_ROUTES.into_iter().find(|other| input.has(*other) && !self.converts(*other)).filter(|_| kind == Kind::TrafficRoute)?;
-        Some(format!("a {dependent} stays, which has no effect without a TrafficRoute"))
+        let dependent = NEED_ROUTES
+            .into_iter()
+            .find(|other| input.has(*other) && !self.converts(*other))
+            .filter(|_| kind == Kind::TrafficRoute)?;
+        Some(format!(
+            "a {dependent} stays, which has no effect without a TrafficRoute"
+        ))
     }
 
     /// Adds the successors of all policies of a kind, or names the policy that has none.
-    fn convert<'a>(&mut self, input: &Input<'a>, kind: Kind, successor: Kind) -> Result<(), (&'a Resource, Unconvertible)> {
-        let (mut drafts, mut notes): (Vec<(&'a Resource, Draft)>, _) = (Vec::new(), BTreeSet::new());
+    fn convert<'a>(
+        &mut self,
+        input: &Input<'a>,
+        kind: Kind,
+        successor: Kind,
+    ) -> Result<(), (&'a Resource, Unconvertible)> {
+        let (mut drafts, mut notes): (Vec<(&'a Resource, Draft)>, _) =
+            (Vec::new(), BTreeSet::new());
         for policy in input.of_kind(kind) {
-            drafts.extend(drafts_of(input, policy, successor, &mut notes).map_err(|why| (policy, why))?.into_iter().map(|draft| (policy, draft)));
+            drafts.extend(
+                drafts_of(input, policy, successor, &mut notes)
+                    .map_err(|why| (policy, why))?
+                    .into_iter()
+                    .map(|draft| (policy, draft)),
+            );
         }
-        // Among targetRef policies of equal scope, the name that sorts first wins. A gateway's routes apply in the order of their names.
-        let age = |policy: &Resource| (kind != Kind::MeshGatewayRoute).then_some(policy.creation_time);
-        drafts.sort_by_cached_key(|(policy, draft)| (Reverse((draft.rank, age(policy))), policy.name().to_owned()));
+        // Among targetRef policies of equal scope, the name that sorts first wins. A gateway's
+        // routes apply in the order of their names.
+        let age =
+            |policy: &Resource| (kind != Kind::MeshGatewayRoute).then_some(policy.creation_time);
+        drafts.sort_by_cached_key(|(policy, draft)| {
+            (Reverse((draft.rank, age(policy))), policy.name().to_owned())
+        });
         drop_round_robins(&mut drafts);
         // `Mesh` loses against every subset, whatever its name is.
         for at in (0..drafts.len()).rev() {
-            let is_rival = |other: &Draft| other.spec["targetRef"]["kind"] == "MeshSubset" && other.kind == drafts[at].1.kind;
-            if drafts[at + 1..].iter().any(|(_, weaker)| is_rival(weaker) && weaker.overlaps(&drafts[at].1)) {
+            let is_rival = |other: &Draft| {
+                other.spec["targetRef"]["kind"] == "MeshSubset" && other.kind == drafts[at].1.kind
+            };
+            if drafts[at + 1..]
+                .iter()
+                .any(|(_, weaker)| is_rival(weaker) && weaker.overlaps(&drafts[at].1))
+            {
                 drafts[at].1.spec["targetRef"]["kind"] = "MeshSubset".into();
             }
         }
@@ -188,62 +276,146 @@ impl Plan {
         merging::separate(&mut all).map_err(|(at, why)| (drafts[at].0, why))?;
         let (width, mut created) = (drafts.len().to_string().len(), Vec::new());
         for (place, (policy, draft)) in drafts.iter().enumerate() {
-            let name = format!("legacy-{:0width$}-{}", place + 1, policy.name().replace('_', "-"));
-            let body = json!({"type": draft.kind.name(), "mesh": policy.mesh(), "name": name, "spec": draft.spec});
-            validate(&Key::new(draft.kind, policy.mesh(), &name), &body).map_err(|why| (*policy, why))?;
+            let name = format!(
+                "legacy-{:0width$}-{}",
+                place + 1,
+                policy.name().replace('_', "-")
+            );
+            let body = json!({
+                "type": draft.kind.name(),
+                "mesh": policy.mesh(),
+                "name": name,
+                "spec": draft.spec,
+            });
+            validate(&Key::new(draft.kind, policy.mesh(), &name), &body)
+                .map_err(|why| (*policy, why))?;
             if input.of_kind(draft.kind).any(|other| other.name() == name) {
                 return Err((*policy, Unconvertible::NameInUse(name)));
             }
             created.push(body);
         }
-        if let Some(other) = input.of_kind(successor).next().filter(|_| !drafts.is_empty()) {
-            notes.insert(format!("The mesh already has a {successor}, such as {:?}. The new ones are merged with it.", other.name()));
+        if let Some(other) = input
+            .of_kind(successor)
+            .next()
+            .filter(|_| !drafts.is_empty())
+        {
+            notes.insert(format!(
+                "The mesh already has a {successor}, such as {:?}. The new ones are merged with \
+                 it.",
+                other.name()
+            ));
         }
-        let matches_all = |route: &Resource| sources(route).any(is_everything) && destinations(route).any(is_everything);
+        let matches_all = |route: &Resource| {
+            sources(route).any(is_everything) && destinations(route).any(is_everything)
+        };
         let note = match kind {
             Kind::TrafficRoute if !input.of_kind(kind).any(matches_all) => {
                 "No TrafficRoute matches all calls. Outbounds that none matches will be open."
             }
-            Kind::TrafficPermission => "A client that is denied by an HTTP service will get status 403, where its connection was closed.",
+            Kind::TrafficPermission => {
+                "A client that is denied by an HTTP service will get status 403, where its \
+                 connection was closed."
+            }
             Kind::RateLimit | Kind::FaultInjection => {
-                "Limits and faults for all clients will also apply to the calls of gateways, TCP outbounds and callers without a sidecar."
+                "Limits and faults for all clients will also apply to the calls of gateways, TCP \
+                 outbounds and callers without a sidecar."
             }
             Kind::ProxyTemplate if drafts.len() > 1 => {
-                "A proxy has only its closest ProxyTemplate, but will get every MeshProxyPatch that selects it."
+                "A proxy has only its closest ProxyTemplate, but will get every MeshProxyPatch \
+                 that selects it."
             }
             _ => "",
         };
-        self.notes.extend(notes.into_iter().chain((!note.is_empty()).then(|| note.to_owned())));
+        self.notes.extend(
+            notes
+                .into_iter()
+                .chain((!note.is_empty()).then(|| note.to_owned())),
+        );
         self.created.append(&mut created);
-        self.deleted.extend(input.of_kind(kind).map(|policy| ResourceId::from(&policy.key)));
+        self.deleted.extend(
+            input
+                .of_kind(kind)
+                .map(|policy| ResourceId::from(&policy.key)),
+        );
         Ok(())
     }
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TrafficChange { request, path, before, after, .. } = &self.change;
-        let others = if self.proxies.len() > 1 { format!(" and {} more", self.proxies.len() - 1) } else { String::new() };
-        write!(f, "On {}{others}, {}", self.proxies.first().map_or("", String::as_str), self.resource)?;
-        write!(f, "{}{request}: {path}", if request.is_empty() { "" } else { ", " })?;
-        let shown = |value: &Option<Value>| value.as_ref().map_or("(default)".to_owned(), |value| format!("{:.200}", value.to_string()));
-        if before == after { Ok(()) } else { write!(f, ": {} -> {}", shown(before), shown(after)) }
+        let TrafficChange {
+            request,
+            path,
+            before,
+            after,
+            ..
+        } = &self.change;
+        let others = if self.proxies.len() > 1 {
+            format!(" and {} more", self.proxies.len() - 1)
+        } else {
+            String::new()
+        };
+        write!(
+            f,
+            "On {}{others}, {}",
+            self.proxies.first().map_or("", String::as_str),
+            self.resource
+        )?;
+        write!(
+            f,
+            "{}{request}: {path}",
+            if request.is_empty() { "" } else { ", " }
+        )?;
+        let shown = |value: &Option<Value>| {
+            value.as_ref().map_or("(default)".to_owned(), |value| {
+                format!("{:.200}", value.to_string())
+            })
+        };
+        if before == after {
+            Ok(())
+        } else {
+            write!(f, ": {} -> {}", shown(before), shown(after))
+        }
     }
 }
 
 /// The report for people. The alternate form has every difference.
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "Legacy policies to delete: {}. New policies: {}.", self.deleted.len(), self.created.len())?;
-        self.deleted.iter().try_for_each(|id| writeln!(f, "  {id}"))?;
-        let kept = self.kept.chunk_by(|a, b| a.id.kind == b.id.kind).map(|all| {
-            let names: Vec<&str> = all.iter().map(|kept| kept.id.name.as_str()).collect();
-            format!("{} {}: {}.", all[0].id.kind, names.join(", "), all[0].reason)
-        });
+        writeln!(
+            f,
+            "Legacy policies to delete: {}. New policies: {}.",
+            self.deleted.len(),
+            self.created.len()
+        )?;
+        self.deleted
+            .iter()
+            .try_for_each(|id| writeln!(f, "  {id}"))?;
+        let kept = self
+            .kept
+            .chunk_by(|a, b| a.id.kind == b.id.kind)
+            .map(|all| {
+                let names: Vec<&str> = all.iter().map(|kept| kept.id.name.as_str()).collect();
+                format!(
+                    "{} {}: {}.",
+                    all[0].id.kind,
+                    names.join(", "),
+                    all[0].reason
+                )
+            });
         let limit = if f.alternate() { usize::MAX } else { SHOWN };
-        let rest =
-            self.differences.len().checked_sub(limit).filter(|rest| *rest > 0).map(|rest| format!("... and {rest} more. Add --full to see them."));
-        let differences = self.differences.iter().take(limit).map(ToString::to_string).chain(rest);
+        let rest = self
+            .differences
+            .len()
+            .checked_sub(limit)
+            .filter(|rest| *rest > 0)
+            .map(|rest| format!("... and {rest} more. Add --full to see them."));
+        let differences = self
+            .differences
+            .iter()
+            .take(limit)
+            .map(ToString::to_string)
+            .chain(rest);
         let sections: [(&str, Vec<String>); 3] = [
             ("These cannot be converted, and stay:", kept.collect()),
             ("Proxies will do this differently:", differences.collect()),
@@ -258,9 +430,19 @@ impl fmt::Display for Plan {
 }
 
 fn validate(key: &Key, body: &Value) -> Result<(), Unconvertible> {
-    let decoded = decode(key.kind, body).map_err(|error| Unconvertible::Invalid(error.to_string()))?;
-    admit_blocking(Context::offline(), WriteRequest::decoded(Origin::File, key, &decoded)).map(drop).map_err(|rejection| {
-        let violations: Vec<String> = rejection.into_violations().iter().map(ToString::to_string).collect();
+    let decoded =
+        decode(key.kind, body).map_err(|error| Unconvertible::Invalid(error.to_string()))?;
+    admit_blocking(
+        Context::offline(),
+        WriteRequest::decoded(Origin::File, key, &decoded),
+    )
+    .map(drop)
+    .map_err(|rejection| {
+        let violations: Vec<String> = rejection
+            .into_violations()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         Unconvertible::Invalid(violations.join("; "))
     })
 }
@@ -269,47 +451,88 @@ fn validate(key: &Key, body: &Value) -> Result<(), Unconvertible> {
 fn drop_round_robins(drafts: &mut Vec<(&Resource, Draft)>) {
     for at in (0..drafts.len()).rev() {
         let draft = &drafts[at].1;
-        let overrides = || drafts[at + 1..].iter().any(|(_, weaker)| weaker.kind == draft.kind && draft.overlaps(weaker));
+        let overrides = || {
+            drafts[at + 1..]
+                .iter()
+                .any(|(_, weaker)| weaker.kind == draft.kind && draft.overlaps(weaker))
+        };
         if draft.spec["to"][0]["default"]["loadBalancer"]["type"] == "RoundRobin" && !overrides() {
             drafts.remove(at);
         }
     }
 }
 
-fn drafts_of(input: &Input<'_>, policy: &Resource, kind: Kind, notes: &mut BTreeSet<String>) -> Drafts {
-    if let Some((key, _)) = sources(policy).chain(destinations(policy)).flatten().find(|(key, value)| *value == "*" && *key != TAG_SERVICE) {
+fn drafts_of(
+    input: &Input<'_>,
+    policy: &Resource,
+    kind: Kind,
+    notes: &mut BTreeSet<String>,
+) -> Drafts {
+    if let Some((key, _)) = sources(policy)
+        .chain(destinations(policy))
+        .flatten()
+        .find(|(key, value)| *value == "*" && *key != TAG_SERVICE)
+    {
         return Err(Unconvertible::WildcardTag(key.clone()));
     }
     match policy.kind() {
         Kind::TrafficPermission => Ok(permission(policy)),
         Kind::FaultInjection => fault(policy),
         Kind::RateLimit => rate_limit(policy),
-        Kind::TrafficTrace => {
-            Ok(of_proxies(policy, kind, &json!(spec::<TrafficTrace>(policy)?.conf.successor(input.mesh).ok_or(Unconvertible::UnknownBackend)?)))
-        }
+        Kind::TrafficTrace => Ok(of_proxies(
+            policy,
+            kind,
+            &json!(
+                spec::<TrafficTrace>(policy)?
+                    .conf
+                    .successor(input.mesh)
+                    .ok_or(Unconvertible::UnknownBackend)?
+            ),
+        )),
         Kind::OPAPolicy => super::opa::drafts(input, policy),
         Kind::ProxyTemplate => template(policy),
         Kind::Timeout => {
             let conf = &spec::<Timeout>(policy)?.conf;
-            let note = || format!("Timeout {:?}: connectTimeout has no effect on sidecars, and is left out.", policy.name());
+            let note = || {
+                format!(
+                    "Timeout {:?}: connectTimeout has no effect on sidecars, and is left out.",
+                    policy.name()
+                )
+            };
             notes.extend(conf.connect_timeout.is_some().then(note));
             Ok(of_clients(policy, kind, &json!(conf.successor())))
         }
-        Kind::Retry => Ok(of_clients(policy, kind, &json!(spec::<Retry>(policy)?.conf.successor()))),
+        Kind::Retry => Ok(of_clients(
+            policy,
+            kind,
+            &json!(spec::<Retry>(policy)?.conf.successor()),
+        )),
         Kind::HealthCheck => {
             let given = &spec::<HealthCheck>(policy)?.conf;
-            let mut payloads = given.tcp.iter().flat_map(|tcp| tcp.send.iter().chain(&tcp.receive));
+            let mut payloads = given
+                .tcp
+                .iter()
+                .flat_map(|tcp| tcp.send.iter().chain(&tcp.receive));
             if payloads.any(|payload| String::from_utf8(Tcp::bytes(payload)).is_err()) {
                 return Err(Unconvertible::BinaryHealthCheck);
             }
             let mut conf = given.successor();
             // Otherwise it would inherit `disabled` from a weaker policy that checks only TCP.
-            conf.http.iter_mut().for_each(|http| http.disabled = http.disabled.or(Some(false)));
+            conf.http
+                .iter_mut()
+                .for_each(|http| http.disabled = http.disabled.or(Some(false)));
             Ok(of_clients(policy, kind, &json!(conf)))
         }
-        Kind::CircuitBreaker => Ok(of_clients(policy, kind, &json!(spec::<CircuitBreaker>(policy)?.conf.successor()))),
+        Kind::CircuitBreaker => Ok(of_clients(
+            policy,
+            kind,
+            &json!(spec::<CircuitBreaker>(policy)?.conf.successor()),
+        )),
         Kind::TrafficLog => {
-            let backend = spec::<TrafficLog>(policy)?.conf.successor(input.mesh).ok_or(Unconvertible::UnknownBackend)?;
+            let backend = spec::<TrafficLog>(policy)?
+                .conf
+                .successor(input.mesh)
+                .ok_or(Unconvertible::UnknownBackend)?;
             Ok(of_clients(policy, kind, &json!({"backends": [backend]})))
         }
         Kind::MeshGatewayRoute => gateway::convert(input, policy),
@@ -317,7 +540,8 @@ fn drafts_of(input: &Input<'_>, policy: &Resource, kind: Kind, notes: &mut BTree
     }
 }
 
-/// The reference to the proxies that a selector matches, without gateways, which a policy with `from` may have to leave out.
+/// The reference to the proxies that a selector matches, without gateways, which a policy with
+/// `from` may have to leave out.
 fn sidecars(selector: &Tags) -> Value {
     let mut reference = proxies(selector);
     reference["proxyTypes"] = json!(["Sidecar"]);
@@ -326,22 +550,40 @@ fn sidecars(selector: &Tags) -> Value {
 
 /// The items of `from` for the sources of a policy.
 fn callers(policy: &Resource, conf: &Value) -> Vec<Value> {
-    sources(policy).map(|source| json!({"targetRef": proxies(source), "default": conf})).collect()
+    sources(policy)
+        .map(|source| json!({"targetRef": proxies(source), "default": conf}))
+        .collect()
 }
 
 pub(super) fn of_proxies(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
-    let draft = |selector: &Tags| Draft { kind, rank: rank(selector), spec: json!({"targetRef": proxies(selector), "default": conf}) };
+    let draft = |selector: &Tags| Draft {
+        kind,
+        rank: rank(selector),
+        spec: json!({"targetRef": proxies(selector), "default": conf}),
+    };
     // A policy without selectors matches every proxy.
-    if sources(policy).next().is_none() { vec![draft(&Tags::new())] } else { sources(policy).map(draft).collect() }
+    if sources(policy).next().is_none() {
+        vec![draft(&Tags::new())]
+    } else {
+        sources(policy).map(draft).collect()
+    }
 }
 
-/// Only the closest TrafficPermission of an inbound counts, so each successor first denies what the weaker ones allow.
+/// Only the closest TrafficPermission of an inbound counts, so each successor first denies what the
+/// weaker ones allow.
 fn permission(policy: &Resource) -> Vec<Draft> {
     let mut from = callers(policy, &json!({"action": "Allow"}));
     if !sources(policy).any(is_everything) {
-        from.insert(0, json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}));
+        from.insert(
+            0,
+            json!({"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}),
+        );
     }
-    let draft = |to: &Tags| Draft { kind: Kind::MeshTrafficPermission, rank: rank(to), spec: json!({"targetRef": proxies(to), "from": from}) };
+    let draft = |to: &Tags| Draft {
+        kind: Kind::MeshTrafficPermission,
+        rank: rank(to),
+        spec: json!({"targetRef": proxies(to), "from": from}),
+    };
     destinations(policy).map(draft).collect()
 }
 
@@ -349,7 +591,11 @@ fn fault(policy: &Resource) -> Drafts {
     let fault = spec::<FaultInjection>(policy)?.conf.successor();
     let from = callers(policy, &json!({"http": [fault]}));
     let closeness = sources(policy).next().map(rank).unwrap_or_default();
-    let draft = |to: &Tags| Draft { kind: Kind::MeshFaultInjection, rank: closeness, spec: json!({"targetRef": sidecars(to), "from": from}) };
+    let draft = |to: &Tags| Draft {
+        kind: Kind::MeshFaultInjection,
+        rank: closeness,
+        spec: json!({"targetRef": sidecars(to), "from": from}),
+    };
     Ok(destinations(policy).map(draft).collect())
 }
 
@@ -361,7 +607,11 @@ fn rate_limit(policy: &Resource) -> Drafts {
     let from = json!([{"targetRef": {"kind": "Mesh"}, "default": conf}]);
     // Of the limits that select an inbound, the one with the closest first source counts.
     let closeness = sources(policy).next().map(rank).unwrap_or_default();
-    let draft = |to: &Tags| Draft { kind: Kind::MeshRateLimit, rank: closeness, spec: json!({"targetRef": sidecars(to), "from": from}) };
+    let draft = |to: &Tags| Draft {
+        kind: Kind::MeshRateLimit,
+        rank: closeness,
+        spec: json!({"targetRef": sidecars(to), "from": from}),
+    };
     Ok(destinations(policy).map(draft).collect())
 }
 
@@ -373,6 +623,14 @@ fn template(policy: &Resource) -> Drafts {
     if conf.modifications.is_empty() {
         return Ok(Vec::new());
     }
-    let modifications: Vec<_> = conf.modifications.iter().map(|modification| modification.successor()).collect();
-    Ok(of_proxies(policy, Kind::MeshProxyPatch, &json!({"appendModifications": modifications})))
+    let modifications: Vec<_> = conf
+        .modifications
+        .iter()
+        .map(|modification| modification.successor())
+        .collect();
+    Ok(of_proxies(
+        policy,
+        Kind::MeshProxyPatch,
+        &json!({"appendModifications": modifications}),
+    ))
 }

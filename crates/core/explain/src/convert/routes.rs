@@ -13,16 +13,36 @@ use std::collections::BTreeSet;
 pub fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
     let conf = &spec::<TrafficRoute>(policy)?.conf;
     // The plan drops the round robins that override nothing.
-    let balancer = conf.load_balancer.as_ref().map_or(json!({"type": "RoundRobin"}), |balancer| json!(balancer.successor()));
-    let mut drafts = of_clients(policy, Kind::MeshLoadBalancingStrategy, &json!({"loadBalancer": balancer}));
+    let balancer = conf
+        .load_balancer
+        .as_ref()
+        .map_or(json!({"type": "RoundRobin"}), |balancer| {
+            json!(balancer.successor())
+        });
+    let mut drafts = of_clients(
+        policy,
+        Kind::MeshLoadBalancingStrategy,
+        &json!({"loadBalancer": balancer}),
+    );
     for destination in destinations(policy) {
         if is_everything(destination) {
             // Without a route, each call goes to the service that it names.
-            if conf.http.is_empty() && conf.shares().next().is_some() && conf.shares().all(|(to, _)| is_everything(to)) {
-                let highest = sources(policy).filter(|source| !is_everything(source)).map(|source| rank(source) + rank(destination)).max();
+            if conf.http.is_empty()
+                && conf.shares().next().is_some()
+                && conf.shares().all(|(to, _)| is_everything(to))
+            {
+                let highest = sources(policy)
+                    .filter(|source| !is_everything(source))
+                    .map(|source| rank(source) + rank(destination))
+                    .max();
                 let may_lose = |other: &Resource| {
-                    let named = destinations(other).filter(|to| !is_everything(to)).map(rank).min();
-                    let lowest = named.zip(sources(other).map(rank).min()).map(|(to, from)| from + to);
+                    let named = destinations(other)
+                        .filter(|to| !is_everything(to))
+                        .map(rank)
+                        .min();
+                    let lowest = named
+                        .zip(sources(other).map(rank).min())
+                        .map(|(to, from)| from + to);
                     other.key != policy.key && lowest.is_some() && lowest <= highest
                 };
                 if input.of_kind(Kind::TrafficRoute).any(may_lose) {
@@ -36,11 +56,18 @@ pub fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
         let (kind, rules) = if is_for_http(input, conf, destination)? {
             (Kind::MeshHTTPRoute, http_rules(conf, destination)?)
         } else {
-            (Kind::MeshTCPRoute, vec![json!({"default": {"backendRefs": backends(conf.shares(), destination)}})])
+            (
+                Kind::MeshTCPRoute,
+                vec![json!({"default": {"backendRefs": backends(conf.shares(), destination)}})],
+            )
         };
         let to = json!([{"targetRef": {"kind": "MeshService", "name": service}, "rules": rules}]);
         for source in sources(policy) {
-            drafts.push(Draft { kind, rank: rank(source) + rank(destination), spec: json!({"targetRef": proxies(source), "to": to}) });
+            drafts.push(Draft {
+                kind,
+                rank: rank(source) + rank(destination),
+                spec: json!({"targetRef": proxies(source), "to": to}),
+            });
         }
     }
     Ok(drafts)
@@ -48,15 +75,27 @@ pub fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
 
 /// Whether every inbound of these services uses HTTP. `None` if they have no inbounds.
 fn use_http(input: &Input<'_>, services: &BTreeSet<String>) -> Option<bool> {
-    let inbounds = input.of_kind(Kind::Dataplane).filter_map(|proxy| proxy.view::<Dataplane>()).flat_map(|proxy| &proxy.networking.inbound);
-    let reached = inbounds.filter(|inbound| inbound.service().is_some_and(|service| services.contains(service)));
-    reached.map(|inbound| matches!(inbound.protocol(), Some("http" | "http2" | "grpc"))).min()
+    let inbounds = input
+        .of_kind(Kind::Dataplane)
+        .filter_map(|proxy| proxy.view::<Dataplane>())
+        .flat_map(|proxy| &proxy.networking.inbound);
+    let reached = inbounds.filter(|inbound| {
+        inbound
+            .service()
+            .is_some_and(|service| services.contains(service))
+    });
+    reached
+        .map(|inbound| matches!(inbound.protocol(), Some("http" | "http2" | "grpc")))
+        .min()
 }
 
-/// A TrafficRoute takes its protocol from the services that it leads to. A MeshHTTPRoute also needs HTTP on the service that is called.
+/// A TrafficRoute takes its protocol from the services that it leads to. A MeshHTTPRoute also needs
+/// HTTP on the service that is called.
 fn is_for_http(input: &Input<'_>, conf: &Conf, outbound: &Tags) -> Result<bool, Unconvertible> {
     let shares = conf.shares().chain(conf.http.iter().flat_map(Http::shares));
-    let reached: BTreeSet<String> = shares.filter_map(|(to, _)| resolve(to, outbound).remove(TAG_SERVICE)).collect();
+    let reached: BTreeSet<String> = shares
+        .filter_map(|(to, _)| resolve(to, outbound).remove(TAG_SERVICE))
+        .collect();
     let is_http = use_http(input, &reached).ok_or(Unconvertible::UnknownProtocol)?;
     let called: BTreeSet<String> = outbound.get(TAG_SERVICE).cloned().into_iter().collect();
     let is_called_by_http = use_http(input, &called) == Some(true);
@@ -81,35 +120,76 @@ fn backends<'a>(shares: impl Iterator<Item = (&'a Tags, u32)>, outbound: &Tags) 
 
 fn http_rules(conf: &Conf, outbound: &Tags) -> Result<Vec<Value>, Unconvertible> {
     let mut rules = Vec::new();
-    for http in conf.http.iter().filter(|http| http.is_usable() && http.shares().next().is_some()) {
-        let (mut default, filters) = (json!({"backendRefs": backends(http.shares(), outbound)}), filters(http)?);
+    for http in conf
+        .http
+        .iter()
+        .filter(|http| http.is_usable() && http.shares().next().is_some())
+    {
+        let (mut default, filters) = (
+            json!({"backendRefs": backends(http.shares(), outbound)}),
+            filters(http)?,
+        );
         if !filters.is_empty() {
             default["filters"] = filters.into();
         }
         rules.push(json!({"matches": [condition(http)?], "default": default}));
     }
-    // A rule without a path comes after all others. One for the prefix `/` would come before regular expressions and headers.
-    rules.push(json!({"matches": [{}], "default": {"backendRefs": backends(conf.shares(), outbound)}}));
+    // A rule without a path comes after all others. One for the prefix `/` would come before
+    // regular expressions and headers.
+    rules.push(
+        json!({"matches": [{}], "default": {"backendRefs": backends(conf.shares(), outbound)}}),
+    );
     Ok(rules)
 }
 
 fn text_match(matcher: &StringMatcher) -> Value {
-    let forms = [("Exact", &matcher.exact), ("Prefix", &matcher.prefix), ("RegularExpression", &matcher.regex)];
-    forms.into_iter().find_map(|(form, value)| Some(json!({"type": form, "value": value.as_ref()?}))).unwrap_or_else(|| json!({}))
+    let forms = [
+        ("Exact", &matcher.exact),
+        ("Prefix", &matcher.prefix),
+        ("RegularExpression", &matcher.regex),
+    ];
+    forms
+        .into_iter()
+        .find_map(|(form, value)| Some(json!({"type": form, "value": value.as_ref()?})))
+        .unwrap_or_else(|| json!({}))
 }
 
-fn condition(Http { matching, modify, .. }: &Http) -> Result<Value, Unconvertible> {
+fn condition(
+    Http {
+        matching, modify, ..
+    }: &Http,
+) -> Result<Value, Unconvertible> {
     let mut all = json!({});
-    let replaces_prefix = modify.path.as_ref().is_some_and(|path| path.rewrite_prefix.is_some());
-    match matching.path.as_ref().map(|path| (path, path.prefix.as_deref())) {
-        // A legacy prefix matches any text, and a `PathPrefix` only whole segments. But only a `PathPrefix` can be replaced.
-        Some((_, Some(prefix))) if replaces_prefix => all["path"] = json!({"type": "PathPrefix", "value": format!("/{}", prefix.trim_matches('/'))}),
-        Some((_, Some(prefix))) => all["path"] = json!({"type": "RegularExpression", "value": format!("{}.*", regex::escape(prefix))}),
+    let replaces_prefix = modify
+        .path
+        .as_ref()
+        .is_some_and(|path| path.rewrite_prefix.is_some());
+    match matching
+        .path
+        .as_ref()
+        .map(|path| (path, path.prefix.as_deref()))
+    {
+        // A legacy prefix matches any text, and a `PathPrefix` only whole segments. But only a
+        // `PathPrefix` can be replaced.
+        Some((_, Some(prefix))) if replaces_prefix => {
+            all["path"] =
+                json!({"type": "PathPrefix", "value": format!("/{}", prefix.trim_matches('/'))})
+        }
+        Some((_, Some(prefix))) => {
+            all["path"] = json!({
+                "type": "RegularExpression",
+                "value": format!("{}.*", regex::escape(prefix)),
+            })
+        }
         Some((path, None)) => all["path"] = text_match(path),
         None => {}
     }
     if let Some(method) = &matching.method {
-        all["method"] = method.exact.as_deref().ok_or(Unconvertible::InexactMethod)?.into();
+        all["method"] = method
+            .exact
+            .as_deref()
+            .ok_or(Unconvertible::InexactMethod)?
+            .into();
     }
     if !matching.headers.is_empty() {
         let header = |(name, matcher): (&String, &StringMatcher)| {
@@ -124,31 +204,55 @@ fn condition(Http { matching, modify, .. }: &Http) -> Result<Value, Unconvertibl
 
 fn header_changes(headers: &Headers) -> Option<Value> {
     let added = |appends: bool| -> Vec<Value> {
-        headers.added().filter(|header| header.2 == appends).map(|(name, value, _)| json!({"name": name.to_lowercase(), "value": value})).collect()
+        headers
+            .added()
+            .filter(|header| header.2 == appends)
+            .map(|(name, value, _)| json!({"name": name.to_lowercase(), "value": value}))
+            .collect()
     };
-    let removed: Vec<Value> = headers.remove.iter().map(|header| header.name.to_lowercase().into()).collect();
-    let lists = [("set", added(false)), ("add", added(true)), ("remove", removed)];
-    let changes: serde_json::Map<String, Value> =
-        lists.into_iter().filter(|(_, list)| !list.is_empty()).map(|(name, list)| (name.to_owned(), list.into())).collect();
+    let removed: Vec<Value> = headers
+        .remove
+        .iter()
+        .map(|header| header.name.to_lowercase().into())
+        .collect();
+    let lists = [
+        ("set", added(false)),
+        ("add", added(true)),
+        ("remove", removed),
+    ];
+    let changes: serde_json::Map<String, Value> = lists
+        .into_iter()
+        .filter(|(_, list)| !list.is_empty())
+        .map(|(name, list)| (name.to_owned(), list.into()))
+        .collect();
     (!changes.is_empty()).then_some(Value::Object(changes))
 }
 
 fn filters(http: &Http) -> Result<Vec<Value>, Unconvertible> {
     let (path, host) = (http.modify.path.as_ref(), http.modify.host.as_ref());
-    if path.is_some_and(|path| path.regex.is_some()) || host.is_some_and(|host| host.from_path.is_some()) {
+    if path.is_some_and(|path| path.regex.is_some())
+        || host.is_some_and(|host| host.from_path.is_some())
+    {
         return Err(Unconvertible::RegexRewrite);
     }
     let mut rewrite = serde_json::Map::new();
     if let Some(prefix) = path.and_then(|path| path.rewrite_prefix.as_ref()) {
-        rewrite.insert("path".to_owned(), json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}));
+        rewrite.insert(
+            "path".to_owned(),
+            json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}),
+        );
     }
     if let Some(host) = host.and_then(|host| host.value.as_ref()) {
         rewrite.insert("hostname".to_owned(), json!(host));
     }
     let all = [
         (!rewrite.is_empty()).then(|| json!({"type": "URLRewrite", "urlRewrite": rewrite})),
-        header_changes(&http.modify.request_headers).map(|changes| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": changes})),
-        header_changes(&http.modify.response_headers).map(|changes| json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": changes})),
+        header_changes(&http.modify.request_headers).map(
+            |changes| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": changes}),
+        ),
+        header_changes(&http.modify.response_headers).map(
+            |changes| json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": changes}),
+        ),
     ];
     Ok(all.into_iter().flatten().collect())
 }

@@ -1,13 +1,15 @@
 //! The RBAC filters of a filter chain as one boolean formula.
 //!
-//! With a client's names filled in, what is left of the formula is the set of requests that the client may send. Equal formulas allow the same
-//! requests, whatever the policies are called and in whichever order they come.
+//! With a client's names filled in, what is left of the formula is the set of requests that the
+//! client may send. Equal formulas allow the same requests, whatever the policies are called and in
+//! whichever order they come.
 
 use crate::matchers::{Holds, items, regex};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// A list of matchers whose action changes more often than this is not read. Only a patch can write one.
+/// A list of matchers whose action changes more often than this is not read. Only a patch can write
+/// one.
 const MAX_RUNS: usize = 64;
 
 /// What a test looks at.
@@ -64,7 +66,11 @@ fn join(is_all: bool, parts: impl IntoIterator<Item = Formula>) -> Formula {
             _ => drop(rest.insert(part)),
         }
     }
-    if rest.len() > 1 { Formula::Joined(is_all, rest) } else { rest.pop_first().unwrap_or(Formula::Known(is_all)) }
+    if rest.len() > 1 {
+        Formula::Joined(is_all, rest)
+    } else {
+        rest.pop_first().unwrap_or(Formula::Known(is_all))
+    }
 }
 
 fn not(formula: Formula) -> Formula {
@@ -79,7 +85,15 @@ fn not(formula: Formula) -> Formula {
 impl Formula {
     /// When a request passes all of these RBAC filters.
     pub(super) fn of<'a>(filters: impl Iterator<Item = &'a Value>) -> Formula {
-        join(true, filters.filter_map(|filter| filter.get("matcher").map(of_matcher).or_else(|| filter.get("rules").map(of_rules))))
+        join(
+            true,
+            filters.filter_map(|filter| {
+                filter
+                    .get("matcher")
+                    .map(of_matcher)
+                    .or_else(|| filter.get("rules").map(of_rules))
+            }),
+        )
     }
 
     /// What is left when the results of some tests are known.
@@ -88,7 +102,9 @@ impl Formula {
             Formula::Known(_) => self.clone(),
             Formula::Test(test) => known(test).map_or_else(|| self.clone(), Formula::Known),
             Formula::Not(inner) => not(inner.given(known)),
-            Formula::Joined(is_all, parts) => join(*is_all, parts.iter().map(|part| part.given(known))),
+            Formula::Joined(is_all, parts) => {
+                join(*is_all, parts.iter().map(|part| part.given(known)))
+            }
         }
     }
 
@@ -119,25 +135,49 @@ impl Formula {
 }
 
 fn unread(condition: &Value) -> Formula {
-    Formula::Test(Test { input: Input::Other, comparison: String::new(), text: condition.to_string() })
+    Formula::Test(Test {
+        input: Input::Other,
+        comparison: String::new(),
+        text: condition.to_string(),
+    })
 }
 
 /// The only field of an object.
 fn variant(value: &Value) -> Option<(&str, &Value)> {
-    value.as_object().filter(|fields| fields.len() == 1)?.iter().next().map(|(name, body)| (name.as_str(), body))
+    value
+        .as_object()
+        .filter(|fields| fields.len() == 1)?
+        .iter()
+        .next()
+        .map(|(name, body)| (name.as_str(), body))
 }
 
 fn test(input: Input, matcher: &Value) -> Option<Formula> {
     let (comparison, text) = variant(matcher)?;
-    Some(Formula::Test(Test { input, comparison: comparison.to_owned(), text: text.as_str().or(text["regex"].as_str())?.to_owned() }))
+    Some(Formula::Test(Test {
+        input,
+        comparison: comparison.to_owned(),
+        text: text.as_str().or(text["regex"].as_str())?.to_owned(),
+    }))
 }
 
 fn of_rules(rules: &Value) -> Formula {
     let of_policy = |policy: &Value| {
-        let parts = ["principals", "permissions"].map(|part| join(false, items(&policy[part]).map(of_condition)));
-        join(true, parts.into_iter().chain(policy.get("condition").map(unread)))
+        let parts = ["principals", "permissions"]
+            .map(|part| join(false, items(&policy[part]).map(of_condition)));
+        join(
+            true,
+            parts.into_iter().chain(policy.get("condition").map(unread)),
+        )
     };
-    let matches = join(false, rules["policies"].as_object().into_iter().flat_map(|policies| policies.values()).map(of_policy));
+    let matches = join(
+        false,
+        rules["policies"]
+            .as_object()
+            .into_iter()
+            .flat_map(|policies| policies.values())
+            .map(of_policy),
+    );
     match rules["action"].as_str() {
         Some("DENY") => not(matches),
         Some("LOG") => Formula::Known(true),
@@ -148,13 +188,18 @@ fn of_rules(rules: &Value) -> Formula {
 /// A `Principal` or a `Permission`.
 fn of_condition(condition: &Value) -> Formula {
     let read = variant(condition).and_then(|(kind, body)| {
-        let parts = items(&body["ids"]).chain(items(&body["rules"])).map(of_condition);
+        let parts = items(&body["ids"])
+            .chain(items(&body["rules"]))
+            .map(of_condition);
         match kind {
             "any" => Some(Formula::Known(true)),
             "andIds" | "andRules" => Some(join(true, parts)),
             "orIds" | "orRules" => Some(join(false, parts)),
             "notId" | "notRule" => Some(not(of_condition(body))),
-            "authenticated" => test(Input::Name, body.get("principalName").unwrap_or(&json!({"prefix": ""}))),
+            "authenticated" => test(
+                Input::Name,
+                body.get("principalName").unwrap_or(&json!({"prefix": ""})),
+            ),
             "requestedServerName" => test(Input::ServerName, body),
             _ => None,
         }
@@ -164,30 +209,54 @@ fn of_condition(condition: &Value) -> Formula {
 
 /// The first matcher that holds decides.
 fn of_matcher(matcher: &Value) -> Formula {
-    let allows =
-        |on_match: &Value| on_match["action"]["typedConfig"].as_object().is_some_and(|action| action.get("action").is_none_or(|a| a != "DENY"));
+    let allows = |on_match: &Value| {
+        on_match["action"]["typedConfig"]
+            .as_object()
+            .is_some_and(|action| action.get("action").is_none_or(|a| a != "DENY"))
+    };
     let list: Vec<&Value> = items(&matcher["matcherList"]["matchers"]).collect();
-    let runs: Vec<&[&Value]> = list.chunk_by(|a, b| allows(&a["onMatch"]) == allows(&b["onMatch"])).collect();
-    let is_nested = list.iter().map(|entry| &entry["onMatch"]).chain([&matcher["onNoMatch"]]).any(|on_match| on_match.get("matcher").is_some());
+    let runs: Vec<&[&Value]> = list
+        .chunk_by(|a, b| allows(&a["onMatch"]) == allows(&b["onMatch"]))
+        .collect();
+    let is_nested = list
+        .iter()
+        .map(|entry| &entry["onMatch"])
+        .chain([&matcher["onNoMatch"]])
+        .any(|on_match| on_match.get("matcher").is_some());
     if is_nested || runs.len() > MAX_RUNS || matcher.get("matcherTree").is_some() {
         return unread(matcher);
     }
-    runs.into_iter().rev().fold(Formula::Known(allows(&matcher["onNoMatch"])), |later, run| {
-        let holds = join(false, run.iter().map(|entry| of_predicate(&entry["predicate"])));
-        if allows(&run[0]["onMatch"]) { join(false, [holds, later]) } else { join(true, [not(holds), later]) }
-    })
+    runs.into_iter().rev().fold(
+        Formula::Known(allows(&matcher["onNoMatch"])),
+        |later, run| {
+            let holds = join(
+                false,
+                run.iter().map(|entry| of_predicate(&entry["predicate"])),
+            );
+            if allows(&run[0]["onMatch"]) {
+                join(false, [holds, later])
+            } else {
+                join(true, [not(holds), later])
+            }
+        },
+    )
 }
 
 fn of_predicate(predicate: &Value) -> Formula {
     let read = variant(predicate).and_then(|(kind, body)| match kind {
-        "andMatcher" | "orMatcher" => Some(join(kind == "andMatcher", items(&body["predicate"]).map(of_predicate))),
+        "andMatcher" | "orMatcher" => Some(join(
+            kind == "andMatcher",
+            items(&body["predicate"]).map(of_predicate),
+        )),
         "notMatcher" => Some(not(of_predicate(body))),
         _ => {
             let config = &body["input"]["typedConfig"];
             let input = match config["@type"].as_str()?.rsplit('.').next()? {
                 "UriSanInput" => Input::Names,
                 "ServerNameInput" => Input::ServerName,
-                "HttpRequestHeaderMatchInput" => Input::Header(config["headerName"].as_str()?.to_owned()),
+                "HttpRequestHeaderMatchInput" => {
+                    Input::Header(config["headerName"].as_str()?.to_owned())
+                }
                 _ => return None,
             };
             test(input, &body["valueMatch"])

@@ -1,4 +1,5 @@
-//! Chooses the proxies whose configuration must be generated: one of each group of equal proxies that the change can affect.
+//! Chooses the proxies whose configuration must be generated: one of each group of equal proxies
+//! that the change can affect.
 
 use super::{is_patch, is_policy};
 use crate::zone::Zone;
@@ -26,40 +27,95 @@ pub(super) type Group<'a> = Vec<&'a Arc<Resource>>;
 const ANY: &str = "*";
 
 /// Groups proxies by their resources, before and after the change.
-pub(super) fn by_resource<'a>([before, after]: &'a [Zone; 2], proxies: Group<'a>) -> Vec<Group<'a>> {
-    let policies = || [before, after].into_iter().flat_map(|zone| Kind::all().filter(|kind| is_policy(*kind)).flat_map(|kind| zone.world.list(kind)));
-    // A policy can single a proxy out by its name, and a patch by the address in the names of its listeners.
-    let words: HashSet<&str> = policies().flat_map(|policy| policy.spec.text().split(|c: char| !c.is_alphanumeric() && !"._-".contains(c))).collect();
+pub(super) fn by_resource<'a>(
+    [before, after]: &'a [Zone; 2],
+    proxies: Group<'a>,
+) -> Vec<Group<'a>> {
+    let policies = || {
+        [before, after].into_iter().flat_map(|zone| {
+            Kind::all()
+                .filter(|kind| is_policy(*kind))
+                .flat_map(|kind| zone.world.list(kind))
+        })
+    };
+    // A policy can single a proxy out by its name, and a patch by the address in the names of its
+    // listeners.
+    let words: HashSet<&str> = policies()
+        .flat_map(|policy| {
+            policy
+                .spec
+                .text()
+                .split(|c: char| !c.is_alphanumeric() && !"._-".contains(c))
+        })
+        .collect();
     let has_patches = policies().any(|policy| is_patch(policy.kind()));
     split(proxies, |proxy| {
-        let is_unchanged = before.world.get(&proxy.key).is_some_and(|stored| stored.spec == proxy.spec && stored.labels == proxy.labels);
-        let address = proxy.view::<Dataplane>().map_or("", |dataplane| &dataplane.networking.address);
-        let is_named = [proxy.name(), proxy.display_name(), address].iter().any(|name| words.contains(name));
+        let is_unchanged = before
+            .world
+            .get(&proxy.key)
+            .is_some_and(|stored| stored.spec == proxy.spec && stored.labels == proxy.labels);
+        let address = proxy
+            .view::<Dataplane>()
+            .map_or("", |dataplane| &dataplane.networking.address);
+        let is_named = [proxy.name(), proxy.display_name(), address]
+            .iter()
+            .any(|name| words.contains(name));
         match address.parse::<IpAddr>() {
             Ok(ip) if is_unchanged && !is_named && (ip.is_ipv4() || !has_patches) => {
-                let labels: Vec<_> = proxy.labels.iter().filter(|(label, _)| *label != DISPLAY_NAME).collect();
+                let labels: Vec<_> = proxy
+                    .labels
+                    .iter()
+                    .filter(|(label, _)| *label != DISPLAY_NAME)
+                    .collect();
                 let spec = proxy.spec.text().replace(&format!("\"{address}\""), "");
-                Ok((proxy.mesh(), labels, spec, ip.is_ipv4(), reports_redirection(&after.world, proxy)))
+                Ok((
+                    proxy.mesh(),
+                    labels,
+                    spec,
+                    ip.is_ipv4(),
+                    reports_redirection(&after.world, proxy),
+                ))
             }
             _ => Err(&proxy.key),
         }
     })
 }
 
-/// Divides a group by what its proxies reported when they connected, by their identities, and by `also`.
-pub(super) fn by_connection<'a>([before, after]: &[Zone; 2], group: Group<'a>, also: &dyn Fn(&Key) -> bool) -> Vec<Group<'a>> {
+/// Divides a group by what its proxies reported when they connected, by their identities, and by
+/// `also`.
+pub(super) fn by_connection<'a>(
+    [before, after]: &[Zone; 2],
+    group: Group<'a>,
+    also: &dyn Fn(&Key) -> bool,
+) -> Vec<Group<'a>> {
     split(group, |proxy| {
         let reported = after.with_context(proxy, |context, _| {
             // Paths and the copy of the Dataplane contain the proxy's name.
             let admin_socket_path = context.metadata.admin_socket_path.is_empty().to_string();
-            format!("{:?}", ProxyMetadata { workdir: String::new(), dataplane_resource: None, admin_socket_path, ..context.metadata.clone() })
+            format!(
+                "{:?}",
+                ProxyMetadata {
+                    workdir: String::new(),
+                    dataplane_resource: None,
+                    admin_socket_path,
+                    ..context.metadata.clone()
+                }
+            )
         });
-        (reported, before.identities(proxy), after.identities(proxy), also(&proxy.key))
+        (
+            reported,
+            before.identities(proxy),
+            after.identities(proxy),
+            also(&proxy.key),
+        )
     })
 }
 
 /// The groups come in the order of their first proxies.
-fn split<'a, K: Hash + Eq>(proxies: Group<'a>, key: impl Fn(&'a Arc<Resource>) -> K) -> Vec<Group<'a>> {
+fn split<'a, K: Hash + Eq>(
+    proxies: Group<'a>,
+    key: impl Fn(&'a Arc<Resource>) -> K,
+) -> Vec<Group<'a>> {
     let (mut places, mut groups) = (HashMap::new(), Vec::<Group<'a>>::new());
     for proxy in proxies {
         let at = *places.entry(key(proxy)).or_insert(groups.len());
@@ -74,22 +130,53 @@ fn split<'a, K: Hash + Eq>(proxies: Group<'a>, key: impl Fn(&'a Arc<Resource>) -
 /// Whether a proxy may have said in its metadata that it takes its outbounds from the virtual IPs.
 fn reports_redirection(world: &World, proxy: &Resource) -> bool {
     let insight = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name());
-    insight.is_some_and(|insight| ["\"transparentProxy\"", "\"feature-bind-outbounds\""].iter().any(|word| insight.spec.text().contains(word)))
+    insight.is_some_and(|insight| {
+        ["\"transparentProxy\"", "\"feature-bind-outbounds\""]
+            .iter()
+            .any(|word| insight.spec.text().contains(word))
+    })
 }
 
-/// Keeps the groups that a change of policies can affect. The planner decides, as it does for connected proxies. In place of what a generation
-/// has read, it is told everything that a generation could read.
-pub(super) fn affected<'a>([before, after]: &[Zone; 2], mut groups: Vec<Group<'a>>, follows_permissions: bool) -> Vec<Group<'a>> {
+/// Keeps the groups that a change of policies can affect. The planner decides, as it does for
+/// connected proxies. In place of what a generation has read, it is told everything that a
+/// generation could read.
+pub(super) fn affected<'a>(
+    [before, after]: &[Zone; 2],
+    mut groups: Vec<Group<'a>>,
+    follows_permissions: bool,
+) -> Vec<Group<'a>> {
     let routes = Routes::of([&before.world, &after.world]);
-    let targeted = targeted_names([&before.world, &after.world], &after.world.changes_since(&before.world).policy);
-    let (mut planner, mut unaffected) = (Planner::new(Arc::new(before.world.clone())), HashSet::new());
+    let targeted = targeted_names(
+        [&before.world, &after.world],
+        &after.world.changes_since(&before.world).policy,
+    );
+    let (mut planner, mut unaffected) =
+        (Planner::new(Arc::new(before.world.clone())), HashSet::new());
     for proxy in groups.iter().map(|group| group[0]) {
-        if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(routes.reads(&before.world, proxy, &targeted, follows_permissions)) {
-            planner.generated(&id, &Outcome { reach: Reach { reads: reads.into(), unknown: false }, admin: true });
+        if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(routes.reads(
+            &before.world,
+            proxy,
+            &targeted,
+            follows_permissions,
+        )) {
+            planner.generated(
+                &id,
+                &Outcome {
+                    reach: Reach {
+                        reads: reads.into(),
+                        unknown: false,
+                    },
+                    admin: true,
+                },
+            );
             unaffected.insert(proxy.key.clone());
         }
     }
-    for id in planner.advance(Arc::new(after.world.clone())).into_iter().flat_map(|(_, ids)| ids) {
+    for id in planner
+        .advance(Arc::new(after.world.clone()))
+        .into_iter()
+        .flat_map(|(_, ids)| ids)
+    {
         unaffected.remove(&id.key());
     }
     groups.retain(|group| !unaffected.contains(&group[0].key));
@@ -104,13 +191,28 @@ impl<'w> Routes<'w> {
         let mut all: HashMap<(&'w str, &'w str), BTreeSet<Read>> = HashMap::new();
         for world in worlds {
             for route in world.list(Kind::TrafficRoute) {
-                for service in legacy::destinations(route).filter_map(|tags| tags.get(TAG_SERVICE)) {
-                    add_backends(all.entry((route.mesh(), service.as_str())).or_default(), &route.spec.value()["conf"]);
+                for service in legacy::destinations(route).filter_map(|tags| tags.get(TAG_SERVICE))
+                {
+                    add_backends(
+                        all.entry((route.mesh(), service.as_str())).or_default(),
+                        &route.spec.value()["conf"],
+                    );
                 }
             }
-            for route in world.list(Kind::MeshHTTPRoute).chain(world.list(Kind::MeshTCPRoute)) {
-                for item in route.view::<PolicySpec>().into_iter().flat_map(|spec| &spec.to) {
-                    let name = if item.target_ref.name.is_empty() { ANY } else { item.target_ref.name.as_str() };
+            for route in world
+                .list(Kind::MeshHTTPRoute)
+                .chain(world.list(Kind::MeshTCPRoute))
+            {
+                for item in route
+                    .view::<PolicySpec>()
+                    .into_iter()
+                    .flat_map(|spec| &spec.to)
+                {
+                    let name = if item.target_ref.name.is_empty() {
+                        ANY
+                    } else {
+                        item.target_ref.name.as_str()
+                    };
                     add_backends(all.entry((route.mesh(), name)).or_default(), &item.conf);
                 }
             }
@@ -118,16 +220,40 @@ impl<'w> Routes<'w> {
         Routes(all)
     }
 
-    /// At least the `targeted` destinations that a sidecar has clusters for. It is `None` for a proxy that any policy may affect.
-    fn reads(&self, world: &World, proxy: &Resource, targeted: &BTreeSet<String>, follows_permissions: bool) -> Option<BTreeSet<Read>> {
-        let dataplane = proxy.view::<Dataplane>().filter(|it| !it.is_builtin_gateway() && it.networking.listeners.is_empty())?;
+    /// At least the `targeted` destinations that a sidecar has clusters for. It is `None` for a
+    /// proxy that any policy may affect.
+    fn reads(
+        &self,
+        world: &World,
+        proxy: &Resource,
+        targeted: &BTreeSet<String>,
+        follows_permissions: bool,
+    ) -> Option<BTreeSet<Read>> {
+        let dataplane = proxy
+            .view::<Dataplane>()
+            .filter(|it| !it.is_builtin_gateway() && it.networking.listeners.is_empty())?;
         let (mesh, networking, no_labels) = (proxy.mesh(), &dataplane.networking, Tags::new());
         let mut called: Vec<(&str, &str, &Tags)> = Vec::new();
         for outbound in networking.outbound.iter() {
-            called.extend(outbound.tags.get(TAG_SERVICE).map(|service| ("", service.as_str(), &no_labels)));
-            called.extend(outbound.backend_ref.as_ref().map(|to| (to.kind.as_str(), to.name.as_str(), &to.labels)));
+            called.extend(
+                outbound
+                    .tags
+                    .get(TAG_SERVICE)
+                    .map(|service| ("", service.as_str(), &no_labels)),
+            );
+            called.extend(
+                outbound
+                    .backend_ref
+                    .as_ref()
+                    .map(|to| (to.kind.as_str(), to.name.as_str(), &to.labels)),
+            );
         }
-        let mut reads = BTreeSet::from_iter(world.list_in(Kind::ExternalService, mesh).next().map(|_| Read::Permissions));
+        let mut reads = BTreeSet::from_iter(
+            world
+                .list_in(Kind::ExternalService, mesh)
+                .next()
+                .map(|_| Read::Permissions),
+        );
         if networking.transparent_proxying.is_some() || reports_redirection(world, proxy) {
             if follows_permissions {
                 return None;
@@ -135,11 +261,25 @@ impl<'w> Routes<'w> {
             let lists = networking.transparent_proxying.as_ref();
             let services = lists.map_or(&[][..], |lists| &lists.reachable_services);
             let backends = lists.and_then(|lists| lists.reachable_backends.as_ref());
-            let is_exclusive = world.mesh(mesh)?.view::<Mesh>()?.mesh_services.mode == MeshServicesMode::Exclusive;
-            let is_listed = if is_exclusive { backends.is_some() } else { !services.is_empty() };
+            let is_exclusive =
+                world.mesh(mesh)?.view::<Mesh>()?.mesh_services.mode == MeshServicesMode::Exclusive;
+            let is_listed = if is_exclusive {
+                backends.is_some()
+            } else {
+                !services.is_empty()
+            };
             reads.extend((!is_listed).then_some(Read::EveryMeshService));
-            called.extend(services.iter().map(|service| ("", service.as_str(), &no_labels)));
-            called.extend(backends.into_iter().flat_map(|it| &it.refs).map(|to| (to.kind.as_str(), to.name.as_str(), &to.labels)));
+            called.extend(
+                services
+                    .iter()
+                    .map(|service| ("", service.as_str(), &no_labels)),
+            );
+            called.extend(
+                backends
+                    .into_iter()
+                    .flat_map(|it| &it.refs)
+                    .map(|to| (to.kind.as_str(), to.name.as_str(), &to.labels)),
+            );
         }
         for (kind, name, labels) in called {
             if !labels.is_empty() || targeted.contains(name) {
@@ -148,12 +288,20 @@ impl<'w> Routes<'w> {
             if self.0.is_empty() {
                 continue;
             }
-            // The routes of a destination without a name are not looked up, so they may lead anywhere.
+            // The routes of a destination without a name are not looked up, so they may lead
+            // anywhere.
             reads.extend(name.is_empty().then_some(Read::EveryMeshService));
             let stored = Kind::by_name(kind).and_then(|kind| world.find(kind, mesh, name));
-            let names = [name, ANY].into_iter().chain(stored.map(|stored| stored.display_name()));
+            let names = [name, ANY]
+                .into_iter()
+                .chain(stored.map(|stored| stored.display_name()));
             let routes: &HashMap<(&str, &str), BTreeSet<Read>> = &self.0;
-            reads.extend(names.filter_map(|name| routes.get(&(mesh, name))).flatten().cloned());
+            reads.extend(
+                names
+                    .filter_map(|name| routes.get(&(mesh, name)))
+                    .flatten()
+                    .cloned(),
+            );
         }
         Some(reads)
     }
@@ -161,15 +309,34 @@ impl<'w> Routes<'w> {
 
 fn add_destination(reads: &mut BTreeSet<Read>, kind: &str, name: &str, labels: Tags) {
     reads.insert(Read::Service(name.into()));
-    reads.extend(Kind::by_name(kind).map(|kind| if labels.is_empty() { Read::Destination(kind, name.into()) } else { Read::Labelled(kind, labels) }));
+    reads.extend(Kind::by_name(kind).map(|kind| {
+        if labels.is_empty() {
+            Read::Destination(kind, name.into())
+        } else {
+            Read::Labelled(kind, labels)
+        }
+    }));
 }
 
 /// Adds every service and every reference that the conf of a route contains.
 fn add_backends(reads: &mut BTreeSet<Read>, conf: &Value) {
-    reads.extend(conf[TAG_SERVICE].as_str().map(|service| Read::Service(service.into())));
+    reads.extend(
+        conf[TAG_SERVICE]
+            .as_str()
+            .map(|service| Read::Service(service.into())),
+    );
     if let Some(kind) = conf["kind"].as_str() {
-        add_destination(reads, kind, conf["name"].as_str().unwrap_or_default(), serde_json::from_value(conf["labels"].clone()).unwrap_or_default());
+        add_destination(
+            reads,
+            kind,
+            conf["name"].as_str().unwrap_or_default(),
+            serde_json::from_value(conf["labels"].clone()).unwrap_or_default(),
+        );
     }
-    let parts = conf.as_object().into_iter().flat_map(|fields| fields.values()).chain(conf.as_array().into_iter().flatten());
+    let parts = conf
+        .as_object()
+        .into_iter()
+        .flat_map(|fields| fields.values())
+        .chain(conf.as_array().into_iter().flatten());
     parts.for_each(|part| add_backends(reads, part));
 }

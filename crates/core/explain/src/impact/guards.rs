@@ -10,7 +10,8 @@ use ikada_envoy::{Generated, type_urls};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The filters that Ikada generates, by the last part of their names. None of them but `rbac` decides about permissions.
+/// The filters that Ikada generates, by the last part of their names. None of them but `rbac`
+/// decides about permissions.
 const OWN_FILTERS: [&str; 14] = [
     "http_connection_manager",
     "tcp_proxy",
@@ -42,8 +43,18 @@ pub(super) struct Access {
 impl Access {
     pub(super) fn of(chain: &Value) -> Access {
         let configs = || filters(chain).map(|filter| &filter["typedConfig"]);
-        let settings = configs().flat_map(|config| ["normalizePath", "mergeSlashes", "pathWithEscapedSlashesAction"].map(|field| config.get(field)));
-        Access { allows: Formula::of(configs().filter(|config| is_rbac(config))), normalization: settings.flatten().map(Value::to_string).collect() }
+        let settings = configs().flat_map(|config| {
+            [
+                "normalizePath",
+                "mergeSlashes",
+                "pathWithEscapedSlashesAction",
+            ]
+            .map(|field| config.get(field))
+        });
+        Access {
+            allows: Formula::of(configs().filter(|config| is_rbac(config))),
+            normalization: settings.flatten().map(Value::to_string).collect(),
+        }
     }
 
     fn of_client(&self, names: &[String], server_name: Option<&str>) -> Access {
@@ -55,8 +66,19 @@ impl Access {
             Input::Header(_) | Input::Other => None,
         });
         let mut reads_paths = false;
-        allows.visit(&mut |tests| reads_paths |= tests.iter().any(|test| matches!(&test.input, Input::Header(name) if name == ":path")));
-        Access { allows, normalization: if reads_paths { self.normalization.clone() } else { String::new() } }
+        allows.visit(&mut |tests| {
+            reads_paths |= tests
+                .iter()
+                .any(|test| matches!(&test.input, Input::Header(name) if name == ":path"))
+        });
+        Access {
+            allows,
+            normalization: if reads_paths {
+                self.normalization.clone()
+            } else {
+                String::new()
+            },
+        }
     }
 }
 
@@ -71,27 +93,52 @@ pub(super) struct Guard {
 }
 
 fn passes(chain: &Value) -> [bool; 2] {
-    ODD_PATHS.map(|path| items(&chain["filters"]).all(|filter| matches!(normalized(&filter["typedConfig"], path), Normalized::Path(_))))
+    ODD_PATHS.map(|path| {
+        items(&chain["filters"]).all(|filter| {
+            matches!(
+                normalized(&filter["typedConfig"], path),
+                Normalized::Path(_)
+            )
+        })
+    })
 }
 
 impl Guard {
     pub(super) fn of_inbound(listener: &Value) -> Guard {
-        let [tls, plain] = [true, false].map(|has_tls| items(&listener["filterChains"]).find(|it| it.get("transportSocket").is_some() == has_tls));
+        let [tls, plain] = [true, false].map(|has_tls| {
+            items(&listener["filterChains"])
+                .find(|it| it.get("transportSocket").is_some() == has_tls)
+        });
         let passes = passes(tls.or(plain).unwrap_or(&Value::Null));
-        Guard { with_certificate: tls.map(Access::of), without: plain.map(Access::of), server_name: None, passes }
+        Guard {
+            with_certificate: tls.map(Access::of),
+            without: plain.map(Access::of),
+            server_name: None,
+            passes,
+        }
     }
 
-    /// The guards of the external services that a listener serves, by TLS server name, each with the name of its service.
+    /// The guards of the external services that a listener serves, by TLS server name, each with
+    /// the name of its service.
     pub(super) fn of_egress(listener: &Value) -> BTreeMap<&str, (&str, Guard)> {
-        let chains = items(&listener["filterChains"]).filter(|chain| chain.get("transportSocket").is_some());
+        let chains =
+            items(&listener["filterChains"]).filter(|chain| chain.get("transportSocket").is_some());
         let guards = chains.filter_map(|chain| {
             let name = chain["filterChainMatch"]["serverNames"][0].as_str()?;
-            let service = items(&chain["filters"]).last().and_then(|filter| filter["typedConfig"]["statPrefix"].as_str()).unwrap_or(name);
+            let service = items(&chain["filters"])
+                .last()
+                .and_then(|filter| filter["typedConfig"]["statPrefix"].as_str())
+                .unwrap_or(name);
             Some((
                 name,
                 (
                     service,
-                    Guard { with_certificate: Some(Access::of(chain)), without: None, server_name: Some(name.to_owned()), passes: passes(chain) },
+                    Guard {
+                        with_certificate: Some(Access::of(chain)),
+                        without: None,
+                        server_name: Some(name.to_owned()),
+                        passes: passes(chain),
+                    },
                 ),
             ))
         });
@@ -100,53 +147,95 @@ impl Guard {
 
     /// The requests that a client with these names in its certificate may send.
     pub(super) fn access(&self, names: &[String]) -> Access {
-        match self.with_certificate.as_ref().filter(|_| !names.is_empty()).or(self.without.as_ref()) {
+        match self
+            .with_certificate
+            .as_ref()
+            .filter(|_| !names.is_empty())
+            .or(self.without.as_ref())
+        {
             Some(access) => access.of_client(names, self.server_name.as_deref()),
-            None => Access { allows: Formula::Known(false), normalization: String::new() },
+            None => Access {
+                allows: Formula::Known(false),
+                normalization: String::new(),
+            },
         }
     }
 }
 
 pub(super) fn is_rbac(config: &Value) -> bool {
-    config["@type"].as_str().is_some_and(|url| url.ends_with(".rbac.v3.RBAC"))
+    config["@type"]
+        .as_str()
+        .is_some_and(|url| url.ends_with(".rbac.v3.RBAC"))
 }
 
 /// The network and HTTP filters of a filter chain.
 fn filters(chain: &Value) -> impl Iterator<Item = &Value> {
-    items(&chain["filters"]).flat_map(|filter| std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"])))
+    items(&chain["filters"]).flat_map(|filter| {
+        std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"]))
+    })
 }
 
-/// The filters of a listener that only a patch adds, such as Lua. Any of them may allow or deny a call.
+/// The filters of a listener that only a patch adds, such as Lua. Any of them may allow or deny a
+/// call.
 pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
     let is_own = |filter: &&Value| {
-        let name = filter["typedConfig"]["extensionConfig"]["name"].as_str().or(filter["name"].as_str()).unwrap_or_default();
+        let name = filter["typedConfig"]["extensionConfig"]["name"]
+            .as_str()
+            .or(filter["name"].as_str())
+            .unwrap_or_default();
         let script = filter["typedConfig"]["defaultSourceCode"]["inlineString"].as_str();
         let is_opa = crate::why::opa::is_filter(&filter["typedConfig"]);
         // A global rate limit that denies requests while its service fails is foreign too.
         let config = &filter["typedConfig"];
-        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"].as_str().unwrap_or_default();
-        let is_limit = cluster.starts_with(ikada_model::kinds::mesh_global_rate_limit::CLUSTER) && config["failureModeDeny"] != true
+        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"]
+            .as_str()
+            .unwrap_or_default();
+        let is_limit = cluster.starts_with(ikada_model::kinds::mesh_global_rate_limit::CLUSTER)
+            && config["failureModeDeny"] != true
             || config["metadata"][0]["metadataNamespace"] == "ikada.global_rate_limit";
-        is_opa || is_limit || name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
+        is_opa
+            || is_limit
+            || name
+                .rsplit('.')
+                .next()
+                .is_some_and(|name| OWN_FILTERS.contains(&name))
+            || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
     };
-    items(&listener["filterChains"]).flat_map(filters).filter(|filter| !is_own(filter)).collect()
+    items(&listener["filterChains"])
+        .flat_map(filters)
+        .filter(|filter| !is_own(filter))
+        .collect()
 }
 
-/// Whether a client has endpoints for an ExternalService. It has none if it calls the service itself and no TrafficPermission allows that.
-/// The result is `None` if the client does not call the service.
+/// Whether a client has endpoints for an ExternalService. It has none if it calls the service
+/// itself and no TrafficPermission allows that. The result is `None` if the client does not call
+/// the service.
 pub(super) fn reaches(resources: &[Generated], service: &str) -> Option<bool> {
-    let clusters = resources.iter().filter(|resource| resource.type_url == type_urls::CLUSTER && service_of(&resource.name) == service);
+    let clusters = resources.iter().filter(|resource| {
+        resource.type_url == type_urls::CLUSTER && service_of(&resource.name) == service
+    });
     let has_endpoints = |cluster: &Generated| {
-        let discovered = resources.iter().find(|resource| resource.type_url == type_urls::ENDPOINT && resource.name == cluster.name);
-        let assignment = read(cluster)?.get("loadAssignment").cloned().or_else(|| discovered.and_then(read));
-        Some(items(&assignment.unwrap_or_default()["endpoints"]).any(|locality| locality.get("lbEndpoints").is_some()))
+        let discovered = resources.iter().find(|resource| {
+            resource.type_url == type_urls::ENDPOINT && resource.name == cluster.name
+        });
+        let assignment = read(cluster)?
+            .get("loadAssignment")
+            .cloned()
+            .or_else(|| discovered.and_then(read));
+        Some(
+            items(&assignment.unwrap_or_default()["endpoints"])
+                .any(|locality| locality.get("lbEndpoints").is_some()),
+        )
     };
     clusters.filter_map(has_endpoints).max()
 }
 
 /// The name of a cluster without the hash of its subset.
 pub(super) fn service_of(cluster: &str) -> &str {
-    cluster.rsplit_once('-').filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|b| b.is_ascii_hexdigit())).map_or(cluster, |(name, _)| name)
+    cluster
+        .rsplit_once('-')
+        .filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+        .map_or(cluster, |(name, _)| name)
 }
 
 pub(super) fn is_passthrough(name: &str) -> bool {
@@ -155,15 +244,30 @@ pub(super) fn is_passthrough(name: &str) -> bool {
 
 /// The addresses, ports and domains outside of the mesh that a transparent proxy passes calls to.
 pub(super) fn passed_through(resources: &[Generated]) -> BTreeSet<String> {
-    let has_cluster = |name: &Value| resources.iter().any(|resource| resource.type_url == type_urls::CLUSTER && *name == *resource.name);
+    let has_cluster = |name: &Value| {
+        resources
+            .iter()
+            .any(|resource| resource.type_url == type_urls::CLUSTER && *name == *resource.name)
+    };
     let mut open = BTreeSet::new();
-    for listener in listeners(resources).filter(|listener| is_passthrough(&listener.name)).filter_map(read) {
+    for listener in listeners(resources)
+        .filter(|listener| is_passthrough(&listener.name))
+        .filter_map(read)
+    {
         for chain in items(&listener["filterChains"]).chain(listener.get("defaultFilterChain")) {
             let configs = || items(&chain["filters"]).map(|filter| &filter["typedConfig"]);
             let hosts = configs().flat_map(|config| items(&config["routeConfig"]["virtualHosts"]));
-            let domains = hosts.filter(|host| items(&host["routes"]).any(|route| route.get("route").is_some())).map(|host| &host["domains"]);
-            let any_domain = configs().filter(|config| has_cluster(&config["cluster"])).map(|_| &Value::Null);
-            open.extend(domains.chain(any_domain).map(|domains| format!("{} {domains}", chain["filterChainMatch"])));
+            let domains = hosts
+                .filter(|host| items(&host["routes"]).any(|route| route.get("route").is_some()))
+                .map(|host| &host["domains"]);
+            let any_domain = configs()
+                .filter(|config| has_cluster(&config["cluster"]))
+                .map(|_| &Value::Null);
+            open.extend(
+                domains
+                    .chain(any_domain)
+                    .map(|domains| format!("{} {domains}", chain["filterChainMatch"])),
+            );
         }
     }
     open

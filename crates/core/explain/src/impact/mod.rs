@@ -26,15 +26,23 @@ use std::{
     time::Instant,
 };
 
-/// The limits of one answer: distinct Envoy changes, references from proxies to them, and bytes of changed fields.
+/// The limits of one answer: distinct Envoy changes, references from proxies to them, and bytes of
+/// changed fields.
 const MAX_CHANGES: usize = 50_000;
 const MAX_REFERENCES: usize = 1_000_000;
 const MAX_FIELD_BYTES: usize = 4 << 20;
 /// The most reasons that are given for an unknown answer.
 const MAX_REASONS: usize = 10;
 /// A patch cannot allow or deny a call with a field whose path has one of these parts.
-const HARMLESS: [&str; 7] =
-    ["imeout", "/circuitBreakers", "/accessLog", "/tracing", "BufferLimitBytes", "/upstreamConnectionOptions", "/dnsRefreshRate"];
+const HARMLESS: [&str; 7] = [
+    "imeout",
+    "/circuitBreakers",
+    "/accessLog",
+    "/tracing",
+    "BufferLimitBytes",
+    "/upstreamConnectionOptions",
+    "/dnsRefreshRate",
+];
 
 /// Which part of the impact a caller asks for and may see.
 pub struct Scope<'a> {
@@ -69,7 +77,8 @@ fn is_legacy(kind: Kind) -> bool {
     legacy_kinds().any(|legacy| legacy == kind)
 }
 
-/// Whether a kind configures only the proxies that it selects, and no controller derives anything from it.
+/// Whether a kind configures only the proxies that it selects, and no controller derives anything
+/// from it.
 fn is_policy(kind: Kind) -> bool {
     Policy::of(kind).is_some() || is_legacy(kind)
 }
@@ -81,26 +90,45 @@ fn is_patch(kind: Kind) -> bool {
 impl Explainer {
     /// Compares the proxies of two worlds.
     pub fn impact(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
-        let (changes, deadline) = (after.changes_since(before).policy, Instant::now() + self.time_limit);
+        let (changes, deadline) = (
+            after.changes_since(before).policy,
+            Instant::now() + self.time_limit,
+        );
         let keys: Vec<&Key> = changes.iter().filter_map(Change::key).collect();
         if keys.is_empty() {
             return Impact::default().concluded();
         }
-        // Gateways and their routes reach into other meshes, so only policies are known to stay within their own.
-        let meshes: Option<BTreeSet<&str>> = keys.iter().all(|key| is_policy(key.kind)).then(|| keys.iter().map(|key| &*key.mesh).collect());
+        // Gateways and their routes reach into other meshes, so only policies are known to stay
+        // within their own.
+        let meshes: Option<BTreeSet<&str>> = keys
+            .iter()
+            .all(|key| is_policy(key.kind))
+            .then(|| keys.iter().map(|key| &*key.mesh).collect());
         let wanted = |mesh: &str| meshes.as_ref().is_none_or(|meshes| meshes.contains(mesh));
         let zone = |world: &World, name: &str| {
             let zone = self.zone(world, name);
-            if meshes.is_some() || self.is_global { zone } else { zone.settled(&self.settle) }
+            if meshes.is_some() || self.is_global {
+                zone
+            } else {
+                zone.settled(&self.settle)
+            }
         };
         let names = self.zone_names(after);
-        let zones: Vec<[Zone; 2]> = names.iter().take_while(|_| Instant::now() < deadline).map(|n| [zone(before, n), zone(after, n)]).collect();
-        let mut deleted = changes.iter().filter(|change| change.after.is_none()).filter_map(Change::key);
+        let zones: Vec<[Zone; 2]> = names
+            .iter()
+            .take_while(|_| Instant::now() < deadline)
+            .map(|n| [zone(before, n), zone(after, n)])
+            .collect();
+        let mut deleted = changes
+            .iter()
+            .filter(|change| change.after.is_none())
+            .filter_map(Change::key);
         let mut comparison = Comparison {
             scope,
             deadline,
             is_global: self.is_global,
-            compares_traffic: deleted.any(|key| is_legacy(key.kind) || key.kind == Kind::MeshGatewayRoute),
+            compares_traffic: deleted
+                .any(|key| is_legacy(key.kind) || key.kind == Kind::MeshGatewayRoute),
             impact: Impact::default(),
             known: HashMap::new(),
             references: 0,
@@ -109,14 +137,21 @@ impl Explainer {
         };
         let (patched, mut skipped) = (with_patches_only(before, after, &changes), 0);
         for pair in &zones {
-            let proxies: Group<'_> = pair[1].proxies(&wanted).filter(|proxy| (scope.includes)(&proxy.key)).collect();
+            let proxies: Group<'_> = pair[1]
+                .proxies(&wanted)
+                .filter(|proxy| (scope.includes)(&proxy.key))
+                .collect();
             comparison.impact.checked += proxies.len();
             let mut candidates = groups::by_resource(pair, proxies);
             if meshes.is_some() {
-                candidates = groups::affected(pair, candidates, self.settings.auto_reachable_services);
+                candidates =
+                    groups::affected(pair, candidates, self.settings.auto_reachable_services);
             }
             let patched = patched.as_ref().map(|world| zone(world, pair[1].name()));
-            for group in candidates.into_iter().flat_map(|group| groups::by_connection(pair, group, scope.shows_content)) {
+            for group in candidates
+                .into_iter()
+                .flat_map(|group| groups::by_connection(pair, group, scope.shows_content))
+            {
                 // A caller who has left includes no proxy any more.
                 if comparison.has_room() && (scope.includes)(&group[0].key) {
                     comparison.compare(pair, patched.as_ref(), &group);
@@ -126,16 +161,40 @@ impl Explainer {
             }
         }
         comparison.impact.checked -= skipped;
-        let trust = keys.iter().find(|key| key.kind == Kind::MeshTrust && !comparison.impact.proxies.is_empty());
+        let trust = keys
+            .iter()
+            .find(|key| key.kind == Kind::MeshTrust && !comparison.impact.proxies.is_empty());
         let limits = [
-            (skipped > 0).then(|| format!("{skipped} proxies were not compared, because the answer reached its limit of time or size.")),
-            (zones.len() < names.len()).then(|| format!("{} zones were not compared, because the time ran out.", names.len() - zones.len())),
+            (skipped > 0).then(|| {
+                format!(
+                    "{skipped} proxies were not compared, because the answer reached its limit of \
+                     time or size."
+                )
+            }),
+            (zones.len() < names.len()).then(|| {
+                format!(
+                    "{} zones were not compared, because the time ran out.",
+                    names.len() - zones.len()
+                )
+            }),
             trust.map(|key| format!("{key} changes whose certificates the proxies accept.")),
         ];
         let (permissions, unknown) = comparison.permissions.finish();
-        let incomplete = limits.into_iter().flatten().chain(unknown).take(MAX_REASONS).collect();
-        comparison.impact.proxies.sort_by(|a, b| (&a.zone, &a.id.mesh, &a.id.name).cmp(&(&b.zone, &b.id.mesh, &b.id.name)));
-        Impact { permissions, incomplete, ..comparison.impact }.concluded()
+        let incomplete = limits
+            .into_iter()
+            .flatten()
+            .chain(unknown)
+            .take(MAX_REASONS)
+            .collect();
+        comparison.impact.proxies.sort_by(|a, b| {
+            (&a.zone, &a.id.mesh, &a.id.name).cmp(&(&b.zone, &b.id.mesh, &b.id.name))
+        });
+        Impact {
+            permissions,
+            incomplete,
+            ..comparison.impact
+        }
+        .concluded()
     }
 }
 
@@ -144,22 +203,39 @@ fn with_patches_only(before: &World, after: &World, changes: &[Change]) -> Optio
     let op = |change: &Change| {
         let key = change.key().filter(|key| is_patch(key.kind))?.clone();
         Some(match &change.after {
-            Some(new) => {
-                Op::Put(Put { times: Some((new.creation_time, new.modification_time)), ..Put::new(key, new.labels.clone(), new.spec.clone()) })
-            }
-            None => Op::Delete { key, expect: Expect::Any },
+            Some(new) => Op::Put(Put {
+                times: Some((new.creation_time, new.modification_time)),
+                ..Put::new(key, new.labels.clone(), new.spec.clone())
+            }),
+            None => Op::Delete {
+                key,
+                expect: Expect::Any,
+            },
         })
     };
-    let command = Command { id: [u8::MAX; 16], ops: changes.iter().filter_map(op).collect() };
-    (!command.ops.is_empty()).then(|| match before.apply(EntryMeta { index: before.index() + 1, time: Timestamp::ZERO }, &command) {
-        (world, _, Ok(_)) => world,
-        _ => after.clone(),
+    let command = Command {
+        id: [u8::MAX; 16],
+        ops: changes.iter().filter_map(op).collect(),
+    };
+    (!command.ops.is_empty()).then(|| {
+        match before.apply(
+            EntryMeta {
+                index: before.index() + 1,
+                time: Timestamp::ZERO,
+            },
+            &command,
+        ) {
+            (world, _, Ok(_)) => world,
+            _ => after.clone(),
+        }
     })
 }
 
 impl Comparison<'_> {
     fn has_room(&self) -> bool {
-        self.impact.changes.len() < MAX_CHANGES && self.references < MAX_REFERENCES && Instant::now() < self.deadline
+        self.impact.changes.len() < MAX_CHANGES
+            && self.references < MAX_REFERENCES
+            && Instant::now() < self.deadline
     }
 
     /// Compares the first proxy of a group, and reports the result for all of them.
@@ -167,10 +243,16 @@ impl Comparison<'_> {
         self.impact.evaluated += 1;
         let ([before, after], proxy) = (zones, &**group[0]);
         let stored = before.world.get(&proxy.key);
-        let (old, new) = (stored.map_or(Ok(Vec::new()), |stored| before.generate(stored)), after.generate(proxy));
+        let (old, new) = (
+            stored.map_or(Ok(Vec::new()), |stored| before.generate(stored)),
+            after.generate(proxy),
+        );
         if let Some(error) = new.as_ref().err().or(old.as_ref().err()) {
             // The proxy runs a configuration that was generated from some earlier state.
-            self.permissions.unknown.insert(format!("The configuration of {} cannot be generated: {error}.", proxy.name()));
+            self.permissions.unknown.insert(format!(
+                "The configuration of {} cannot be generated: {error}.",
+                proxy.name()
+            ));
         }
         let (changes, error) = match (&old, &new) {
             (Err(old), Err(new)) if old == new => return,
@@ -178,22 +260,38 @@ impl Comparison<'_> {
             (_, Ok(new)) => {
                 let changed = self.changed(old.as_deref().unwrap_or_default(), new);
                 if let (Some(stored), Ok(old)) = (stored, &old) {
-                    self.permissions.compare(zones, [&**stored, proxy], [old.as_slice(), new.as_slice()], &changed);
-                    patched.into_iter().filter(|_| !changed.is_empty()).for_each(|zone| self.judge_patches(zone, stored, old));
+                    self.permissions.compare(
+                        zones,
+                        [&**stored, proxy],
+                        [old.as_slice(), new.as_slice()],
+                        &changed,
+                    );
+                    patched
+                        .into_iter()
+                        .filter(|_| !changed.is_empty())
+                        .for_each(|zone| self.judge_patches(zone, stored, old));
                 }
                 let shows_content = (self.scope.shows_content)(&proxy.key);
-                (changed.iter().map(|pair| self.change(pair, shows_content)).collect(), None)
+                (
+                    changed
+                        .iter()
+                        .map(|pair| self.change(pair, shows_content))
+                        .collect(),
+                    None,
+                )
             }
         };
         if !changes.is_empty() || error.is_some() {
             self.references += changes.len() * group.len();
-            self.impact.proxies.extend(group.iter().map(|member| AffectedProxy {
-                id: ResourceId::from(&member.key),
-                zone: after.name().to_owned(),
-                changes: changes.clone(),
-                error: error.clone(),
-                same_as: (member.key != proxy.key).then(|| proxy.name().to_owned()),
-            }));
+            self.impact
+                .proxies
+                .extend(group.iter().map(|member| AffectedProxy {
+                    id: ResourceId::from(&member.key),
+                    zone: after.name().to_owned(),
+                    changes: changes.clone(),
+                    error: error.clone(),
+                    same_as: (member.key != proxy.key).then(|| proxy.name().to_owned()),
+                }));
         }
     }
 
@@ -201,40 +299,72 @@ impl Comparison<'_> {
     fn changed<'r>(&self, old: &'r [Generated], new: &'r [Generated]) -> Vec<Pair<'r>> {
         let mut all: BTreeMap<(&str, &str), [Option<&Generated>; 2]> = BTreeMap::new();
         // Most resources keep their place in the list.
-        let has_stayed = |at: usize| old.get(at).zip(new.get(at)).is_some_and(|(a, b)| (a.version, a.type_url) == (b.version, b.type_url));
+        let has_stayed = |at: usize| {
+            old.get(at)
+                .zip(new.get(at))
+                .is_some_and(|(a, b)| (a.version, a.type_url) == (b.version, b.type_url))
+        };
         for (side, resources) in [old, new].into_iter().enumerate() {
-            for (_, resource) in resources.iter().enumerate().filter(|(at, _)| !has_stayed(*at)) {
+            for (_, resource) in resources
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| !has_stayed(*at))
+            {
                 all.entry((resource.type_url, &resource.name)).or_default()[side] = Some(resource);
             }
         }
         if self.is_global {
-            // A global lacks the CAs that zones generate for MeshIdentities. Each world has made up its own, so the bundles always differ.
-            all.retain(|(_, name), [old, new]| !name.starts_with("system_trust_bundle") || old.is_none() || new.is_none());
+            // A global lacks the CAs that zones generate for MeshIdentities. Each world has made up
+            // its own, so the bundles always differ.
+            all.retain(|(_, name), [old, new]| {
+                !name.starts_with("system_trust_bundle") || old.is_none() || new.is_none()
+            });
         }
         all.retain(|_, [old, new]| old.map(|r| r.version) != new.map(|r| r.version));
-        all.into_iter().map(|((type_url, name), sides)| Pair { type_url, name, sides }).collect()
+        all.into_iter()
+            .map(|((type_url, name), sides)| Pair {
+                type_url,
+                name,
+                sides,
+            })
+            .collect()
     }
 
-    /// A patch can write any field, so the permissions are known only if it changes nothing but harmless ones.
+    /// A patch can write any field, so the permissions are known only if it changes nothing but
+    /// harmless ones.
     fn judge_patches(&mut self, patched: &Zone, proxy: &Resource, old: &[Generated]) {
         let new = patched.generate(proxy).unwrap_or_default();
         let is_harmless = |pair: &Pair<'_>| match pair.sides.map(|side| side.map(read)) {
-            [Some(Some(old)), Some(Some(new))] => {
-                changed_fields(&old, &new).iter().all(|field| HARMLESS.iter().any(|part| field.path.contains(part)))
-            }
+            [Some(Some(old)), Some(Some(new))] => changed_fields(&old, &new)
+                .iter()
+                .all(|field| HARMLESS.iter().any(|part| field.path.contains(part))),
             [None, _] => pair.type_url == type_urls::CLUSTER,
             _ => false,
         };
-        if let Some(pair) = self.changed(old, &new).iter().find(|pair| pair.type_url != type_urls::SECRET && !is_harmless(pair)) {
-            let resource = format!("{} {} of {}", short_type(pair.type_url), pair.name, proxy.name());
-            self.permissions.unknown.insert(format!("A patch changes {resource}. Ikada cannot tell which calls that allows or denies."));
+        if let Some(pair) = self
+            .changed(old, &new)
+            .iter()
+            .find(|pair| pair.type_url != type_urls::SECRET && !is_harmless(pair))
+        {
+            let resource = format!(
+                "{} {} of {}",
+                short_type(pair.type_url),
+                pair.name,
+                proxy.name()
+            );
+            self.permissions.unknown.insert(format!(
+                "A patch changes {resource}. Ikada cannot tell which calls that allows or denies."
+            ));
         }
     }
 
     /// The index of a change, which is added if no other proxy has it.
     fn change(&mut self, pair: &Pair<'_>, shows_content: bool) -> usize {
         let changes = &mut self.impact.changes;
-        let index = *self.known.entry(pair.sides.map(|resource| resource.map(|r| r.version))).or_insert(changes.len());
+        let index = *self
+            .known
+            .entry(pair.sides.map(|resource| resource.map(|r| r.version)))
+            .or_insert(changes.len());
         if index == changes.len() {
             let outcome = match pair.sides {
                 [None, _] => EnvoyOutcome::Added,
@@ -242,21 +372,35 @@ impl Comparison<'_> {
                 _ => EnvoyOutcome::Changed,
             };
             let (kind, name) = (short_type(pair.type_url).to_owned(), pair.name.to_owned());
-            let mut traffic = self.compares_traffic.then(|| traffic::differences(pair, self.deadline)).flatten();
+            let mut traffic = self
+                .compares_traffic
+                .then(|| traffic::differences(pair, self.deadline))
+                .flatten();
             if !shows_content || self.field_bytes >= MAX_FIELD_BYTES {
-                let bare = |change: &mut TrafficChange| (change.request, change.before, change.after) = (String::new(), None, None);
+                let bare = |change: &mut TrafficChange| {
+                    (change.request, change.before, change.after) = (String::new(), None, None)
+                };
                 traffic.iter_mut().flatten().for_each(bare);
             }
             self.field_bytes += serde_json::to_vec(&traffic).map_or(0, |text| text.len());
-            changes.push(EnvoyChange { kind, name, outcome, fields: None, traffic });
+            changes.push(EnvoyChange {
+                kind,
+                name,
+                outcome,
+                fields: None,
+                traffic,
+            });
         }
         if let ([Some(old), Some(new)], None) = (pair.sides, &changes[index].fields)
             && shows_content
             && pair.type_url != type_urls::SECRET
             && self.field_bytes < MAX_FIELD_BYTES
         {
-            changes[index].fields = read(old).zip(read(new)).map(|(old, new)| changed_fields(&old, &new));
-            self.field_bytes += serde_json::to_vec(&changes[index].fields).map_or(0, |text| text.len());
+            changes[index].fields = read(old)
+                .zip(read(new))
+                .map(|(old, new)| changed_fields(&old, &new));
+            self.field_bytes +=
+                serde_json::to_vec(&changes[index].fields).map_or(0, |text| text.len());
         }
         index
     }
@@ -269,12 +413,26 @@ fn short_type(type_url: &str) -> &str {
 /// The JSON Patch between two resources, with a removal and an addition at one place combined.
 fn changed_fields(old: &Value, new: &Value) -> Vec<FieldChange> {
     let mut fields: Vec<FieldChange> = Vec::new();
-    for mut step in json_patch_diff(old, new).into_iter().filter(|step| step["op"] != "test") {
-        let (path, value) = (step["path"].as_str().unwrap_or_default().to_owned(), Some(step["value"].take()));
+    for mut step in json_patch_diff(old, new)
+        .into_iter()
+        .filter(|step| step["op"] != "test")
+    {
+        let (path, value) = (
+            step["path"].as_str().unwrap_or_default().to_owned(),
+            Some(step["value"].take()),
+        );
         match fields.last_mut() {
-            _ if step["op"] == "remove" => fields.push(FieldChange { path, before: value, after: None }),
+            _ if step["op"] == "remove" => fields.push(FieldChange {
+                path,
+                before: value,
+                after: None,
+            }),
             Some(last) if last.path == path && last.after.is_none() => last.after = value,
-            _ => fields.push(FieldChange { path, before: None, after: value }),
+            _ => fields.push(FieldChange {
+                path,
+                before: None,
+                after: value,
+            }),
         }
     }
     fields

@@ -1,4 +1,5 @@
-//! Makes up the requests that tell two lists of Envoy routes apart, and finds the route that each list gives them.
+//! Makes up the requests that tell two lists of Envoy routes apart, and finds the route that each
+//! list gives them.
 
 use crate::matchers::{Request, header, items, string};
 use regex::{Regex, RegexBuilder};
@@ -6,7 +7,8 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 use serde_json::Value;
 use std::{collections::BTreeSet, time::Instant};
 
-/// The header in which a proxy names its tags. Every client in the mesh sends it where a server reads it.
+/// The header in which a proxy names its tags. Every client in the mesh sends it where a server
+/// reads it.
 pub(super) const SENDER: &str = "x-kuma-tags";
 pub(super) const ANY_SENDER: &str = "&kuma.io/service=any&";
 /// The most comparisons of a request with a route.
@@ -34,20 +36,44 @@ fn samples_of(hir: &Hir) -> Vec<String> {
         HirKind::Empty | HirKind::Look(_) | HirKind::Class(Class::Bytes(_)) => Vec::new(),
         HirKind::Literal(text) => vec![String::from_utf8_lossy(&text.0).into_owned()],
         HirKind::Class(Class::Unicode(class)) => {
-            let has = |c: &char| class.ranges().iter().any(|range| (range.start()..=range.end()).contains(c));
-            "x7/".chars().chain('!'..='~').find(has).map(String::from).into_iter().collect()
+            let has = |c: &char| {
+                class
+                    .ranges()
+                    .iter()
+                    .any(|range| (range.start()..=range.end()).contains(c))
+            };
+            "x7/"
+                .chars()
+                .chain('!'..='~')
+                .find(has)
+                .map(String::from)
+                .into_iter()
+                .collect()
         }
         HirKind::Capture(group) => samples_of(&group.sub),
         HirKind::Repetition(repeated) => {
             let times = repeated.min.max(1) as usize;
-            let once = samples_of(&repeated.sub).into_iter().map(|text| text.repeat(times.min(MAX_SAMPLE_BYTES / text.len().max(1))));
-            (repeated.min == 0).then(String::new).into_iter().chain(once).collect()
+            let once = samples_of(&repeated.sub)
+                .into_iter()
+                .map(|text| text.repeat(times.min(MAX_SAMPLE_BYTES / text.len().max(1))));
+            (repeated.min == 0)
+                .then(String::new)
+                .into_iter()
+                .chain(once)
+                .collect()
         }
         HirKind::Alternation(parts) => parts.iter().flat_map(samples_of).collect(),
         HirKind::Concat(parts) => {
             let parts: Vec<Vec<String>> = parts.iter().map(samples_of).collect();
             let most = parts.iter().map(Vec::len).max().unwrap_or_default();
-            (0..most).map(|n| parts.iter().map(|part| part[n % part.len()].as_str()).collect::<String>()).collect()
+            (0..most)
+                .map(|n| {
+                    parts
+                        .iter()
+                        .map(|part| part[n % part.len()].as_str())
+                        .collect::<String>()
+                })
+                .collect()
         }
     };
     all.resize(all.len().clamp(1, MAX_SAMPLES), String::new());
@@ -56,11 +82,25 @@ fn samples_of(hir: &Hir) -> Vec<String> {
 
 /// Texts that a `HeaderMatcher` or a `QueryParameterMatcher` accepts.
 pub(super) fn values(matcher: &Value) -> Option<Vec<String>> {
-    let texts = [&matcher["exactMatch"], &matcher["prefixMatch"], &matcher["stringMatch"]["exact"], &matcher["stringMatch"]["prefix"]];
-    match matcher["safeRegexMatch"]["regex"].as_str().or(matcher["stringMatch"]["safeRegex"]["regex"].as_str()) {
+    let texts = [
+        &matcher["exactMatch"],
+        &matcher["prefixMatch"],
+        &matcher["stringMatch"]["exact"],
+        &matcher["stringMatch"]["prefix"],
+    ];
+    match matcher["safeRegexMatch"]["regex"]
+        .as_str()
+        .or(matcher["stringMatch"]["safeRegex"]["regex"].as_str())
+    {
         Some(pattern) => samples(pattern),
         None if matcher["presentMatch"] == false => Some(Vec::new()),
-        None => Some(vec![texts.into_iter().find_map(Value::as_str).unwrap_or("x").to_owned()]),
+        None => Some(vec![
+            texts
+                .into_iter()
+                .find_map(Value::as_str)
+                .unwrap_or("x")
+                .to_owned(),
+        ]),
     }
 }
 
@@ -68,17 +108,39 @@ pub(super) fn values(matcher: &Value) -> Option<Vec<String>> {
 fn paths(matcher: &Value) -> Option<Vec<String>> {
     let own = match matcher["safeRegex"]["regex"].as_str() {
         Some(pattern) => samples(pattern)?,
-        None => vec![matcher["prefix"].as_str().or(matcher["path"].as_str())?.to_owned()],
+        None => vec![
+            matcher["prefix"]
+                .as_str()
+                .or(matcher["path"].as_str())?
+                .to_owned(),
+        ],
     };
-    let near = own.iter().flat_map(|path| [format!("{path}x"), format!("{path}/x"), path.trim_end_matches('/').to_owned()]);
-    Some(own.iter().cloned().chain(near).filter(|path| path.starts_with('/')).collect())
+    let near = own.iter().flat_map(|path| {
+        [
+            format!("{path}x"),
+            format!("{path}/x"),
+            path.trim_end_matches('/').to_owned(),
+        ]
+    });
+    Some(
+        own.iter()
+            .cloned()
+            .chain(near)
+            .filter(|path| path.starts_with('/'))
+            .collect(),
+    )
 }
 
 fn conditions(matcher: &Value) -> Option<Conditions> {
     let mut all = Conditions::new();
     for (list, mark) in [("headers", ""), ("queryParameters", "?")] {
         for wanted in items(&matcher[list]) {
-            all.extend(values(wanted)?.pop().zip(wanted["name"].as_str()).map(|(value, name)| (format!("{mark}{name}"), value)));
+            all.extend(
+                values(wanted)?
+                    .pop()
+                    .zip(wanted["name"].as_str())
+                    .map(|(value, name)| (format!("{mark}{name}"), value)),
+            );
         }
     }
     Some(all)
@@ -88,27 +150,55 @@ pub(super) fn request<'a>(conditions: impl IntoIterator<Item = &'a (String, Stri
     let mut request = Request::default();
     for (name, value) in conditions {
         match name.strip_prefix('?') {
-            Some(name) => request.path += &format!("{}{name}={value}", if request.path.contains('?') { '&' } else { '?' }),
+            Some(name) => {
+                request.path += &format!(
+                    "{}{name}={value}",
+                    if request.path.contains('?') { '&' } else { '?' }
+                )
+            }
             None if name == ":method" => request.method = value.clone(),
             None => request.headers.push((name.clone(), value.clone())),
         }
     }
     if request.header(SENDER).is_none() {
-        request.headers.push((SENDER.to_owned(), ANY_SENDER.to_owned()));
+        request
+            .headers
+            .push((SENDER.to_owned(), ANY_SENDER.to_owned()));
     }
     request
 }
 
 fn describe(path: &str, request: &Request) -> String {
-    let headers = request.headers.iter().filter(|(_, value)| value != ANY_SENDER).map(|(name, value)| format!(" with {name}: {value}"));
-    format!("{} {path}{}{}", request.method, request.path.trim_start_matches('/'), headers.collect::<String>())
+    let headers = request
+        .headers
+        .iter()
+        .filter(|(_, value)| value != ANY_SENDER)
+        .map(|(name, value)| format!(" with {name}: {value}"));
+    format!(
+        "{} {path}{}{}",
+        request.method,
+        request.path.trim_start_matches('/'),
+        headers.collect::<String>()
+    )
 }
 
 fn accepts_paths(matcher: &Value, paths: &BTreeSet<String>) -> Option<Vec<bool>> {
-    let compile = |pattern: &str| RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(1 << 20).build();
-    let pattern: Option<Regex> = matcher["safeRegex"]["regex"].as_str().map(compile).transpose().ok()?;
+    let compile = |pattern: &str| {
+        RegexBuilder::new(&format!("^(?:{pattern})$"))
+            .size_limit(1 << 20)
+            .build()
+    };
+    let pattern: Option<Regex> = matcher["safeRegex"]["regex"]
+        .as_str()
+        .map(compile)
+        .transpose()
+        .ok()?;
     // Only a prefix is compared with the query too.
-    let accepts = |path: &String| match (&pattern, matcher["prefix"].as_str(), path.split('?').next().unwrap_or_default()) {
+    let accepts = |path: &String| match (
+        &pattern,
+        matcher["prefix"].as_str(),
+        path.split('?').next().unwrap_or_default(),
+    ) {
         (_, Some(prefix), _) => path.starts_with(prefix),
         (Some(pattern), _, bare) => pattern.is_match(bare),
         (.., bare) => matcher["path"] == bare,
@@ -117,48 +207,91 @@ fn accepts_paths(matcher: &Value, paths: &BTreeSet<String>) -> Option<Vec<bool>>
 }
 
 fn accepts_conditions(matcher: &Value, request: &Request) -> Option<bool> {
-    let parameters = items(&matcher["queryParameters"]).map(|wanted| match request.parameter(wanted["name"].as_str()?) {
-        Some(value) => wanted.get("stringMatch").map_or(Some(true), |matcher| string(matcher, value)),
-        None => Some(false),
+    let parameters = items(&matcher["queryParameters"]).map(|wanted| {
+        match request.parameter(wanted["name"].as_str()?) {
+            Some(value) => wanted
+                .get("stringMatch")
+                .map_or(Some(true), |matcher| string(matcher, value)),
+            None => Some(false),
+        }
     });
     // The value of a header that Envoy itself may set is unknown, so its presence decides.
-    let headers =
-        items(&matcher["headers"]).map(|wanted| header(wanted, request).or_else(|| Some(request.header(wanted["name"].as_str()?).is_some())));
+    let headers = items(&matcher["headers"]).map(|wanted| {
+        header(wanted, request).or_else(|| Some(request.header(wanted["name"].as_str()?).is_some()))
+    });
     crate::matchers::all(headers.chain(parameters))
 }
 
-/// Each path of any route, with the conditions of no route, of each route and of each two routes. The lists have `RouteMatch`es.
-/// The result is `None` if a match cannot be read, or if there are too many.
+/// Each path of any route, with the conditions of no route, of each route and of each two routes.
+/// The lists have `RouteMatch`es. The result is `None` if a match cannot be read, or if there are
+/// too many.
 pub(super) fn probes(lists: [&[&Value]; 2], deadline: Instant) -> Option<Vec<Probe>> {
     if lists[0] == lists[1] {
         let probe = |(at, matcher): (usize, &&Value)| {
-            let path = paths(matcher).unwrap_or_default().into_iter().next().unwrap_or_else(|| "/".to_owned());
-            Probe { description: describe(&path, &request(&conditions(matcher).unwrap_or_default())), path, routes: [Some(at); 2] }
+            let path = paths(matcher)
+                .unwrap_or_default()
+                .into_iter()
+                .next()
+                .unwrap_or_else(|| "/".to_owned());
+            Probe {
+                description: describe(&path, &request(&conditions(matcher).unwrap_or_default())),
+                path,
+                routes: [Some(at); 2],
+            }
         };
         return Some(lists[0].iter().enumerate().map(probe).collect());
     }
-    let (mut all_paths, mut single) = (BTreeSet::from(["/".to_owned()]), BTreeSet::from([Conditions::new()]));
+    let (mut all_paths, mut single) = (
+        BTreeSet::from(["/".to_owned()]),
+        BTreeSet::from([Conditions::new()]),
+    );
     for matcher in lists.into_iter().flatten() {
         all_paths.extend(paths(matcher)?);
         single.insert(conditions(matcher)?);
     }
-    if all_paths.len().saturating_mul(single.len().pow(2) / 2 + 1).saturating_mul(lists[0].len() + lists[1].len()) > MAX_WORK {
+    if all_paths
+        .len()
+        .saturating_mul(single.len().pow(2) / 2 + 1)
+        .saturating_mul(lists[0].len() + lists[1].len())
+        > MAX_WORK
+    {
         return None;
     }
-    let combined: BTreeSet<Conditions> = single.iter().flat_map(|a| single.iter().map(move |b| a | b)).collect();
+    let combined: BTreeSet<Conditions> = single
+        .iter()
+        .flat_map(|a| single.iter().map(move |b| a | b))
+        .collect();
     let mut combined = Vec::from_iter(combined);
     combined.sort_by_key(Conditions::len);
-    let by_path = lists.map(|list| list.iter().map(|matcher| accepts_paths(matcher, &all_paths)).collect::<Option<Vec<_>>>());
-    let [Some(old), Some(new)] = by_path else { return None };
+    let by_path = lists.map(|list| {
+        list.iter()
+            .map(|matcher| accepts_paths(matcher, &all_paths))
+            .collect::<Option<Vec<_>>>()
+    });
+    let [Some(old), Some(new)] = by_path else {
+        return None;
+    };
     let (by_path, mut all, mut seen) = ([old, new], Vec::new(), BTreeSet::new());
     for request in combined.iter().map(request) {
-        let accepted = lists.map(|list| list.iter().map(|matcher| accepts_conditions(matcher, &request)).collect::<Option<Vec<_>>>());
-        let ([Some(old), Some(new)], true) = (accepted, Instant::now() < deadline) else { return None };
+        let accepted = lists.map(|list| {
+            list.iter()
+                .map(|matcher| accepts_conditions(matcher, &request))
+                .collect::<Option<Vec<_>>>()
+        });
+        let ([Some(old), Some(new)], true) = (accepted, Instant::now() < deadline) else {
+            return None;
+        };
         let accepted = [old, new];
         for (n, path) in all_paths.iter().enumerate() {
-            let routes = [0, 1].map(|side| (0..lists[side].len()).find(|at| accepted[side][*at] && by_path[side][*at][n]));
+            let routes = [0, 1].map(|side| {
+                (0..lists[side].len()).find(|at| accepted[side][*at] && by_path[side][*at][n])
+            });
             if seen.insert((n, routes)) {
-                all.push(Probe { path: path.clone(), description: describe(path, &request), routes });
+                all.push(Probe {
+                    path: path.clone(),
+                    description: describe(path, &request),
+                    routes,
+                });
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Compares what two versions of an Envoy resource do to traffic.
 //!
-//! A legacy policy and its successor often write the same behaviour in other words. So both versions lose their names and the values that equal
-//! Envoy's defaults, and routes are compared request by request. Whatever still differs is reported, so a field that this module does not know
-//! cannot change unnoticed. Permissions are compared elsewhere.
+//! A legacy policy and its successor often write the same behaviour in other words. So both
+//! versions lose their names and the values that equal Envoy's defaults, and routes are compared
+//! request by request. Whatever still differs is reported, so a field that this module does not
+//! know cannot change unnoticed. Permissions are compared elsewhere.
 
 use super::{
     Pair,
@@ -56,13 +57,24 @@ struct Differences {
     seen: BTreeSet<String>,
 }
 
-/// The differences, with the minor ones last. The result is `None` if the resource is too large to compare.
+/// The differences, with the minor ones last. The result is `None` if the resource is too large to
+/// compare.
 pub(super) fn differences(pair: &Pair<'_>, deadline: Instant) -> Option<Vec<TrafficChange>> {
-    let mut found = Differences { service: String::new(), deadline, all: Vec::new(), seen: BTreeSet::new() };
+    let mut found = Differences {
+        service: String::new(),
+        deadline,
+        all: Vec::new(),
+        seen: BTreeSet::new(),
+    };
     let [Some(old), Some(new)] = pair.sides else {
         // Other resources matter only through the listeners and routes that name them.
         if pair.type_url == type_urls::LISTENER {
-            found.add("", "/exists", &json!(pair.sides[0].is_some()), &json!(pair.sides[1].is_some()));
+            found.add(
+                "",
+                "/exists",
+                &json!(pair.sides[0].is_some()),
+                &json!(pair.sides[1].is_some()),
+            );
         }
         return Some(found.all);
     };
@@ -87,26 +99,58 @@ pub(super) fn differences(pair: &Pair<'_>, deadline: Instant) -> Option<Vec<Traf
 impl Differences {
     fn add(&mut self, request: &str, path: &str, old: &Value, new: &Value) {
         // Only the successors normalize paths, and only they close a connection that stays idle.
-        let is_idle = path.ends_with("dleTimeout") && (*old == "0s" || path.contains("HttpProtocolOptions"));
-        let minor = is_idle || ["/normalizePath", "/tracing", "/accessLog"].iter().any(|part| path.contains(part));
+        let is_idle =
+            path.ends_with("dleTimeout") && (*old == "0s" || path.contains("HttpProtocolOptions"));
+        let minor = is_idle
+            || ["/normalizePath", "/tracing", "/accessLog"]
+                .iter()
+                .any(|part| path.contains(part));
         // Each request has its own path, so one example of a path that changes is enough.
-        if self.seen.insert(if path == "/route/path" { path.to_owned() } else { format!("{path} {old} {new}") }) {
+        if self.seen.insert(if path == "/route/path" {
+            path.to_owned()
+        } else {
+            format!("{path} {old} {new}")
+        }) {
             let [before, after] = [old, new].map(|value| (!value.is_null()).then(|| value.clone()));
-            self.all.push(TrafficChange { service: self.service.clone(), request: request.to_owned(), path: path.to_owned(), before, after, minor });
+            self.all.push(TrafficChange {
+                service: self.service.clone(),
+                request: request.to_owned(),
+                path: path.to_owned(),
+                before,
+                after,
+                minor,
+            });
         }
     }
 
     /// Adds the values that differ. An absent object is the same as an empty one.
     fn compare(&mut self, request: &str, path: &str, old: &Value, new: &Value) {
-        let is_whole = path.ends_with("/clusters") || (path.ends_with("/tracing") && (old.is_null() || new.is_null()));
+        let is_whole = path.ends_with("/clusters")
+            || (path.ends_with("/tracing") && (old.is_null() || new.is_null()));
         match (old, new) {
             _ if old == new => {}
-            (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_)) if !is_whole => {
-                let fields: BTreeSet<&String> = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
-                fields.into_iter().for_each(|field| self.compare(request, &format!("{path}/{field}"), &old[field], &new[field]));
+            (Value::Object(_), Value::Object(_) | Value::Null)
+            | (Value::Null, Value::Object(_))
+                if !is_whole =>
+            {
+                let fields: BTreeSet<&String> = [old, new]
+                    .into_iter()
+                    .filter_map(Value::as_object)
+                    .flat_map(Map::keys)
+                    .collect();
+                fields.into_iter().for_each(|field| {
+                    self.compare(
+                        request,
+                        &format!("{path}/{field}"),
+                        &old[field],
+                        &new[field],
+                    )
+                });
             }
             (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
-                a.iter().zip(b).enumerate().for_each(|(at, (old, new))| self.compare(request, &format!("{path}/{at}"), old, new));
+                a.iter().zip(b).enumerate().for_each(|(at, (old, new))| {
+                    self.compare(request, &format!("{path}/{at}"), old, new)
+                });
             }
             _ => self.add(request, path, old, new),
         }
@@ -114,9 +158,21 @@ impl Differences {
 
     fn of_listeners(&mut self, mut sides: [Value; 2]) -> Option<()> {
         let tags = &sides[1]["metadata"]["filterMetadata"]["io.kuma.tags"];
-        self.service = tags[TAG_SERVICE].as_str().or(tags["kuma.io/unified-name"].as_str()).unwrap_or_default().to_owned();
-        let [old, new] = sides.each_mut().map(|listener| items_mut(listener, "filterChains").map(take_http).collect::<Vec<_>>());
-        for (old, new) in old.iter().zip(&new).filter_map(|(old, new)| old.as_ref().zip(new.as_ref())) {
+        self.service = tags[TAG_SERVICE]
+            .as_str()
+            .or(tags["kuma.io/unified-name"].as_str())
+            .unwrap_or_default()
+            .to_owned();
+        let [old, new] = sides.each_mut().map(|listener| {
+            items_mut(listener, "filterChains")
+                .map(take_http)
+                .collect::<Vec<_>>()
+        });
+        for (old, new) in old
+            .iter()
+            .zip(&new)
+            .filter_map(|(old, new)| old.as_ref().zip(new.as_ref()))
+        {
             self.of_tables([&old.routes, &new.routes])?;
             self.of_faults([&old.faults, &new.faults])?;
         }
@@ -125,17 +181,25 @@ impl Differences {
         Some(())
     }
 
-    /// Fault filters choose their clients by a header. Each client that one of them names must meet the same faults.
+    /// Fault filters choose their clients by a header. Each client that one of them names must meet
+    /// the same faults.
     fn of_faults(&mut self, sides: [&Vec<Value>; 2]) -> Option<()> {
         let mut senders = BTreeSet::from([ANY_SENDER.to_owned()]);
-        for matcher in sides.into_iter().flatten().flat_map(|fault| items(&fault["headers"])) {
+        for matcher in sides
+            .into_iter()
+            .flatten()
+            .flat_map(|fault| items(&fault["headers"]))
+        {
             senders.extend(probes::values(matcher)?);
         }
         for sender in senders {
             let request = probes::request(&[(SENDER.to_owned(), sender.clone())]);
             let [old, new] = sides.map(|faults| {
-                let met = faults.iter().filter(|fault| items(&fault["headers"]).all(|matcher| header(matcher, &request) != Some(false)));
-                met.map(|fault| without(fault, &["headers", "@type"])).collect::<Value>()
+                let met = faults.iter().filter(|fault| {
+                    items(&fault["headers"]).all(|matcher| header(matcher, &request) != Some(false))
+                });
+                met.map(|fault| without(fault, &["headers", "@type"]))
+                    .collect::<Value>()
             });
             self.compare(&format!("a request from {sender}"), "/faults", &old, &new);
             (Instant::now() < self.deadline).then_some(())?;
@@ -145,17 +209,37 @@ impl Differences {
 
     /// Compares two `RouteConfiguration`s for each host name that either has.
     fn of_tables(&mut self, tables: [&Value; 2]) -> Option<()> {
-        let names: BTreeSet<&str> = tables.into_iter().flat_map(domains).map(|(name, _)| name).collect();
+        let names: BTreeSet<&str> = tables
+            .into_iter()
+            .flat_map(domains)
+            .map(|(name, _)| name)
+            .collect();
         for name in names {
             let hosts = tables.map(|table| {
-                let matching = domains(table).filter(|(domain, _)| hostname::contains(domain, name));
-                matching.min_by_key(|&(domain, _)| hostname::exactness(domain)).map_or(&Value::Null, |(_, host)| host)
+                let matching =
+                    domains(table).filter(|(domain, _)| hostname::contains(domain, name));
+                matching
+                    .min_by_key(|&(domain, _)| hostname::exactness(domain))
+                    .map_or(&Value::Null, |(_, host)| host)
             });
-            let matches = hosts.map(|host| items(&host["routes"]).map(|route| &route["match"]).collect::<Vec<_>>());
+            let matches = hosts.map(|host| {
+                items(&host["routes"])
+                    .map(|route| &route["match"])
+                    .collect::<Vec<_>>()
+            });
             for probe in probes::probes([&matches[0], &matches[1]], self.deadline)? {
-                let [old, new] = [0, 1].map(|side| outcome(tables[side], hosts[side], probe.routes[side], &probe.path));
-                let host = if name == "*" { String::new() } else { format!(" for {name}") };
-                let (request, answers) = (format!("{}{host}", probe.description), [&old, &new].map(answer));
+                let [old, new] = [0, 1].map(|side| {
+                    outcome(tables[side], hosts[side], probe.routes[side], &probe.path)
+                });
+                let host = if name == "*" {
+                    String::new()
+                } else {
+                    format!(" for {name}")
+                };
+                let (request, answers) = (
+                    format!("{}{host}", probe.description),
+                    [&old, &new].map(answer),
+                );
                 if answers[0] == answers[1] {
                     self.compare(&request, "", &old, &new);
                 } else {
@@ -168,22 +252,48 @@ impl Differences {
     }
 }
 
-/// Who answers a request with this [`outcome`]: the proxy with a status or a redirect, or else a backend.
+/// Who answers a request with this [`outcome`]: the proxy with a status or a redirect, or else a
+/// backend.
 fn answer(outcome: &Value) -> Value {
-    outcome.get("status").cloned().unwrap_or_else(|| if outcome["redirect"].is_null() { "forwarded" } else { "redirected" }.into())
+    outcome.get("status").cloned().unwrap_or_else(|| {
+        if outcome["redirect"].is_null() {
+            "forwarded"
+        } else {
+            "redirected"
+        }
+        .into()
+    })
 }
 
 fn domains(table: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    items(&table["virtualHosts"]).flat_map(|host| items(&host["domains"]).filter_map(Value::as_str).map(move |domain| (domain, host)))
+    items(&table["virtualHosts"]).flat_map(|host| {
+        items(&host["domains"])
+            .filter_map(Value::as_str)
+            .map(move |domain| (domain, host))
+    })
 }
 
-fn items_mut<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
-    object.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
+fn items_mut<'a>(
+    object: &'a mut Value,
+    field: &str,
+) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+    object
+        .get_mut(field)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
 }
 
 fn without(object: &Value, fields: &[&str]) -> Value {
-    let kept = object.as_object().into_iter().flatten().filter(|(field, _)| !fields.contains(&field.as_str()));
-    Value::Object(kept.map(|(field, value)| (field.clone(), value.clone())).collect())
+    let kept = object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(field, _)| !fields.contains(&field.as_str()));
+    Value::Object(
+        kept.map(|(field, value)| (field.clone(), value.clone()))
+            .collect(),
+    )
 }
 
 /// The parts of a connection manager that are compared request by request.
@@ -196,7 +306,10 @@ struct Http {
 fn take_http(chain: &mut Value) -> Option<Http> {
     let filters = chain.get_mut("filters")?.as_array_mut()?;
     filters.retain(|filter| !is_rbac(&filter["typedConfig"]));
-    let config = filters.last_mut()?.get_mut("typedConfig")?.as_object_mut()?;
+    let config = filters
+        .last_mut()?
+        .get_mut("typedConfig")?
+        .as_object_mut()?;
     add_shares(config);
     let http_filters = config.get_mut("httpFilters")?.as_array_mut()?;
     let faults = http_filters.extract_if(.., |filter| filter["name"] == "envoy.filters.http.fault");
@@ -204,30 +317,61 @@ fn take_http(chain: &mut Value) -> Option<Http> {
     let only_counts = |filter: &Value| {
         // A rate limit filter without a bucket takes its limits from the routes.
         filter["name"] == "envoy.filters.http.grpc_stats"
-            || (filter["name"] == "envoy.filters.http.local_ratelimit" && filter["typedConfig"]["tokenBucket"].is_null())
+            || (filter["name"] == "envoy.filters.http.local_ratelimit"
+                && filter["typedConfig"]["tokenBucket"].is_null())
     };
     http_filters.retain(|filter| !is_rbac(&filter["typedConfig"]) && !only_counts(filter));
     let mut routes = config.remove("routeConfig").unwrap_or_default();
     if let Some(table) = routes.as_object_mut() {
-        table.insert("streamIdleTimeout".to_owned(), config.remove("streamIdleTimeout").unwrap_or_else(|| "300s".into()));
+        table.insert(
+            "streamIdleTimeout".to_owned(),
+            config
+                .remove("streamIdleTimeout")
+                .unwrap_or_else(|| "300s".into()),
+        );
     }
     Some(Http { routes, faults })
 }
 
-/// Replaces the cluster or the weighted clusters of a route action or a TCP proxy with the percentage that each cluster gets.
+/// Replaces the cluster or the weighted clusters of a route action or a TCP proxy with the
+/// percentage that each cluster gets.
 fn add_shares(action: &mut Map<String, Value>) {
-    let (one, weighted) = (action.remove("cluster"), action.remove("weightedClusters").unwrap_or_default());
-    let weights = items(&weighted["clusters"]).map(|cluster| (&cluster["name"], cluster["weight"].as_f64().unwrap_or_default()));
-    let weights: Vec<(&Value, f64)> = weights.chain(one.as_ref().map(|name| (name, 1.0))).filter(|(_, weight)| *weight > 0.0).collect();
+    let (one, weighted) = (
+        action.remove("cluster"),
+        action.remove("weightedClusters").unwrap_or_default(),
+    );
+    let weights = items(&weighted["clusters"]).map(|cluster| {
+        (
+            &cluster["name"],
+            cluster["weight"].as_f64().unwrap_or_default(),
+        )
+    });
+    let weights: Vec<(&Value, f64)> = weights
+        .chain(one.as_ref().map(|name| (name, 1.0)))
+        .filter(|(_, weight)| *weight > 0.0)
+        .collect();
     let total: f64 = weights.iter().map(|(_, weight)| weight).sum();
-    let share = |name: &Value| weights.iter().filter(|(other, _)| *other == name).map(|(_, weight)| weight).sum::<f64>() * 100.0 / total;
-    let shares: Map<String, Value> = weights.iter().filter_map(|(name, _)| Some((name.as_str()?.to_owned(), json!(share(name))))).collect();
+    let share = |name: &Value| {
+        weights
+            .iter()
+            .filter(|(other, _)| *other == name)
+            .map(|(_, weight)| weight)
+            .sum::<f64>()
+            * 100.0
+            / total
+    };
+    let shares: Map<String, Value> = weights
+        .iter()
+        .filter_map(|(name, _)| Some((name.as_str()?.to_owned(), json!(share(name)))))
+        .collect();
     action.extend((!shares.is_empty()).then(|| ("clusters".to_owned(), Value::Object(shares))));
 }
 
 /// All that happens to a request that takes the route at this position of a virtual host.
 fn outcome(table: &Value, host: &Value, at: Option<usize>, path: &str) -> Value {
-    let Some(route) = at.map(|at| &host["routes"][at]) else { return json!({"status": 404}) };
+    let Some(route) = at.map(|at| &host["routes"][at]) else {
+        return json!({"status": 404});
+    };
     if let Some(response) = route.get("directResponse") {
         return json!({"status": response["status"]});
     }
@@ -236,13 +380,30 @@ fn outcome(table: &Value, host: &Value, at: Option<usize>, path: &str) -> Value 
     all["table"] = without(table, &["name", "virtualHosts", "streamIdleTimeout"]);
     if let Some(action) = all.get_mut("route").and_then(Value::as_object_mut) {
         add_shares(action);
-        action.entry("retryPolicy").or_insert_with(|| host["retryPolicy"].clone());
-        action.entry("idleTimeout").or_insert_with(|| table["streamIdleTimeout"].clone());
-        let rest = route["match"]["prefix"].as_str().and_then(|prefix| path.strip_prefix(prefix)).unwrap_or_default();
-        let by_prefix = action.remove("prefixRewrite").and_then(|prefix| Some(format!("{}{rest}", prefix.as_str()?)));
-        let is_replaced = action.get("regexRewrite").is_some_and(|rewrite| rewrite["pattern"]["regex"] == ".*");
-        let whole = is_replaced.then(|| action.remove("regexRewrite")).flatten().map(|rewrite| rewrite["substitution"].clone());
-        action.insert("path".to_owned(), whole.unwrap_or_else(|| by_prefix.as_deref().unwrap_or(path).into()));
+        action
+            .entry("retryPolicy")
+            .or_insert_with(|| host["retryPolicy"].clone());
+        action
+            .entry("idleTimeout")
+            .or_insert_with(|| table["streamIdleTimeout"].clone());
+        let rest = route["match"]["prefix"]
+            .as_str()
+            .and_then(|prefix| path.strip_prefix(prefix))
+            .unwrap_or_default();
+        let by_prefix = action
+            .remove("prefixRewrite")
+            .and_then(|prefix| Some(format!("{}{rest}", prefix.as_str()?)));
+        let is_replaced = action
+            .get("regexRewrite")
+            .is_some_and(|rewrite| rewrite["pattern"]["regex"] == ".*");
+        let whole = is_replaced
+            .then(|| action.remove("regexRewrite"))
+            .flatten()
+            .map(|rewrite| rewrite["substitution"].clone());
+        action.insert(
+            "path".to_owned(),
+            whole.unwrap_or_else(|| by_prefix.as_deref().unwrap_or(path).into()),
+        );
     }
     tidy(&mut all);
     all
@@ -251,25 +412,40 @@ fn outcome(table: &Value, host: &Value, at: Option<usize>, path: &str) -> Value 
 /// Removes what has no effect, and sorts the lists whose order has none.
 fn tidy(value: &mut Value) {
     value.as_array_mut().into_iter().flatten().for_each(tidy);
-    let Some(fields) = value.as_object_mut() else { return };
+    let Some(fields) = value.as_object_mut() else {
+        return;
+    };
     for (field, value) in fields.iter_mut() {
         tidy(value);
         match (field.as_str(), value) {
             ("key", Value::String(name)) => name.make_ascii_lowercase(),
-            ("retryOn", Value::String(words)) => *words = Vec::from_iter(words.split(',').collect::<BTreeSet<_>>()).join(","),
+            ("retryOn", Value::String(words)) => {
+                *words = Vec::from_iter(words.split(',').collect::<BTreeSet<_>>()).join(",")
+            }
             ("requestHeadersToAdd" | "responseHeadersToAdd", Value::Array(headers)) => {
                 headers.retain(|header| header["header"]["key"] != SENDER);
                 headers.sort_by_cached_key(|header| header["header"]["key"].to_string());
             }
             ("requestHeadersToRemove" | "responseHeadersToRemove", Value::Array(names)) => {
-                *names = names.iter().filter_map(Value::as_str).filter(|name| *name != SENDER).map(|name| name.to_ascii_lowercase().into()).collect();
+                *names = names
+                    .iter()
+                    .filter_map(Value::as_str)
+                    .filter(|name| *name != SENDER)
+                    .map(|name| name.to_ascii_lowercase().into())
+                    .collect();
             }
             ("outlierDetection", Value::Object(detection)) => {
                 if !detection.contains_key("splitExternalLocalOriginErrors") {
                     detection.remove("enforcingLocalOriginSuccessRate");
                 }
-                let enforced = ["enforcingConsecutive5xx", "enforcingSuccessRate"].iter().any(|field| !detection.contains_key(*field));
-                if !enforced && detection.iter().all(|(field, percent)| !field.starts_with("enforcing") || *percent == 0) {
+                let enforced = ["enforcingConsecutive5xx", "enforcingSuccessRate"]
+                    .iter()
+                    .any(|field| !detection.contains_key(*field));
+                if !enforced
+                    && detection
+                        .iter()
+                        .all(|(field, percent)| !field.starts_with("enforcing") || *percent == 0)
+                {
                     detection.clear();
                 }
             }
@@ -277,10 +453,16 @@ fn tidy(value: &mut Value) {
         }
     }
     fields.retain(|field, value| {
-        let is_default = DEFAULT_TEXTS.iter().any(|(name, text)| *name == field.as_str() && *value == *text)
-            || DEFAULT_NUMBERS.iter().any(|(name, number)| *name == field.as_str() && *value == *number)
+        let is_default = DEFAULT_TEXTS
+            .iter()
+            .any(|(name, text)| *name == field.as_str() && *value == *text)
+            || DEFAULT_NUMBERS
+                .iter()
+                .any(|(name, number)| *name == field.as_str() && *value == *number)
             || (field == "reuseConnection" && *value == true)
-            || (field == "retryBackOff" && value["baseInterval"] == "0.025s" && value.get("maxInterval").is_none_or(|most| most == "0.250s"));
+            || (field == "retryBackOff"
+                && value["baseInterval"] == "0.025s"
+                && value.get("maxInterval").is_none_or(|most| most == "0.250s"));
         !is_default && field != "statPrefix" && value.as_array().is_none_or(|list| !list.is_empty())
     });
 }

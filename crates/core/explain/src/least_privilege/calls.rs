@@ -1,4 +1,5 @@
-//! Evaluates the observed calls now and after the enforcement, and finds those that need a permission.
+//! Evaluates the observed calls now and after the enforcement, and finds those that need a
+//! permission.
 
 use super::{Edits, Subject, spiffe_id};
 use crate::{Permissions, permission::Form};
@@ -28,7 +29,8 @@ enum Decider {
     External(String),
 }
 
-/// The calls to one destination from the proxies of a service that have the same names in their certificates.
+/// The calls to one destination from the proxies of a service that have the same names in their
+/// certificates.
 struct Call {
     client: usize,
     identity: String,
@@ -46,50 +48,89 @@ pub(super) struct Calls {
     all: Vec<Call>,
     /// The SPIFFE IDs to allow, by the text of their selector.
     pub(super) clients: BTreeMap<String, (Selector, BTreeSet<String>)>,
-    /// The permissions whose `from` no longer allows anybody where a proposed permission has `rules`.
+    /// The permissions whose `from` no longer allows anybody where a proposed permission has
+    /// `rules`.
     pub(super) displaced: BTreeSet<ResourceId>,
-    /// The nodes that accept every client now, and that have served calls of which no client was observed.
+    /// The nodes that accept every client now, and that have served calls of which no client was
+    /// observed.
     pub(super) without_known_client: BTreeSet<usize>,
     /// The nodes that accept every client now, and that were never called.
     pub(super) never_called: BTreeSet<usize>,
     /// The nodes that were called, and have no proxy now.
     pub(super) without_proxies: BTreeSet<usize>,
-    /// The calls that an instance denies now and would allow, because it has started or was closed since the proposal was stored.
+    /// The calls that an instance denies now and would allow, because it has started or was closed
+    /// since the proposal was stored.
     pub(super) widened: BTreeSet<String>,
 }
 
 /// One of each group of inbounds that the same permissions select.
-pub(super) fn distinct(directory: &Directory, servers: impl Iterator<Item = Server>) -> Vec<Server> {
+pub(super) fn distinct(
+    directory: &Directory,
+    servers: impl Iterator<Item = Server>,
+) -> Vec<Server> {
     let mut seen = BTreeSet::new();
     servers
-        .filter(|(proxy, position)| seen.insert((directory.proxies[*proxy].inbound_nodes[*position], directory.proxies[*proxy].variant, *position)))
+        .filter(|(proxy, position)| {
+            seen.insert((
+                directory.proxies[*proxy].inbound_nodes[*position],
+                directory.proxies[*proxy].variant,
+                *position,
+            ))
+        })
         .collect()
 }
 
 pub(super) fn all_inbounds(directory: &Directory) -> impl Iterator<Item = Server> {
-    directory.proxies.iter().enumerate().flat_map(|(index, proxy)| (0..proxy.inbound_nodes.len()).map(move |at| (index, at)))
+    directory
+        .proxies
+        .iter()
+        .enumerate()
+        .flat_map(|(index, proxy)| (0..proxy.inbound_nodes.len()).map(move |at| (index, at)))
 }
 
-/// The inbounds that each selector selects, by its text. Equal instances count once, unless a replaced permission names a single proxy.
-fn selected(subject: &Subject<'_>, selectors: &Selectors<'_>, replaced: &Edits) -> BTreeMap<String, Vec<Server>> {
-    let names_proxy = replaced.keys().filter_map(|key| subject.world.get(key)).any(|permission| {
-        let target = &permission.spec.value()["targetRef"];
-        target["kind"] == "Dataplane" && (target["name"].is_string() || target["labels"][DISPLAY_NAME].is_string())
-    });
+/// The inbounds that each selector selects, by its text. Equal instances count once, unless a
+/// replaced permission names a single proxy.
+fn selected(
+    subject: &Subject<'_>,
+    selectors: &Selectors<'_>,
+    replaced: &Edits,
+) -> BTreeMap<String, Vec<Server>> {
+    let names_proxy = replaced
+        .keys()
+        .filter_map(|key| subject.world.get(key))
+        .any(|permission| {
+            let target = &permission.spec.value()["targetRef"];
+            target["kind"] == "Dataplane"
+                && (target["name"].is_string() || target["labels"][DISPLAY_NAME].is_string())
+        });
     let inbounds = all_inbounds(subject.directory);
-    let servers: Vec<Server> = if names_proxy { inbounds.collect() } else { distinct(subject.directory, inbounds) };
+    let servers: Vec<Server> = if names_proxy {
+        inbounds.collect()
+    } else {
+        distinct(subject.directory, inbounds)
+    };
     let mut groups = BTreeMap::<String, Vec<Server>>::new();
     for server in servers {
-        groups.entry(selectors.of(server).target.to_string()).or_default().push(server);
+        groups
+            .entry(selectors.of(server).target.to_string())
+            .or_default()
+            .push(server);
     }
     groups
 }
 
 impl Decider {
-    fn verdict(&self, directory: &Directory, client: usize, permissions: &mut Permissions<'_>) -> Verdict {
+    fn verdict(
+        &self,
+        directory: &Directory,
+        client: usize,
+        permissions: &mut Permissions<'_>,
+    ) -> Verdict {
         let client = &directory.proxies[client].resource;
         match self {
-            Decider::Inbound((server, position)) => permissions.of_inbound(client, &directory.proxies[*server].resource, *position),
+            Decider::Inbound((server, position)) => {
+                permissions.of_inbound(client, &directory.proxies[*server].resource, *position)
+            }
             Decider::External(name) => permissions.of_call(client, name),
         }
     }
@@ -106,22 +147,52 @@ impl OpenInbounds<'_> {
     /// `id` is a SPIFFE ID in the trust domain that is asked about.
     fn contains(&mut self, (proxy, position): Server, id: &str, now: &mut Permissions<'_>) -> bool {
         let server = &self.directory.proxies[proxy].resource;
-        let governing = self.governing.entry((proxy, position)).or_insert_with(|| now.governing(server, position));
-        let stranger = [format!("{}(any other client)", trust_domain(id).unwrap_or_default())];
-        governing.as_ref().is_some_and(|(_, policies)| !policies.is_disjoint(&self.replaced))
-            && matches!(now.of_names(&stranger, server, position), Verdict::Allowed | Verdict::Depends)
+        let governing = self
+            .governing
+            .entry((proxy, position))
+            .or_insert_with(|| now.governing(server, position));
+        let stranger = [format!(
+            "{}(any other client)",
+            trust_domain(id).unwrap_or_default()
+        )];
+        governing
+            .as_ref()
+            .is_some_and(|(_, policies)| !policies.is_disjoint(&self.replaced))
+            && matches!(
+                now.of_names(&stranger, server, position),
+                Verdict::Allowed | Verdict::Depends
+            )
     }
 }
 
 impl Calls {
-    pub(super) fn new(subject: &Subject<'_>, observed: &Observed, replaced: &Edits, now: &mut Permissions<'_>, deadline: Instant) -> Calls {
-        let (directory, selectors, mut calls) = (subject.directory, Selectors::new(subject.directory), Calls::default());
-        let mut open = OpenInbounds { directory, replaced: replaced.keys().map(ResourceId::from).collect(), governing: HashMap::new() };
+    pub(super) fn new(
+        subject: &Subject<'_>,
+        observed: &Observed,
+        replaced: &Edits,
+        now: &mut Permissions<'_>,
+        deadline: Instant,
+    ) -> Calls {
+        let (directory, selectors, mut calls) = (
+            subject.directory,
+            Selectors::new(subject.directory),
+            Calls::default(),
+        );
+        let mut open = OpenInbounds {
+            directory,
+            replaced: replaced.keys().map(ResourceId::from).collect(),
+            governing: HashMap::new(),
+        };
         let (mut called, mut covered) = (BTreeSet::<Server>::new(), BTreeSet::<Server>::new());
         let selected = selected(subject, &selectors, replaced);
         for (destination, clients) in &observed.calls {
-            let Some(target) = directory.target(destination) else { continue };
-            let (node, servers) = (&directory.nodes[target.node], distinct(directory, target.inbounds.iter().copied()));
+            let Some(target) = directory.target(destination) else {
+                continue;
+            };
+            let (node, servers) = (
+                &directory.nodes[target.node],
+                distinct(directory, target.inbounds.iter().copied()),
+            );
             if servers.is_empty() && node.kind == NodeKind::Service && !node.remote {
                 calls.without_proxies.insert(target.node);
             }
@@ -129,53 +200,101 @@ impl Calls {
             let mut groups: BTreeMap<_, (usize, u64)> = BTreeMap::new();
             for (client, count) in clients {
                 let proxy = &directory.proxies[*client];
-                let (_, total) = groups.entry((proxy.node, now.identities(&proxy.resource))).or_insert((*client, 0));
+                let (_, total) = groups
+                    .entry((proxy.node, now.identities(&proxy.resource)))
+                    .or_insert((*client, 0));
                 *total = total.saturating_add(*count);
             }
             for ((_, names), (client, count)) in groups {
-                let identity = spiffe_id(&directory.proxies[client].resource, &names).unwrap_or_default();
-                let external = (node.kind == NodeKind::External).then(|| Decider::External(destination.name().to_owned()));
-                let deciders = servers.iter().map(|server| Decider::Inbound(*server)).chain(external);
+                let identity =
+                    spiffe_id(&directory.proxies[client].resource, &names).unwrap_or_default();
+                let external = (node.kind == NodeKind::External)
+                    .then(|| Decider::External(destination.name().to_owned()));
+                let deciders = servers
+                    .iter()
+                    .map(|server| Decider::Inbound(*server))
+                    .chain(external);
                 let verdicts: Option<Vec<(Verdict, Decider)>> =
-                    (Instant::now() < deadline).then(|| deciders.map(|decider| (decider.verdict(directory, client, now), decider)).collect());
+                    (Instant::now() < deadline).then(|| {
+                        deciders
+                            .map(|decider| (decider.verdict(directory, client, now), decider))
+                            .collect()
+                    });
                 let (mut is_proposed, mut widens) = (false, BTreeMap::new());
-                for (verdict, decider) in verdicts.iter().flatten().filter(|_| !identity.is_empty()) {
-                    if let (Decider::Inbound(server), Verdict::Allowed | Verdict::Depends) = (decider, verdict)
+                for (verdict, decider) in verdicts.iter().flatten().filter(|_| !identity.is_empty())
+                {
+                    if let (Decider::Inbound(server), Verdict::Allowed | Verdict::Depends) =
+                        (decider, verdict)
                         && open.contains(*server, &identity, now)
                     {
                         let selector = selectors.of(*server);
                         let text = selector.target.to_string();
-                        // The selector also selects the service's other versions and zones, which may not allow this client.
+                        // The selector also selects the service's other versions and zones, which
+                        // may not allow this client.
                         let is_closed = |other: &Server| {
-                            matches!(Decider::Inbound(*other).verdict(directory, client, now), Verdict::Denied | Verdict::Depends)
-                                && !open.contains(*other, &identity, now)
+                            matches!(
+                                Decider::Inbound(*other).verdict(directory, client, now),
+                                Verdict::Denied | Verdict::Depends
+                            ) && !open.contains(*other, &identity, now)
                         };
-                        if *widens.entry(text.clone()).or_insert_with(|| selected.get(&text).into_iter().flatten().any(is_closed)) {
+                        if *widens.entry(text.clone()).or_insert_with(|| {
+                            selected.get(&text).into_iter().flatten().any(is_closed)
+                        }) {
                             continue;
                         }
-                        calls.clients.entry(text).or_insert((selector, BTreeSet::new())).1.insert(identity.clone());
+                        calls
+                            .clients
+                            .entry(text)
+                            .or_insert((selector, BTreeSet::new()))
+                            .1
+                            .insert(identity.clone());
                         covered.insert(*server);
                         is_proposed = true;
                     }
                 }
-                calls.all.push(Call { client, identity, service: target.node, count, verdicts, is_proposed });
+                calls.all.push(Call {
+                    client,
+                    identity,
+                    service: target.node,
+                    count,
+                    verdicts,
+                    is_proposed,
+                });
             }
         }
-        let by_from = covered.iter().filter_map(|server| open.governing.get(server)?.as_ref()).filter(|(form, _)| *form == Form::From);
+        let by_from = covered
+            .iter()
+            .filter_map(|server| open.governing.get(server)?.as_ref())
+            .filter(|(form, _)| *form == Form::From);
         let allows_some = |id: &&ResourceId| {
-            subject.world.find(Kind::MeshTrafficPermission, &id.mesh, &id.name).is_some_and(|policy| allows_some_by_from(policy.spec.value()))
+            subject
+                .world
+                .find(Kind::MeshTrafficPermission, &id.mesh, &id.name)
+                .is_some_and(|policy| allows_some_by_from(policy.spec.value()))
         };
-        calls.displaced = by_from.flat_map(|(_, policies)| policies).filter(allows_some).cloned().collect();
+        calls.displaced = by_from
+            .flat_map(|(_, policies)| policies)
+            .filter(allows_some)
+            .cloned()
+            .collect();
 
-        let node_of = |(proxy, position): &Server| directory.proxies[*proxy].inbound_nodes[*position];
-        let (served, idle): (Vec<Server>, Vec<Server>) =
-            all_inbounds(directory).filter(|server| !called.contains(server)).partition(|s| observed.served.contains(s));
+        let node_of =
+            |(proxy, position): &Server| directory.proxies[*proxy].inbound_nodes[*position];
+        let (served, idle): (Vec<Server>, Vec<Server>) = all_inbounds(directory)
+            .filter(|server| !called.contains(server))
+            .partition(|s| observed.served.contains(s));
         let mut open_nodes = |servers: Vec<Server>| -> BTreeSet<usize> {
             let is_open = |server: &Server| {
                 let proxy = &directory.proxies[server.0].resource;
-                Instant::now() >= deadline || spiffe_id(proxy, &now.identities(proxy)).is_some_and(|id| open.contains(*server, &id, now))
+                Instant::now() >= deadline
+                    || spiffe_id(proxy, &now.identities(proxy))
+                        .is_some_and(|id| open.contains(*server, &id, now))
             };
-            distinct(directory, servers.into_iter()).into_iter().filter(is_open).map(|server| node_of(&server)).collect()
+            distinct(directory, servers.into_iter())
+                .into_iter()
+                .filter(is_open)
+                .map(|server| node_of(&server))
+                .collect()
         };
         (calls.without_known_client, calls.never_called) = (open_nodes(served), open_nodes(idle));
         let active: BTreeSet<usize> = called.iter().chain(&observed.served).map(node_of).collect();
@@ -183,33 +302,62 @@ impl Calls {
         calls
     }
 
-    /// What becomes of each call in the world that `after` evaluates. The calls of all zones, ports and versions of a service are one.
-    pub(super) fn judged(&mut self, directory: &Directory, after: &mut Permissions<'_>, deadline: Instant) -> Vec<ObservedCall> {
+    /// What becomes of each call in the world that `after` evaluates. The calls of all zones, ports
+    /// and versions of a service are one.
+    pub(super) fn judged(
+        &mut self,
+        directory: &Directory,
+        after: &mut Permissions<'_>,
+        deadline: Instant,
+    ) -> Vec<ObservedCall> {
         let mut merged: BTreeMap<(CallStatus, &str, &str, &str), ObservedCall> = BTreeMap::new();
         for call in &self.all {
             let mut is_widened = false;
-            let status_of = |(now, decider): &(Verdict, Decider)| match (*now, decider.verdict(directory, call.client, after)) {
+            let status_of = |(now, decider): &(Verdict, Decider)| match (
+                *now,
+                decider.verdict(directory, call.client, after),
+            ) {
                 (Verdict::Denied, later) => {
                     is_widened |= matches!(later, Verdict::Allowed | Verdict::Depends);
                     CallStatus::Denied
                 }
-                (Verdict::Unknown | Verdict::Unreachable, _) | (_, Verdict::Unknown) => CallStatus::Unknown,
+                (Verdict::Unknown | Verdict::Unreachable, _) | (_, Verdict::Unknown) => {
+                    CallStatus::Unknown
+                }
                 (_, Verdict::Allowed) | (Verdict::Depends, Verdict::Depends) => CallStatus::Allowed,
                 _ => CallStatus::WouldBeDenied,
             };
-            let status = call.verdicts.as_ref().filter(|_| Instant::now() < deadline).and_then(|verdicts| verdicts.iter().map(status_of).min());
-            let (proxy, status) = (&directory.proxies[call.client], status.unwrap_or(CallStatus::Unknown));
-            let (client, service) = (&directory.nodes[proxy.node].name, &directory.nodes[call.service].name);
-            self.widened.extend(is_widened.then(|| format!("{client} to {service}")));
-            let entry = merged.entry((status, service.as_str(), client.as_str(), call.identity.as_str())).or_insert_with(|| ObservedCall {
-                client: client.clone(),
-                identity: call.identity.clone(),
-                client_proxy: proxy.resource.name().to_owned(),
-                service: service.clone(),
-                count: 0,
-                status,
-                proposed: false,
-            });
+            let status = call
+                .verdicts
+                .as_ref()
+                .filter(|_| Instant::now() < deadline)
+                .and_then(|verdicts| verdicts.iter().map(status_of).min());
+            let (proxy, status) = (
+                &directory.proxies[call.client],
+                status.unwrap_or(CallStatus::Unknown),
+            );
+            let (client, service) = (
+                &directory.nodes[proxy.node].name,
+                &directory.nodes[call.service].name,
+            );
+            self.widened
+                .extend(is_widened.then(|| format!("{client} to {service}")));
+            let entry = merged
+                .entry((
+                    status,
+                    service.as_str(),
+                    client.as_str(),
+                    call.identity.as_str(),
+                ))
+                .or_insert_with(|| ObservedCall {
+                    client: client.clone(),
+                    identity: call.identity.clone(),
+                    client_proxy: proxy.resource.name().to_owned(),
+                    service: service.clone(),
+                    count: 0,
+                    status,
+                    proposed: false,
+                });
             entry.count = entry.count.saturating_add(call.count);
             entry.proposed |= call.is_proposed;
         }

@@ -7,63 +7,155 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that a sentence lists before it only counts.
 const NAMED: usize = 5;
-/// Envoy updates its uptime only when it flushes its statistics, and reading all proxies takes time.
+/// Envoy updates its uptime only when it flushes its statistics, and reading all proxies takes
+/// time.
 const UPTIME_LAG_SECONDS: u64 = 60;
 
 /// A sentence that ends with a list of names, unless there are none.
 fn naming<T: AsRef<str>>(sentence: &str, names: impl IntoIterator<Item = T>) -> Option<String> {
-    let all: BTreeSet<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+    let all: BTreeSet<String> = names
+        .into_iter()
+        .map(|name| name.as_ref().to_owned())
+        .collect();
     let named: Vec<&str> = all.iter().take(NAMED).map(String::as_str).collect();
-    let more = if all.len() > NAMED { format!(" and {} more", all.len() - NAMED) } else { String::new() };
+    let more = if all.len() > NAMED {
+        format!(" and {} more", all.len() - NAMED)
+    } else {
+        String::new()
+    };
     (!all.is_empty()).then(|| format!("{sentence}: {}{more}.", named.join(", ")))
 }
 
 fn proxies(directory: &Directory, observed: &Observed) -> Vec<ObservedProxy> {
     let mut all = Vec::new();
     for (index, proxy) in directory.proxies.iter().enumerate() {
-        let reading = observed.proxies.get(&index).cloned().unwrap_or_else(|| Err("the time ran out before it was asked".to_owned()));
-        let (name, node) = (proxy.resource.name().to_owned(), &directory.nodes[proxy.node]);
+        let reading = observed
+            .proxies
+            .get(&index)
+            .cloned()
+            .unwrap_or_else(|| Err("the time ran out before it was asked".to_owned()));
+        let (name, node) = (
+            proxy.resource.name().to_owned(),
+            &directory.nodes[proxy.node],
+        );
         let (observed_seconds, error) = (reading.as_ref().ok().copied(), reading.err());
-        all.push(ObservedProxy { name, service: node.name.clone(), zone: node.zone.clone(), observed_seconds, error });
+        all.push(ObservedProxy {
+            name,
+            service: node.name.clone(),
+            zone: node.zone.clone(),
+            observed_seconds,
+            error,
+        });
     }
     all.sort_by_key(|proxy| proxy.observed_seconds);
     all
 }
 
 /// Adds the proxies, the risks and the notes to a plan that has its calls.
-pub(super) fn describe(plan: &mut PermissionPlan, directory: &Directory, observed: &Observed, calls: &Calls, min_seconds: u64) {
+pub(super) fn describe(
+    plan: &mut PermissionPlan,
+    directory: &Directory,
+    observed: &Observed,
+    calls: &Calls,
+    min_seconds: u64,
+) {
     plan.proxies = proxies(directory, observed);
     // The proxies are sorted, so each service keeps the time of its oldest.
-    let longest: BTreeMap<(&str, &str), u64> =
-        plan.proxies.iter().filter_map(|proxy| Some(((proxy.service.as_str(), proxy.zone.as_str()), proxy.observed_seconds?))).collect();
-    let younger_than = |seconds: u64| longest.iter().filter(move |(_, age)| **age < seconds).map(|((service, _), _)| *service);
-    let calls_with =
-        |status: CallStatus| plan.calls.iter().filter(move |call| call.status == status).map(|call| format!("{} to {}", call.client, call.service));
-    let nodes = |nodes: &BTreeSet<usize>| nodes.iter().map(|node| directory.nodes[*node].name.clone()).collect::<Vec<_>>();
+    let longest: BTreeMap<(&str, &str), u64> = plan
+        .proxies
+        .iter()
+        .filter_map(|proxy| {
+            Some((
+                (proxy.service.as_str(), proxy.zone.as_str()),
+                proxy.observed_seconds?,
+            ))
+        })
+        .collect();
+    let younger_than = |seconds: u64| {
+        longest
+            .iter()
+            .filter(move |(_, age)| **age < seconds)
+            .map(|((service, _), _)| *service)
+    };
+    let calls_with = |status: CallStatus| {
+        plan.calls
+            .iter()
+            .filter(move |call| call.status == status)
+            .map(|call| format!("{} to {}", call.client, call.service))
+    };
+    let nodes = |nodes: &BTreeSet<usize>| {
+        nodes
+            .iter()
+            .map(|node| directory.nodes[*node].name.clone())
+            .collect::<Vec<_>>()
+    };
     let risks = [
-        naming("These calls were seen, and would be denied", calls_with(CallStatus::WouldBeDenied)),
-        naming("Some instances deny these calls now, and the stored proposal would allow them", &calls.widened),
-        naming("Ikada cannot tell whether these calls would be allowed", calls_with(CallStatus::Unknown)),
-        naming("These proxies were not observed, so their calls are unknown", plan.proxies.iter().filter(|p| p.error.is_some()).map(|p| &p.name)),
-        naming(&format!("These services were observed for less than {}", span(min_seconds)), younger_than(min_seconds)),
         naming(
-            "All Envoys of these services have started since the proposal was stored, so earlier calls are unknown",
-            younger_than(plan.shadow_seconds.unwrap_or_default().saturating_sub(UPTIME_LAG_SECONDS)),
+            "These calls were seen, and would be denied",
+            calls_with(CallStatus::WouldBeDenied),
         ),
-        naming("These services have served calls whose client was not observed", nodes(&calls.without_known_client)),
-        naming("These services were called but have no proxy now, so they get no permission", nodes(&calls.without_proxies)),
+        naming(
+            "Some instances deny these calls now, and the stored proposal would allow them",
+            &calls.widened,
+        ),
+        naming(
+            "Ikada cannot tell whether these calls would be allowed",
+            calls_with(CallStatus::Unknown),
+        ),
+        naming(
+            "These proxies were not observed, so their calls are unknown",
+            plan.proxies
+                .iter()
+                .filter(|p| p.error.is_some())
+                .map(|p| &p.name),
+        ),
+        naming(
+            &format!(
+                "These services were observed for less than {}",
+                span(min_seconds)
+            ),
+            younger_than(min_seconds),
+        ),
+        naming(
+            "All Envoys of these services have started since the proposal was stored, so earlier \
+             calls are unknown",
+            younger_than(
+                plan.shadow_seconds
+                    .unwrap_or_default()
+                    .saturating_sub(UPTIME_LAG_SECONDS),
+            ),
+        ),
+        naming(
+            "These services have served calls whose client was not observed",
+            nodes(&calls.without_known_client),
+        ),
+        naming(
+            "These services were called but have no proxy now, so they get no permission",
+            nodes(&calls.without_proxies),
+        ),
         naming(
             "These proxies call instances by their addresses, so the called services are unknown",
-            observed.direct_clients.iter().map(|proxy| directory.proxies[*proxy].resource.name()),
+            observed
+                .direct_clients
+                .iter()
+                .map(|proxy| directory.proxies[*proxy].resource.name()),
         ),
         naming(
-            "Beside the proposed `rules`, the `from` of these permissions no longer allows a client that was not seen",
+            "Beside the proposed `rules`, the `from` of these permissions no longer allows a \
+             client that was not seen",
             calls.displaced.iter().map(|id| &id.name),
         ),
     ];
     let notes = [
-        naming("No call to these services was seen, so they get no permission", nodes(&calls.never_called)),
-        Some("A client that has no proxy now, such as a monthly job, was not observed. Write a permission for it yourself.".to_owned()),
+        naming(
+            "No call to these services was seen, so they get no permission",
+            nodes(&calls.never_called),
+        ),
+        Some(
+            "A client that has no proxy now, such as a monthly job, was not observed. Write a \
+             permission for it yourself."
+                .to_owned(),
+        ),
     ];
     plan.risks.extend(risks.into_iter().flatten());
     plan.notes.extend(notes.into_iter().flatten());

@@ -1,7 +1,7 @@
 //! What one listener does with a call: the choice of a filter chain, its filters, and its route.
 //!
-//! Filters and matchers are evaluated only if this module knows them. Any other makes the result unknown, so that one which the generators gain
-//! later cannot make an answer false.
+//! Filters and matchers are evaluated only if this module knows them. Any other makes the result
+//! unknown, so that one which the generators gain later cannot make an answer false.
 
 use super::{
     opa,
@@ -73,15 +73,25 @@ pub(super) enum Stop {
 
 impl Stop {
     pub(super) fn answer(status: u16, reason: &str) -> Stop {
-        Stop::Answer { status, location: None, reason: format!("{reason}, so the call gets status {status}.") }
+        Stop::Answer {
+            status,
+            location: None,
+            reason: format!("{reason}, so the call gets status {status}."),
+        }
     }
 
     fn redirect(status: u16, location: String) -> Stop {
-        Stop::Answer { status, reason: format!("The proxy redirects the request to {location} with status {status}."), location: Some(location) }
+        Stop::Answer {
+            status,
+            reason: format!("The proxy redirects the request to {location} with status {status}."),
+            location: Some(location),
+        }
     }
 
     fn unknown(what: &str) -> Stop {
-        Stop::Unknown(format!("{what} cannot be evaluated without a real request."))
+        Stop::Unknown(format!(
+            "{what} cannot be evaluated without a real request."
+        ))
     }
 
     pub(super) fn too_large() -> Stop {
@@ -118,16 +128,22 @@ pub(super) struct Passage<'c> {
 }
 
 fn is(config: &Value, message: &str) -> bool {
-    config["@type"].as_str().is_some_and(|url| url.ends_with(message))
+    config["@type"]
+        .as_str()
+        .is_some_and(|url| url.ends_with(message))
 }
 
-/// Keeps the chains that have the first of the `wanted` values that any has, or else those without the field.
+/// Keeps the chains that have the first of the `wanted` values that any has, or else those without
+/// the field.
 fn narrow(chains: &mut Vec<&Value>, field: &str, wanted: &[String]) {
     let has = |chain: &Value, value: &str| {
         let given = &chain["filterChainMatch"][field];
         given == value || items(given).any(|item| item == value)
     };
-    match wanted.iter().find(|value| chains.iter().any(|chain| has(chain, value))) {
+    match wanted
+        .iter()
+        .find(|value| chains.iter().any(|chain| has(chain, value)))
+    {
         Some(value) => chains.retain(|chain| has(chain, value)),
         None => chains.retain(|chain| chain["filterChainMatch"][field].is_null()),
     }
@@ -136,21 +152,56 @@ fn narrow(chains: &mut Vec<&Value>, field: &str, wanted: &[String]) {
 /// The filter chain of a connection.
 fn select<'c>(listener: &'c Value, tls: Option<&Tls>) -> Result<&'c Value, Stop> {
     let mut chains: Vec<&Value> = items(&listener["filterChains"]).collect();
-    let tls = tls.filter(|_| items(&listener["listenerFilters"]).any(|filter| is(&filter["typedConfig"], ".TlsInspector")));
-    let name = tls.map(|tls| tls.server_name.to_ascii_lowercase()).unwrap_or_default();
-    let wildcards = name.match_indices('.').map(|(at, _)| format!("*{}", &name[at..]));
+    let tls = tls.filter(|_| {
+        items(&listener["listenerFilters"])
+            .any(|filter| is(&filter["typedConfig"], ".TlsInspector"))
+    });
+    let name = tls
+        .map(|tls| tls.server_name.to_ascii_lowercase())
+        .unwrap_or_default();
+    let wildcards = name
+        .match_indices('.')
+        .map(|(at, _)| format!("*{}", &name[at..]));
     let criteria: [(&str, Vec<String>); 3] = [
-        ("serverNames", tls.map(|tls| tls.server_name.clone()).into_iter().chain([name.clone()]).chain(wildcards).collect()),
-        ("transportProtocol", vec![if tls.is_some() { "tls" } else { "raw_buffer" }.to_owned()]),
-        ("applicationProtocols", tls.iter().flat_map(|tls| items(&tls.context["alpnProtocols"])).filter_map(text).collect()),
+        (
+            "serverNames",
+            tls.map(|tls| tls.server_name.clone())
+                .into_iter()
+                .chain([name.clone()])
+                .chain(wildcards)
+                .collect(),
+        ),
+        (
+            "transportProtocol",
+            vec![if tls.is_some() { "tls" } else { "raw_buffer" }.to_owned()],
+        ),
+        (
+            "applicationProtocols",
+            tls.iter()
+                .flat_map(|tls| items(&tls.context["alpnProtocols"]))
+                .filter_map(text)
+                .collect(),
+        ),
     ];
-    let mut fields = chains.iter().flat_map(|chain| chain["filterChainMatch"].as_object()).flat_map(|fields| fields.keys());
-    if let Some(field) = fields.find(|field| criteria.iter().all(|(known, _)| field.as_str() != *known)) {
+    let mut fields = chains
+        .iter()
+        .flat_map(|chain| chain["filterChainMatch"].as_object())
+        .flat_map(|fields| fields.keys());
+    if let Some(field) =
+        fields.find(|field| criteria.iter().all(|(known, _)| field.as_str() != *known))
+    {
         return Err(Stop::unknown(&format!("The listener's match on {field}")));
     }
-    criteria.iter().for_each(|(field, wanted)| narrow(&mut chains, field, wanted));
-    let none = || Stop::Closed("No filter chain of the listener matches the connection.".to_owned());
-    chains.first().copied().or(listener.get("defaultFilterChain")).ok_or_else(none)
+    criteria
+        .iter()
+        .for_each(|(field, wanted)| narrow(&mut chains, field, wanted));
+    let none =
+        || Stop::Closed("No filter chain of the listener matches the connection.".to_owned());
+    chains
+        .first()
+        .copied()
+        .or(listener.get("defaultFilterChain"))
+        .ok_or_else(none)
 }
 
 /// The share of a `FractionalPercent`, from 0 to 1.
@@ -164,7 +215,8 @@ fn share(percentage: &Value) -> f64 {
 }
 
 impl<'c> Passage<'c> {
-    /// Follows a call through a listener. `handshake` checks the TLS of the chosen chain against that of the client.
+    /// Follows a call through a listener. `handshake` checks the TLS of the chosen chain against
+    /// that of the client.
     pub(super) fn of(
         configuration: &Configuration,
         listener: &'c Value,
@@ -179,7 +231,10 @@ impl<'c> Passage<'c> {
             route: None,
             place: Default::default(),
             faults: Vec::new(),
-            used: vec![(type_urls::LISTENER, text(&listener["name"]).unwrap_or_default())],
+            used: vec![(
+                type_urls::LISTENER,
+                text(&listener["name"]).unwrap_or_default(),
+            )],
         };
         let onward = select(listener, flight.tls.as_ref()).and_then(|chain| {
             passage.chain = chain;
@@ -191,12 +246,30 @@ impl<'c> Passage<'c> {
 
     /// What the chain knows about the client. It sees a certificate only if it terminates TLS.
     pub(super) fn caller<'f>(&self, flight: &'f Flight) -> Caller<'f> {
-        let terminated = flight.tls.as_ref().filter(|_| self.chain.get("transportSocket").is_some());
-        let server_name = Some(flight.tls.as_ref().map_or("", |tls| tls.server_name.as_str()));
-        Caller { identities: terminated.map(|tls| tls.identities.as_slice()).unwrap_or_default(), server_name, request: None }
+        let terminated = flight
+            .tls
+            .as_ref()
+            .filter(|_| self.chain.get("transportSocket").is_some());
+        let server_name = Some(
+            flight
+                .tls
+                .as_ref()
+                .map_or("", |tls| tls.server_name.as_str()),
+        );
+        Caller {
+            identities: terminated
+                .map(|tls| tls.identities.as_slice())
+                .unwrap_or_default(),
+            server_name,
+            request: None,
+        }
     }
 
-    fn network_filters(&mut self, configuration: &Configuration, flight: &Flight) -> Result<Vec<Onward>, Stop> {
+    fn network_filters(
+        &mut self,
+        configuration: &Configuration,
+        flight: &Flight,
+    ) -> Result<Vec<Onward>, Stop> {
         let chain = self.chain;
         for filter in items(&chain["filters"]) {
             let config = &filter["typedConfig"];
@@ -204,8 +277,15 @@ impl<'c> Passage<'c> {
                 return self.manager(configuration, config, flight);
             }
             if is(config, ".TcpProxy") {
-                let retries = config["maxConnectAttempts"].as_u64().unwrap_or(1).saturating_sub(1);
-                self.route = Some(CallRoute { idle_timeout: text(&config["idleTimeout"]), retries, ..CallRoute::default() });
+                let retries = config["maxConnectAttempts"]
+                    .as_u64()
+                    .unwrap_or(1)
+                    .saturating_sub(1);
+                self.route = Some(CallRoute {
+                    idle_timeout: text(&config["idleTimeout"]),
+                    retries,
+                    ..CallRoute::default()
+                });
                 let onward = |(cluster, weight, _): (&str, u64, &Value)| Onward {
                     cluster: cluster.to_owned(),
                     weight,
@@ -218,35 +298,68 @@ impl<'c> Passage<'c> {
             let caller = self.caller(flight);
             self.filter(filter, caller, flight)?;
         }
-        Err(Stop::Closed("The listener has no backend, and closes the connection.".to_owned()))
+        Err(Stop::Closed(
+            "The listener has no backend, and closes the connection.".to_owned(),
+        ))
     }
 
     /// A network filter or an HTTP filter that does not route.
-    fn filter(&mut self, filter: &'c Value, caller: Caller<'_>, flight: &Flight) -> Result<(), Stop> {
+    fn filter(
+        &mut self,
+        filter: &'c Value,
+        caller: Caller<'_>,
+        flight: &Flight,
+    ) -> Result<(), Stop> {
         let config = &filter["typedConfig"];
-        let unknown = || Stop::unknown(&format!("The filter {}", filter["name"].as_str().unwrap_or_default()));
+        let unknown = || {
+            Stop::unknown(&format!(
+                "The filter {}",
+                filter["name"].as_str().unwrap_or_default()
+            ))
+        };
         // A MeshAccessLog has a script that only tells the loggers the name of the route.
-        let names_route = is(config, ".Lua") && config["defaultSourceCode"]["inlineString"].as_str().is_some_and(|code| code.contains("route_kri"));
+        let names_route = is(config, ".Lua")
+            && config["defaultSourceCode"]["inlineString"]
+                .as_str()
+                .is_some_and(|code| code.contains("route_kri"));
         if is(config, ".rbac.v3.RBAC") {
             self.permission = self.permission.then(config, caller);
-            if self.permission.verdict == Verdict::Allowed { Ok(()) } else { Err(Stop::Permission) }
+            if self.permission.verdict == Verdict::Allowed {
+                Ok(())
+            } else {
+                Err(Stop::Permission)
+            }
         } else if is(config, ".ExtensionWithMatcher") {
             for matcher in items(&config["xdsMatcher"]["matcherList"]["matchers"]) {
                 let skips = is(&matcher["onMatch"]["action"]["typedConfig"], ".SkipFilter");
-                // Without TLS, Envoy cannot evaluate a condition on the client's certificate, and then runs the filter for everybody.
-                if self.chain.get("transportSocket").is_none() && matcher["predicate"].to_string().contains(".UriSanInput") {
+                // Without TLS, Envoy cannot evaluate a condition on the client's certificate, and
+                // then runs the filter for everybody.
+                if self.chain.get("transportSocket").is_none()
+                    && matcher["predicate"].to_string().contains(".UriSanInput")
+                {
                     break;
                 }
-                if predicate(&matcher["predicate"], caller).filter(|_| skips).ok_or_else(unknown)? {
+                if predicate(&matcher["predicate"], caller)
+                    .filter(|_| skips)
+                    .ok_or_else(unknown)?
+                {
                     return Ok(());
                 }
             }
             self.filter(&config["extensionConfig"], caller, flight)
         } else if is(config, ".HTTPFault") {
-            let applies = caller.request.and_then(|request| all(items(&config["headers"]).map(|wanted| header(wanted, request))));
-            if applies.ok_or_else(unknown)? { self.fault(config, flight) } else { Ok(()) }
+            let applies = caller.request.and_then(|request| {
+                all(items(&config["headers"]).map(|wanted| header(wanted, request)))
+            });
+            if applies.ok_or_else(unknown)? {
+                self.fault(config, flight)
+            } else {
+                Ok(())
+            }
         } else if is(config, "http.ratelimit.v3.RateLimit") && config["failureModeDeny"] == true {
-            Err(Stop::unknown("Whether the rate limit service answers, without which the request is denied,"))
+            Err(Stop::unknown(
+                "Whether the rate limit service answers, without which the request is denied,",
+            ))
         } else if names_route || HARMLESS.iter().any(|message| is(config, message)) {
             Ok(())
         } else {
@@ -256,11 +369,30 @@ impl<'c> Passage<'c> {
 
     fn fault(&mut self, config: &Value, flight: &Flight) -> Result<(), Stop> {
         let delay = config["delay"]["fixedDelay"].as_str().and_then(seconds);
-        let is_late = delay.zip(flight.time_limit).is_some_and(|(delay, limit)| delay >= limit);
-        let status = config["abort"]["httpStatus"].as_u64().and_then(|status| u16::try_from(status).ok());
-        for (part, status, what) in [("delay", is_late.then_some(504), "delays beyond their timeout"), ("abort", status, "aborts")] {
-            let (Some(status), share) = (status, share(&config[part]["percentage"])) else { continue };
-            let stop = Stop::answer(status, &format!("An injected fault {what} {}% of the requests", (share * 1e6).round() / 1e4));
+        let is_late = delay
+            .zip(flight.time_limit)
+            .is_some_and(|(delay, limit)| delay >= limit);
+        let status = config["abort"]["httpStatus"]
+            .as_u64()
+            .and_then(|status| u16::try_from(status).ok());
+        for (part, status, what) in [
+            (
+                "delay",
+                is_late.then_some(504),
+                "delays beyond their timeout",
+            ),
+            ("abort", status, "aborts"),
+        ] {
+            let (Some(status), share) = (status, share(&config[part]["percentage"])) else {
+                continue;
+            };
+            let stop = Stop::answer(
+                status,
+                &format!(
+                    "An injected fault {what} {}% of the requests",
+                    (share * 1e6).round() / 1e4
+                ),
+            );
             if share >= 1.0 {
                 return Err(stop);
             }
@@ -271,14 +403,20 @@ impl<'c> Passage<'c> {
 
     /// A `FilterStateMatcher` on a value that the chain has taken from the handshake.
     fn has_state(&self, matcher: &Value, caller: Caller<'_>) -> Holds {
-        let mut values = items(&self.chain["filters"]).flat_map(|filter| items(&filter["typedConfig"]["onDownstreamTlsHandshake"]));
-        let format = &values.find(|value| value["objectKey"] == matcher["key"])?["formatString"]["textFormatSource"]["inlineString"];
+        let mut values = items(&self.chain["filters"])
+            .flat_map(|filter| items(&filter["typedConfig"]["onDownstreamTlsHandshake"]));
+        let format = &values.find(|value| value["objectKey"] == matcher["key"])?["formatString"]["textFormatSource"]
+            ["inlineString"];
         let value = match format.as_str()? {
             "%DOWNSTREAM_PEER_URI_SAN%" => caller.identities.join(","),
             "%REQUESTED_SERVER_NAME%" => caller.server_name?.to_owned(),
             _ => return None,
         };
-        if value.is_empty() || self.chain.get("transportSocket").is_none() { Some(false) } else { string(&matcher["stringMatch"], &value) }
+        if value.is_empty() || self.chain.get("transportSocket").is_none() {
+            Some(false)
+        } else {
+            string(&matcher["stringMatch"], &value)
+        }
     }
 
     /// The request as the filters of a connection manager receive it.
@@ -287,17 +425,36 @@ impl<'c> Passage<'c> {
         if request.method == "CONNECT" {
             return Err(Stop::unknown("A CONNECT request"));
         }
-        // Such headers can replace the timeout and the retries of the route, depending on the address of the client.
-        if let Some((name, _)) = flight.request.headers.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with("x-envoy-")) {
+        // Such headers can replace the timeout and the retries of the route, depending on the
+        // address of the client.
+        if let Some((name, _)) = flight
+            .request
+            .headers
+            .iter()
+            .find(|(name, _)| name.to_ascii_lowercase().starts_with("x-envoy-"))
+        {
             return Err(Stop::unknown(&format!("The header {name}")));
         }
         let on_underscores = &manager["commonHttpProtocolOptions"]["headersWithUnderscoresAction"];
-        if on_underscores == "REJECT_REQUEST" && request.headers.iter().any(|(name, _)| name.contains('_')) {
+        if on_underscores == "REJECT_REQUEST"
+            && request.headers.iter().any(|(name, _)| name.contains('_'))
+        {
             return Err(Stop::answer(400, "The name of a header has an underscore"));
         }
-        request.headers.retain(|(name, _)| on_underscores != "DROP_HEADER" || !name.contains('_'));
-        if manager["useRemoteAddress"] == true && manager["xffNumTrustedHops"].is_null() || request.header("x-forwarded-proto").is_none() {
-            request.set("x-forwarded-proto", if self.chain.get("transportSocket").is_some() { "https" } else { "http" });
+        request
+            .headers
+            .retain(|(name, _)| on_underscores != "DROP_HEADER" || !name.contains('_'));
+        if manager["useRemoteAddress"] == true && manager["xffNumTrustedHops"].is_null()
+            || request.header("x-forwarded-proto").is_none()
+        {
+            request.set(
+                "x-forwarded-proto",
+                if self.chain.get("transportSocket").is_some() {
+                    "https"
+                } else {
+                    "http"
+                },
+            );
         }
         match path::normalized(manager, &request.path) {
             Normalized::Path(path) => Ok(Request { path, ..request }),
@@ -306,52 +463,108 @@ impl<'c> Passage<'c> {
         }
     }
 
-    fn manager(&mut self, configuration: &Configuration, manager: &'c Value, flight: &Flight) -> Result<Vec<Onward>, Stop> {
+    fn manager(
+        &mut self,
+        configuration: &Configuration,
+        manager: &'c Value,
+        flight: &Flight,
+    ) -> Result<Vec<Onward>, Stop> {
         self.is_http = true;
         let name = text(&manager["rds"]["routeConfigName"]);
-        self.used.extend(name.clone().map(|name| (type_urls::ROUTE, name)));
+        self.used
+            .extend(name.clone().map(|name| (type_urls::ROUTE, name)));
         let separate = name.and_then(|name| configuration.read(type_urls::ROUTE, &name));
         let routes = separate.as_deref().unwrap_or(&manager["routeConfig"]);
         if routes.is_null() {
             return Err(Stop::too_large());
         }
         let request = self.received(manager, flight)?;
-        let caller = Caller { request: Some(&request), ..self.caller(flight) };
+        let caller = Caller {
+            request: Some(&request),
+            ..self.caller(flight)
+        };
         let host = route::virtual_host(routes, &request).unwrap_or(&Value::Null);
         if host["requireTls"] == "ALL" && request.header("x-forwarded-proto") != Some("https") {
-            return Err(Stop::redirect(301, format!("https://{}{}", request.header("host").unwrap_or("HOST"), request.path)));
+            return Err(Stop::redirect(
+                301,
+                format!(
+                    "https://{}{}",
+                    request.header("host").unwrap_or("HOST"),
+                    request.path
+                ),
+            ));
         }
         let mut chosen = &Value::Null;
         for (at, candidate) in items(&host["routes"]).enumerate() {
-            let holds = route::matches(&candidate["match"], &request, &|matcher| self.has_state(matcher, caller));
-            if holds.ok_or_else(|| Stop::unknown(&format!("The route that matches {}", candidate["match"])))? {
+            let holds = route::matches(&candidate["match"], &request, &|matcher| {
+                self.has_state(matcher, caller)
+            });
+            if holds.ok_or_else(|| {
+                Stop::unknown(&format!("The route that matches {}", candidate["match"]))
+            })? {
                 self.route = Some(route::describe(manager, host, candidate, &request));
-                self.place = (text(&candidate["name"]).unwrap_or_default(), text(&host["name"]).unwrap_or_default(), at);
+                self.place = (
+                    text(&candidate["name"]).unwrap_or_default(),
+                    text(&host["name"]).unwrap_or_default(),
+                    at,
+                );
                 chosen = candidate;
                 break;
             }
         }
         let is_accepted = |protocol: &str| {
-            let mut all = items(&chosen["route"]["upgradeConfigs"]).chain(items(&manager["upgradeConfigs"]));
-            all.find(|it| text(&it["upgradeType"]).is_some_and(|it| it.eq_ignore_ascii_case(protocol))).is_some_and(|it| it["enabled"] != false)
+            let mut all =
+                items(&chosen["route"]["upgradeConfigs"]).chain(items(&manager["upgradeConfigs"]));
+            all.find(|it| {
+                text(&it["upgradeType"]).is_some_and(|it| it.eq_ignore_ascii_case(protocol))
+            })
+            .is_some_and(|it| it["enabled"] != false)
         };
-        if let Some(protocol) = request.upgrade().filter(|protocol| !chosen.is_null() && !is_accepted(protocol)) {
-            let setting = if chosen["route"]["upgradeConfigs"].is_null() { "Mesh's networking.webSockets" } else { "route's WebSocket filter" };
-            return Err(Stop::answer(403, &format!("The proxy accepts no upgrade to {protocol} (see the {setting})")));
+        if let Some(protocol) = request
+            .upgrade()
+            .filter(|protocol| !chosen.is_null() && !is_accepted(protocol))
+        {
+            let setting = if chosen["route"]["upgradeConfigs"].is_null() {
+                "Mesh's networking.webSockets"
+            } else {
+                "route's WebSocket filter"
+            };
+            return Err(Stop::answer(
+                403,
+                &format!("The proxy accepts no upgrade to {protocol} (see the {setting})"),
+            ));
         }
         let mut edits = ikada_rego::Decision::default();
         for filter in items(&manager["httpFilters"]) {
             if opa::is_filter(&filter["typedConfig"]) {
-                let passed = opa::decide(configuration, &filter["typedConfig"], &request, caller.identities.first(), flight.is_http2)?;
+                let passed = opa::decide(
+                    configuration,
+                    &filter["typedConfig"],
+                    &request,
+                    caller.identities.first(),
+                    flight.is_http2,
+                )?;
                 (edits, self.remark) = (passed.decision, passed.remark);
             } else if is(&filter["typedConfig"], ".cors.v3.Cors") {
                 let has = |name: &str| request.header(name).is_some_and(|value| !value.is_empty());
-                let has_policy = chosen["typedPerFilterConfig"].get(filter["name"].as_str().unwrap_or_default()).is_some();
-                if has_policy && request.method == "OPTIONS" && has("origin") && has("access-control-request-method") {
-                    return Err(Stop::answer(200, "The CORS filter of the route answers the preflight request"));
+                let has_policy = chosen["typedPerFilterConfig"]
+                    .get(filter["name"].as_str().unwrap_or_default())
+                    .is_some();
+                if has_policy
+                    && request.method == "OPTIONS"
+                    && has("origin")
+                    && has("access-control-request-method")
+                {
+                    return Err(Stop::answer(
+                        200,
+                        "The CORS filter of the route answers the preflight request",
+                    ));
                 }
             } else if is(&filter["typedConfig"], ".GrpcWeb") {
-                if request.header("content-type").is_some_and(|it| it.starts_with("application/grpc-web")) {
+                if request
+                    .header("content-type")
+                    .is_some_and(|it| it.starts_with("application/grpc-web"))
+                {
                     return Err(Stop::unknown("The translation of a gRPC-Web request"));
                 }
             } else {
@@ -359,31 +572,70 @@ impl<'c> Passage<'c> {
             }
         }
         if !edits.query.is_empty() || !edits.query_to_remove.is_empty() {
-            return Err(Stop::unknown("The OPA policy allows the request, but its change of the query"));
+            return Err(Stop::unknown(
+                "The OPA policy allows the request, but its change of the query",
+            ));
         }
         let mut request = request;
-        edits.headers.iter().for_each(|(name, value)| request.set(name, value));
-        request.headers.retain(|(name, _)| !edits.headers_to_remove.iter().any(|removed| removed.eq_ignore_ascii_case(name)));
+        edits
+            .headers
+            .iter()
+            .for_each(|(name, value)| request.set(name, value));
+        request.headers.retain(|(name, _)| {
+            !edits
+                .headers_to_remove
+                .iter()
+                .any(|removed| removed.eq_ignore_ascii_case(name))
+        });
         let unknown = || Stop::unknown("The rewrite of the route");
-        if let Some(status) = chosen["directResponse"]["status"].as_u64().and_then(|status| u16::try_from(status).ok()) {
-            let body = chosen["directResponse"]["body"]["inlineString"].as_str().unwrap_or_default().trim();
-            let reason = format!("The proxy answers the request itself with status {status}. {body}").trim_end().to_owned();
-            return Err(Stop::Answer { status, location: None, reason });
+        if let Some(status) = chosen["directResponse"]["status"]
+            .as_u64()
+            .and_then(|status| u16::try_from(status).ok())
+        {
+            let body = chosen["directResponse"]["body"]["inlineString"]
+                .as_str()
+                .unwrap_or_default()
+                .trim();
+            let reason =
+                format!("The proxy answers the request itself with status {status}. {body}")
+                    .trim_end()
+                    .to_owned();
+            return Err(Stop::Answer {
+                status,
+                location: None,
+                reason,
+            });
         }
         if chosen.get("redirect").is_some() {
-            return Err(route::redirect(chosen, &request).map_or_else(unknown, |(status, location)| Stop::redirect(status, location)));
+            return Err(route::redirect(chosen, &request)
+                .map_or_else(unknown, |(status, location)| {
+                    Stop::redirect(status, location)
+                }));
         }
-        let action = chosen.get("route").ok_or_else(|| Stop::answer(404, "No route matches the request"))?;
+        let action = chosen
+            .get("route")
+            .ok_or_else(|| Stop::answer(404, "No route matches the request"))?;
         let onward = route::clusters(action).map(|(cluster, weight, entry)| {
             Ok(Onward {
                 cluster: cluster.to_owned(),
                 weight,
-                request: route::forwarded(chosen, [entry, chosen, host, routes], &request).ok_or_else(unknown)?,
+                request: route::forwarded(chosen, [entry, chosen, host, routes], &request)
+                    .ok_or_else(unknown)?,
                 subset: Value::Null,
-                status_if_missing: if action["clusterNotFoundResponseCode"] == "INTERNAL_SERVER_ERROR" { 500 } else { 503 },
+                status_if_missing: if action["clusterNotFoundResponseCode"]
+                    == "INTERNAL_SERVER_ERROR"
+                {
+                    500
+                } else {
+                    503
+                },
             })
         });
         let onward: Vec<Onward> = onward.collect::<Result<_, Stop>>()?;
-        if onward.is_empty() { Err(Stop::unknown("The route's choice of a cluster")) } else { Ok(onward) }
+        if onward.is_empty() {
+            Err(Stop::unknown("The route's choice of a cluster"))
+        } else {
+            Ok(onward)
+        }
     }
 }

@@ -39,7 +39,8 @@ pub(super) struct Hop<'a> {
     pub(super) number: usize,
     /// The client has a certificate.
     pub(super) has_identity: bool,
-    /// The client is not known to run, so the question is about a time when all proxies on the way have connected.
+    /// The client is not known to run, so the question is about a time when all proxies on the way
+    /// have connected.
     pub(super) is_planned: bool,
 }
 
@@ -48,8 +49,10 @@ type Endpoint<'a> = (CallEndpoint, &'a Value);
 
 /// Adds a decision to an equal one, or else to the list.
 pub(super) fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision) {
-    match all.iter_mut().find(|known| (known.verdict, &known.reason, &known.policy, &known.end) == (new.verdict, &new.reason, &new.policy, &new.end))
-    {
+    match all.iter_mut().find(|known| {
+        (known.verdict, &known.reason, &known.policy, &known.end)
+            == (new.verdict, &new.reason, &new.policy, &new.end)
+    }) {
         Some(known) => {
             known.proxies.extend(new.proxies);
             known.proxies.sort();
@@ -63,28 +66,52 @@ pub(super) fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision
 /// Whether a `CommonTlsContext` accepts a certificate with these names.
 fn accepts(context: &Value, names: &[String]) -> bool {
     let matchers = &context["combinedValidationContext"]["defaultValidationContext"]["matchTypedSubjectAltNames"];
-    matchers.is_null() || items(matchers).any(|wanted| names.iter().any(|name| string(&wanted["matcher"], name) == Some(true)))
+    matchers.is_null()
+        || items(matchers).any(|wanted| {
+            names
+                .iter()
+                .any(|name| string(&wanted["matcher"], name) == Some(true))
+        })
 }
 
 fn has_all(tags: &Value, wanted: &Value) -> bool {
-    wanted.as_object().into_iter().flatten().all(|(tag, value)| tags[tag.as_str()] == *value)
+    wanted
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(tag, value)| tags[tag.as_str()] == *value)
 }
 
 fn endpoints(assignment: &Value) -> Vec<Endpoint<'_>> {
     let mut all = Vec::new();
     for locality in items(&assignment["endpoints"]) {
         for endpoint in items(&locality["lbEndpoints"]) {
-            let (zone, priority) = (text(&locality["locality"]["zone"]).unwrap_or_default(), locality["priority"].as_u64().unwrap_or_default());
+            let (zone, priority) = (
+                text(&locality["locality"]["zone"]).unwrap_or_default(),
+                locality["priority"].as_u64().unwrap_or_default(),
+            );
             let address = route::address(&endpoint["endpoint"]["address"]);
-            all.push((CallEndpoint { address, zone, priority, proxy: None }, &endpoint["metadata"]["filterMetadata"]));
+            all.push((
+                CallEndpoint {
+                    address,
+                    zone,
+                    priority,
+                    proxy: None,
+                },
+                &endpoint["metadata"]["filterMetadata"],
+            ));
         }
     }
     all
 }
 
-/// The endpoints that get calls while all are healthy: those of the subset, unless it is empty, that have the best priority.
+/// The endpoints that get calls while all are healthy: those of the subset, unless it is empty,
+/// that have the best priority.
 fn in_use<'a, 'e>(all: &'a [Endpoint<'e>], subset: &Value) -> Vec<&'a Endpoint<'e>> {
-    let mut chosen: Vec<&Endpoint<'e>> = all.iter().filter(|(_, metadata)| has_all(&metadata["envoy.lb"], subset)).collect();
+    let mut chosen: Vec<&Endpoint<'e>> = all
+        .iter()
+        .filter(|(_, metadata)| has_all(&metadata["envoy.lb"], subset))
+        .collect();
     if chosen.is_empty() {
         chosen.extend(all);
     }
@@ -98,26 +125,66 @@ impl Hop<'_> {
         plain(self.proxy, Verdict::Unknown, reason)
     }
 
-    /// The end of a call that this proxy stops. If it closes the connection, an earlier proxy may answer for it.
+    /// The end of a call that this proxy stops. If it closes the connection, an earlier proxy may
+    /// answer for it.
     fn stopped(&self, stop: Stop, flight: &Flight, passage: &Passage<'_>) -> PermissionDecision {
         let closed = flight.is_http.then_some(503);
         let (decision, status, location) = match stop {
             Stop::Unknown(reason) => return self.unknown(reason),
-            Stop::Permission if passage.permission.verdict != Verdict::Denied => return self.permission(flight, passage),
-            Stop::Permission => (self.permission(flight, passage), if passage.is_http { Some(403) } else { closed }, None),
-            Stop::NoCertificate => (plain(self.proxy, Verdict::Denied, NO_CERTIFICATE.to_owned()), closed, None),
-            Stop::Refused { status, reason } => (plain(self.proxy, Verdict::Denied, reason), status, None),
-            Stop::Closed(reason) => (plain(self.proxy, Verdict::Unreachable, reason), closed, None),
-            Stop::Answer { status, location, reason } => (plain(self.proxy, Verdict::Unreachable, reason), Some(status), location),
+            Stop::Permission if passage.permission.verdict != Verdict::Denied => {
+                return self.permission(flight, passage);
+            }
+            Stop::Permission => (
+                self.permission(flight, passage),
+                if passage.is_http { Some(403) } else { closed },
+                None,
+            ),
+            Stop::NoCertificate => (
+                plain(self.proxy, Verdict::Denied, NO_CERTIFICATE.to_owned()),
+                closed,
+                None,
+            ),
+            Stop::Refused { status, reason } => {
+                (plain(self.proxy, Verdict::Denied, reason), status, None)
+            }
+            Stop::Closed(reason) => (
+                plain(self.proxy, Verdict::Unreachable, reason),
+                closed,
+                None,
+            ),
+            Stop::Answer {
+                status,
+                location,
+                reason,
+            } => (
+                plain(self.proxy, Verdict::Unreachable, reason),
+                Some(status),
+                location,
+            ),
         };
-        PermissionDecision { end: CallEnd { status, location, ..CallEnd::default() }, ..decision }
+        PermissionDecision {
+            end: CallEnd {
+                status,
+                location,
+                ..CallEnd::default()
+            },
+            ..decision
+        }
     }
 
     fn permission(&self, flight: &Flight, passage: &Passage<'_>) -> PermissionDecision {
-        permission::explained(&self.site.zone, self.proxy, self.inbound, passage.chain, passage.permission, passage.caller(flight))
+        permission::explained(
+            &self.site.zone,
+            self.proxy,
+            self.inbound,
+            passage.chain,
+            passage.permission,
+            passage.caller(flight),
+        )
     }
 
-    /// The clusters of a call that has passed a listener of this proxy, and all ways in which it can end.
+    /// The clusters of a call that has passed a listener of this proxy, and all ways in which it
+    /// can end.
     pub(super) fn leave(
         &self,
         flight: &Flight,
@@ -129,7 +196,10 @@ impl Hop<'_> {
             Err(stop) => decisions.push(self.stopped(stop, flight, &passage)),
             Ok(all) => {
                 for onward in all {
-                    passage.used.extend([type_urls::CLUSTER, type_urls::ENDPOINT].map(|type_url| (type_url, onward.cluster.clone())));
+                    passage.used.extend(
+                        [type_urls::CLUSTER, type_urls::ENDPOINT]
+                            .map(|type_url| (type_url, onward.cluster.clone())),
+                    );
                     backends.push(self.forward(flight, &passage, onward, &mut decisions));
                 }
             }
@@ -141,14 +211,26 @@ impl Hop<'_> {
         if health == Ok(ProxyHealth::NeverConnected) && !self.is_planned {
             health = Err(ProxyHealth::NeverConnected.status().reason);
         } else if health == Ok(ProxyHealth::NeverConnected) {
-            self.inquiry.never_connected.borrow_mut().insert(self.proxy.name().to_owned());
+            self.inquiry
+                .never_connected
+                .borrow_mut()
+                .insert(self.proxy.name().to_owned());
         }
-        if let Some(reason) = self.site.patch_of(self.proxy, self.configuration, &passage.used) {
+        if let Some(reason) = self
+            .site
+            .patch_of(self.proxy, self.configuration, &passage.used)
+        {
             decisions = vec![self.unknown(reason)];
         } else if let Err(doubt) = health {
-            for decision in decisions.iter_mut().filter(|decision| decision.verdict != Verdict::Unknown) {
-                let reason =
-                    format!("{} may behave differently, because {doubt}. By its current configuration: {}", self.proxy.name(), decision.reason);
+            for decision in decisions
+                .iter_mut()
+                .filter(|decision| decision.verdict != Verdict::Unknown)
+            {
+                let reason = format!(
+                    "{} may behave differently, because {doubt}. By its current configuration: {}",
+                    self.proxy.name(),
+                    decision.reason
+                );
                 (decision.verdict, decision.reason) = (Verdict::Unknown, reason);
             }
         }
@@ -156,103 +238,259 @@ impl Hop<'_> {
     }
 
     /// Sends a call to each endpoint of a cluster.
-    fn forward(&self, received: &Flight, passage: &Passage<'_>, onward: Onward, decisions: &mut Vec<PermissionDecision>) -> CallBackend {
-        let Onward { cluster: name, weight, request, subset, status_if_missing } = onward;
+    fn forward(
+        &self,
+        received: &Flight,
+        passage: &Passage<'_>,
+        onward: Onward,
+        decisions: &mut Vec<PermissionDecision>,
+    ) -> CallBackend {
+        let Onward {
+            cluster: name,
+            weight,
+            request,
+            subset,
+            status_if_missing,
+        } = onward;
         let fails = |status: u16, reason: &str| {
-            let stop = if passage.is_http { Stop::answer(status, reason) } else { Stop::Closed(format!("{reason}, so the connection is closed.")) };
+            let stop = if passage.is_http {
+                Stop::answer(status, reason)
+            } else {
+                Stop::Closed(format!("{reason}, so the connection is closed."))
+            };
             self.stopped(stop, received, passage)
         };
-        let mut backend = CallBackend { cluster: name, weight, connect_timeout: None, total_endpoints: 0, endpoints: Vec::new() };
-        let Some(cluster) = self.configuration.read(type_urls::CLUSTER, &backend.cluster) else {
-            combine(decisions, fails(status_if_missing, "A backend of the route does not exist"));
+        let mut backend = CallBackend {
+            cluster: name,
+            weight,
+            connect_timeout: None,
+            total_endpoints: 0,
+            endpoints: Vec::new(),
+        };
+        let Some(cluster) = self
+            .configuration
+            .read(type_urls::CLUSTER, &backend.cluster)
+        else {
+            combine(
+                decisions,
+                fails(status_if_missing, "A backend of the route does not exist"),
+            );
             return backend;
         };
-        let separate = self.configuration.read(type_urls::ENDPOINT, &backend.cluster);
+        let separate = self
+            .configuration
+            .read(type_urls::ENDPOINT, &backend.cluster);
         let assignment = separate.as_deref().unwrap_or(&cluster["loadAssignment"]);
         let all = endpoints(assignment);
         let listed = all.iter().take(MAX_LISTED).map(|(endpoint, _)| {
-            let port = self.site.ports().get(&endpoint.address).filter(|_| separate.is_some());
-            CallEndpoint { proxy: port.map(|port| ResourceId::from(&port.proxy.key)), ..endpoint.clone() }
+            let port = self
+                .site
+                .ports()
+                .get(&endpoint.address)
+                .filter(|_| separate.is_some());
+            CallEndpoint {
+                proxy: port.map(|port| ResourceId::from(&port.proxy.key)),
+                ..endpoint.clone()
+            }
         });
-        (backend.connect_timeout, backend.total_endpoints, backend.endpoints) = (text(&cluster["connectTimeout"]), all.len(), listed.collect());
+        (
+            backend.connect_timeout,
+            backend.total_endpoints,
+            backend.endpoints,
+        ) = (
+            text(&cluster["connectTimeout"]),
+            all.len(),
+            listed.collect(),
+        );
 
         let options = &cluster["typedExtensionProtocolOptions"]["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
-        let timeouts = passage.route.iter().flat_map(|route| [&route.timeout, &route.per_try_timeout]).flatten();
+        let timeouts = passage
+            .route
+            .iter()
+            .flat_map(|route| [&route.timeout, &route.per_try_timeout])
+            .flatten();
         let sent = Flight {
             request,
-            tls: received.tls.clone().filter(|_| passage.chain.get("transportSocket").is_none()),
+            tls: received
+                .tls
+                .clone()
+                .filter(|_| passage.chain.get("transportSocket").is_none()),
             is_http: received.is_http || passage.is_http,
-            is_http2: if passage.is_http { options["explicitHttpConfig"]["http2ProtocolOptions"].is_object() } else { received.is_http2 },
-            time_limit: timeouts.filter_map(|timeout| seconds(timeout)).chain(received.time_limit).reduce(f64::min),
+            is_http2: if passage.is_http {
+                options["explicitHttpConfig"]["http2ProtocolOptions"].is_object()
+            } else {
+                received.is_http2
+            },
+            time_limit: timeouts
+                .filter_map(|timeout| seconds(timeout))
+                .chain(received.time_limit)
+                .reduce(f64::min),
         };
         if assignment.is_null() {
-            combine(decisions, self.stopped(Stop::too_large(), received, passage));
+            combine(
+                decisions,
+                self.stopped(Stop::too_large(), received, passage),
+            );
         } else if all.is_empty() {
-            combine(decisions, fails(503, "The destination has no healthy endpoint"));
+            combine(
+                decisions,
+                fails(503, "The destination has no healthy endpoint"),
+            );
         } else if separate.is_none() {
             combine(decisions, self.delivered(received, passage, &sent));
         } else {
             let identities = self.site.zone.identities(self.proxy);
             for (endpoint, metadata) in in_use(&all, &subset) {
                 if self.inquiry.is_late() {
-                    combine(decisions, self.unknown("The time ran out before all endpoints were examined.".to_owned()));
+                    combine(
+                        decisions,
+                        self.unknown(
+                            "The time ran out before all endpoints were examined.".to_owned(),
+                        ),
+                    );
                     break;
                 }
-                let matching = items(&cluster["transportSocketMatches"]).find(|of| has_all(&metadata["envoy.transport_socket_match"], &of["match"]));
-                let own = matching.unwrap_or(&*cluster).get("transportSocket").map(|socket| &socket["typedConfig"]).map(|context| Tls {
-                    server_name: text(&context["sni"]).unwrap_or_default(),
-                    identities: identities.clone(),
-                    context: context["commonTlsContext"].clone(),
-                });
-                let flight = Flight { tls: own.or_else(|| sent.tls.clone()), ..sent.clone() };
-                self.connect(endpoint, &flight).into_iter().for_each(|decision| combine(decisions, decision));
+                let matching = items(&cluster["transportSocketMatches"])
+                    .find(|of| has_all(&metadata["envoy.transport_socket_match"], &of["match"]));
+                let own = matching
+                    .unwrap_or(&*cluster)
+                    .get("transportSocket")
+                    .map(|socket| &socket["typedConfig"])
+                    .map(|context| Tls {
+                        server_name: text(&context["sni"]).unwrap_or_default(),
+                        identities: identities.clone(),
+                        context: context["commonTlsContext"].clone(),
+                    });
+                let flight = Flight {
+                    tls: own.or_else(|| sent.tls.clone()),
+                    ..sent.clone()
+                };
+                self.connect(endpoint, &flight)
+                    .into_iter()
+                    .for_each(|decision| combine(decisions, decision));
             }
         }
         backend
     }
 
-    /// The end of a call that this proxy hands to an application, or to a server outside of the mesh.
-    fn delivered(&self, received: &Flight, passage: &Passage<'_>, sent: &Flight) -> PermissionDecision {
+    /// The end of a call that this proxy hands to an application, or to a server outside of the
+    /// mesh.
+    fn delivered(
+        &self,
+        received: &Flight,
+        passage: &Passage<'_>,
+        sent: &Flight,
+    ) -> PermissionDecision {
         if self.inbound.is_some() && sent.is_http2 && !passage.is_http {
-            return self.unknown("The client's proxy speaks HTTP/2, and the inbound passes it on as TCP. Set the inbound's protocol.".to_owned());
+            return self.unknown(
+                "The client's proxy speaks HTTP/2, and the inbound passes it on as TCP. Set the \
+                 inbound's protocol."
+                    .to_owned(),
+            );
         }
-        let timeout = passage.route.as_ref().and_then(|route| route.timeout.clone()).filter(|timeout| self.number > 0 && timeout != "0s");
-        let (path, host) = (Some(sent.request.path.clone()), sent.request.header("host").map(str::to_owned));
-        let end = if sent.is_http { CallEnd { path, host, timeout, ..CallEnd::default() } } else { CallEnd::default() };
-        let direct = || plain(self.proxy, Verdict::Allowed, "The client's proxy connects to the endpoint directly.".to_owned());
-        let decision = if self.number == 0 { direct() } else { self.permission(received, passage) };
-        let limits = self.inbound.map(|inbound| sources::rate_limits(self.site, self.proxy, inbound, passage)).unwrap_or_default();
-        PermissionDecision { end, reason: format!("{}{}{limits}", decision.reason, passage.remark), ..decision }
+        let timeout = passage
+            .route
+            .as_ref()
+            .and_then(|route| route.timeout.clone())
+            .filter(|timeout| self.number > 0 && timeout != "0s");
+        let (path, host) = (
+            Some(sent.request.path.clone()),
+            sent.request.header("host").map(str::to_owned),
+        );
+        let end = if sent.is_http {
+            CallEnd {
+                path,
+                host,
+                timeout,
+                ..CallEnd::default()
+            }
+        } else {
+            CallEnd::default()
+        };
+        let direct = || {
+            plain(
+                self.proxy,
+                Verdict::Allowed,
+                "The client's proxy connects to the endpoint directly.".to_owned(),
+            )
+        };
+        let decision = if self.number == 0 {
+            direct()
+        } else {
+            self.permission(received, passage)
+        };
+        let limits = self
+            .inbound
+            .map(|inbound| sources::rate_limits(self.site, self.proxy, inbound, passage))
+            .unwrap_or_default();
+        PermissionDecision {
+            end,
+            reason: format!("{}{}{limits}", decision.reason, passage.remark),
+            ..decision
+        }
     }
 
-    /// Finds the proxy behind an endpoint. That of another zone is its ingress, which only a global knows.
+    /// Finds the proxy behind an endpoint. That of another zone is its ingress, which only a global
+    /// knows.
     fn locate(&self, endpoint: &CallEndpoint) -> Result<(Rc<Site>, Port), String> {
-        let (here, found) = (self.site.zone.name(), self.site.ports().get(&endpoint.address));
+        let (here, found) = (
+            self.site.zone.name(),
+            self.site.ports().get(&endpoint.address),
+        );
         let zone = match found.map(|port| (port, port.other_zone(here))) {
             Some((port, None)) => return Ok((Rc::clone(self.site), port.clone())),
             Some((_, Some(zone))) => zone,
             None if !endpoint.zone.is_empty() && endpoint.zone != here => endpoint.zone.as_str(),
-            None => return Err(format!("No inbound of this mesh has the address {}. It may be a gateway of another mesh.", endpoint.address)),
+            None => {
+                return Err(format!(
+                    "No inbound of this mesh has the address {}. It may be a gateway of another \
+                     mesh.",
+                    endpoint.address
+                ));
+            }
         };
         if !self.inquiry.explainer.is_global {
-            return Err(format!("Zone {zone} decides. Ask the global control plane, which knows both zones."));
+            return Err(format!(
+                "Zone {zone} decides. Ask the global control plane, which knows both zones."
+            ));
         }
         let site = self.inquiry.site(zone, &self.site.mesh);
-        let ingresses = site.ports().iter().filter(|(_, port)| port.is_ingress && port.other_zone(zone).is_none());
-        let port = ingresses.min_by_key(|(address, _)| **address != endpoint.address).map(|(_, port)| port.clone());
-        port.map(|port| (Rc::clone(&site), port)).ok_or_else(|| format!("Zone {zone} decides, and has synced no ingress."))
+        let ingresses = site
+            .ports()
+            .iter()
+            .filter(|(_, port)| port.is_ingress && port.other_zone(zone).is_none());
+        let port = ingresses
+            .min_by_key(|(address, _)| **address != endpoint.address)
+            .map(|(_, port)| port.clone());
+        port.map(|port| (Rc::clone(&site), port))
+            .ok_or_else(|| format!("Zone {zone} decides, and has synced no ingress."))
     }
 
     /// All ways in which a call to an endpoint can end.
     fn connect(&self, endpoint: &CallEndpoint, flight: &Flight) -> Vec<PermissionDecision> {
         let (site, port) = match self.locate(endpoint) {
-            Ok(_) if self.number >= MAX_HOPS => return vec![self.unknown("The call passes more proxies than expected.".to_owned())],
+            Ok(_) if self.number >= MAX_HOPS => {
+                return vec![
+                    self.unknown("The call passes more proxies than expected.".to_owned()),
+                ];
+            }
             Ok(found) => found,
-            Err(reason) => return vec![PermissionDecision { proxies: Vec::new(), ..self.unknown(reason) }],
+            Err(reason) => {
+                return vec![PermissionDecision {
+                    proxies: Vec::new(),
+                    ..self.unknown(reason)
+                }];
+            }
         };
         let configuration = match site.configuration(&port.proxy) {
             Ok(configuration) => configuration,
-            Err(e) => return vec![plain(&port.proxy, Verdict::Unknown, format!("The proxy's configuration cannot be generated: {e}."))],
+            Err(e) => {
+                return vec![plain(
+                    &port.proxy,
+                    Verdict::Unknown,
+                    format!("The proxy's configuration cannot be generated: {e}."),
+                )];
+            }
         };
         let next = Hop {
             inquiry: self.inquiry,
@@ -266,36 +504,67 @@ impl Hop<'_> {
         };
         let Some(listener) = configuration.listener_of(&port) else {
             let reason = format!("The proxy has no listener on port {}.", port.number);
-            let end = CallEnd { status: flight.is_http.then_some(503), ..CallEnd::default() };
-            return vec![next.doubt_about_listeners().unwrap_or(PermissionDecision { end, ..plain(&port.proxy, Verdict::Unreachable, reason) })];
+            let end = CallEnd {
+                status: flight.is_http.then_some(503),
+                ..CallEnd::default()
+            };
+            return vec![next.doubt_about_listeners().unwrap_or(PermissionDecision {
+                end,
+                ..plain(&port.proxy, Verdict::Unreachable, reason)
+            })];
         };
-        let (passage, onward) = Passage::of(&configuration, &listener, flight, |chain| next.handshake(chain, flight));
+        let (passage, onward) = Passage::of(&configuration, &listener, flight, |chain| {
+            next.handshake(chain, flight)
+        });
         next.leave(flight, passage, onward).1
     }
 
-    /// Why a listener or route that was not found may exist all the same, or may be missing only because of a patch.
+    /// Why a listener or route that was not found may exist all the same, or may be missing only
+    /// because of a patch.
     pub(super) fn doubt_about_listeners(&self) -> Option<PermissionDecision> {
         if self.configuration.has_unreadable() {
             return Some(self.unknown("A listener of the proxy is too large to read.".to_owned()));
         }
         let unpatched = self.site.unpatched(self.proxy)?;
-        let removed = unpatched.resources.iter().filter(|resource| self.configuration.get(resource.type_url, &resource.name).is_none());
+        let removed = unpatched.resources.iter().filter(|resource| {
+            self.configuration
+                .get(resource.type_url, &resource.name)
+                .is_none()
+        });
         let all = listeners(&self.configuration.resources).chain(removed);
-        let names: Vec<_> = all.map(|resource| (resource.type_url, resource.name.to_string())).collect();
-        self.site.patch_of(self.proxy, self.configuration, &names).map(|reason| self.unknown(reason))
+        let names: Vec<_> = all
+            .map(|resource| (resource.type_url, resource.name.to_string()))
+            .collect();
+        self.site
+            .patch_of(self.proxy, self.configuration, &names)
+            .map(|reason| self.unknown(reason))
     }
 
-    /// Checks that both sides use TLS or neither does, and that each accepts the other's certificate.
+    /// Checks that both sides use TLS or neither does, and that each accepts the other's
+    /// certificate.
     fn handshake(&self, chain: &Value, flight: &Flight) -> Result<(), Stop> {
         let own = self.site.zone.identities(self.proxy);
-        let reason = match (chain.get("transportSocket").map(|socket| &socket["typedConfig"]["commonTlsContext"]), &flight.tls) {
-            (None, Some(_)) if self.inbound.is_some() => "The client's proxy uses mTLS, and the inbound does not.",
-            (Some(_), None) if self.has_identity => "The service requires mTLS, and the client's cluster does not use it.",
+        let reason = match (
+            chain
+                .get("transportSocket")
+                .map(|socket| &socket["typedConfig"]["commonTlsContext"]),
+            &flight.tls,
+        ) {
+            (None, Some(_)) if self.inbound.is_some() => {
+                "The client's proxy uses mTLS, and the inbound does not."
+            }
+            (Some(_), None) if self.has_identity => {
+                "The service requires mTLS, and the client's cluster does not use it."
+            }
             (Some(_), None) => return Err(Stop::NoCertificate),
-            (Some(_), Some(tls)) if self.proxy.kind() == Kind::Dataplane && !accepts(&tls.context, &own) => {
+            (Some(_), Some(tls))
+                if self.proxy.kind() == Kind::Dataplane && !accepts(&tls.context, &own) =>
+            {
                 "The client's proxy does not accept the names in the server's certificate."
             }
-            (Some(context), Some(tls)) if !accepts(context, &tls.identities) => "The server does not accept the client's trust domain.",
+            (Some(context), Some(tls)) if !accepts(context, &tls.identities) => {
+                "The server does not accept the client's trust domain."
+            }
             _ => return Ok(()),
         };
         Err(Stop::Closed(reason.to_owned()))

@@ -1,7 +1,8 @@
 //! What happens when a client calls a service.
 //!
-//! The call is followed through the generated configuration of each proxy on its way, as Envoy would handle it. `chain` evaluates one listener,
-//! and `journey` goes from proxy to proxy. The oracle in `tests/explain/oracle` compares the answers with real Envoys.
+//! The call is followed through the generated configuration of each proxy on its way, as Envoy
+//! would handle it. `chain` evaluates one listener, and `journey` goes from proxy to proxy. The
+//! oracle in `tests/explain/oracle` compares the answers with real Envoys.
 
 mod chain;
 mod journey;
@@ -21,7 +22,9 @@ use chain::{Flight, Passage};
 use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict, Why};
 use ikada_envoy::GenerateError;
 use ikada_health::ProxyHealth;
-use ikada_model::{Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE};
+use ikada_model::{
+    Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE,
+};
 use ikada_policy::resource::ports;
 use ikada_world::World;
 use journey::{Hop, MAX_LISTED, combine};
@@ -38,7 +41,11 @@ use std::{
 
 /// The most calls of one answer.
 const MAX_CALLS: usize = 64;
-const DESTINATION_KINDS: [Kind; 3] = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
+const DESTINATION_KINDS: [Kind; 3] = [
+    Kind::MeshService,
+    Kind::MeshMultiZoneService,
+    Kind::MeshExternalService,
+];
 
 /// A call to explain.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +64,8 @@ pub struct Question {
     pub port: Option<u32>,
     /// The request, for HTTP services.
     pub request: Request,
-    /// The request's path is only a default. If a gateway does not route it to the service, the path of a route that leads there is taken.
+    /// The request's path is only a default. If a gateway does not route it to the service, the
+    /// path of a route that leads there is taken.
     pub any_path: bool,
     /// The port of one listener of the client.
     pub listener: Option<u32>,
@@ -65,12 +73,19 @@ pub struct Question {
 
 impl Question {
     fn no_client(&self) -> WhyError {
-        WhyError::NoClient { mesh: self.mesh.clone(), name: self.client.clone() }
+        WhyError::NoClient {
+            mesh: self.mesh.clone(),
+            name: self.client.clone(),
+        }
     }
 
-    /// Whether a resource is the destination. That of a zone without a global may lack the zone's label.
+    /// Whether a resource is the destination. That of a zone without a global may lack the zone's
+    /// label.
     fn names(&self, kri: &Kri) -> bool {
-        kri.name == self.service && (self.service_zone.is_empty() || kri.zone.is_empty() || kri.zone == self.service_zone)
+        kri.name == self.service
+            && (self.service_zone.is_empty()
+                || kri.zone.is_empty()
+                || kri.zone == self.service_zone)
     }
 }
 
@@ -101,15 +116,22 @@ pub enum WhyError {
 }
 
 impl WhyError {
-    /// The end of the message, which names a client or a service with a similar name. It may be empty.
+    /// The end of the message, which names a client or a service with a similar name. It may be
+    /// empty.
     pub fn suggestion(&self, world: &World) -> String {
         let (mesh, name, kinds) = match self {
             WhyError::NoClient { mesh, name } => (mesh, name, &[Kind::Dataplane][..]),
             WhyError::NoService { mesh, name, .. } => (mesh, name, &DESTINATION_KINDS[..]),
             WhyError::Generation(_) => return String::new(),
         };
-        let named = kinds.iter().flat_map(|kind| world.list_in(*kind, mesh)).map(|r| r.display_name().to_owned());
-        let services = world.list_in(Kind::Dataplane, mesh).filter_map(|r| Some(r.view::<Dataplane>()?.identities(&r.labels))).flatten();
+        let named = kinds
+            .iter()
+            .flat_map(|kind| world.list_in(*kind, mesh))
+            .map(|r| r.display_name().to_owned());
+        let services = world
+            .list_in(Kind::Dataplane, mesh)
+            .filter_map(|r| Some(r.view::<Dataplane>()?.identities(&r.labels)))
+            .flatten();
         ikada_model::spelling::suggestion(name, services.chain(named))
     }
 }
@@ -156,21 +178,53 @@ impl Explainer {
     /// Prepares to follow several calls.
     pub fn inquiry<'a>(&'a self, world: &'a World) -> Inquiry<'a> {
         let (sites, tracers, never_connected) = Default::default();
-        Inquiry { explainer: self, world, started: Cell::new(Instant::now()), sites, tracers, never_connected }
+        Inquiry {
+            explainer: self,
+            world,
+            started: Cell::new(Instant::now()),
+            sites,
+            tracers,
+            never_connected,
+        }
     }
 
     /// Follows a call from the client `stored`, which runs in `zone`.
-    pub(crate) fn why_in(&self, world: &World, zone: &Rc<Zone>, stored: &Resource, question: &Question) -> Result<Why, WhyError> {
-        let (inquiry, site) = (self.inquiry(world), Site::new(Rc::clone(zone), &question.mesh, self.settings.clone()));
-        inquiry.sites.borrow_mut().insert((zone.name().to_owned(), question.mesh.clone()), Rc::new(site));
+    pub(crate) fn why_in(
+        &self,
+        world: &World,
+        zone: &Rc<Zone>,
+        stored: &Resource,
+        question: &Question,
+    ) -> Result<Why, WhyError> {
+        let (inquiry, site) = (
+            self.inquiry(world),
+            Site::new(Rc::clone(zone), &question.mesh, self.settings.clone()),
+        );
+        inquiry.sites.borrow_mut().insert(
+            (zone.name().to_owned(), question.mesh.clone()),
+            Rc::new(site),
+        );
         inquiry.of_client(stored, question)
     }
 
     fn client<'w>(&self, world: &'w World, question: &Question) -> Option<&'w Arc<Resource>> {
-        let all = || world.list_in(Kind::Dataplane, &question.mesh).filter(|r| question.zone.is_empty() || self.zone_of(r) == question.zone);
-        let by_name = all().find(|r| r.name() == question.client).or_else(|| all().find(|r| r.display_name() == question.client));
-        let instances = || all().filter(|r| r.view::<Dataplane>().is_some_and(|d| d.identities(&r.labels).contains(&question.client)));
-        let health = |proxy: &Resource| self.reliable(world, (self.zone_of(proxy), &question.mesh), world, proxy);
+        let all = || {
+            world
+                .list_in(Kind::Dataplane, &question.mesh)
+                .filter(|r| question.zone.is_empty() || self.zone_of(r) == question.zone)
+        };
+        let by_name = all()
+            .find(|r| r.name() == question.client)
+            .or_else(|| all().find(|r| r.display_name() == question.client));
+        let instances = || {
+            all().filter(|r| {
+                r.view::<Dataplane>()
+                    .is_some_and(|d| d.identities(&r.labels).contains(&question.client))
+            })
+        };
+        let health = |proxy: &Resource| {
+            self.reliable(world, (self.zone_of(proxy), &question.mesh), world, proxy)
+        };
         // The call is taken as planned only if no instance has ever connected.
         by_name.or_else(|| {
             instances().min_by_key(|proxy| match health(proxy) {
@@ -186,22 +240,64 @@ impl Inquiry<'_> {
     /// Follows a call from a client to a service.
     pub fn why(&self, question: &Question) -> Result<Why, WhyError> {
         self.started.set(Instant::now());
-        self.of_client(self.explainer.client(self.world, question).ok_or_else(|| question.no_client())?, question)
+        self.of_client(
+            self.explainer
+                .client(self.world, question)
+                .ok_or_else(|| question.no_client())?,
+            question,
+        )
     }
 
     fn of_client(&self, stored: &Resource, question: &Question) -> Result<Why, WhyError> {
         let site = self.site(self.explainer.zone_of(stored), &question.mesh);
-        let client = site.zone.world.get(&self.explainer.key_in_zone(stored)).ok_or_else(|| question.no_client())?;
-        let (configuration, identities, request) = (site.configuration(client)?, site.zone.identities(client), question.request.as_sent());
-        let (has_identity, is_planned) = (!identities.is_empty(), !self.health(&site, client).is_ok_and(|health| health.is_connected()));
-        let hop =
-            Hop { inquiry: self, site: &site, proxy: client, configuration: &configuration, inbound: None, number: 0, has_identity, is_planned };
-        let calls = Investigation { question, request: &request, identities: &identities, hop }.calls()?;
-        Ok(Why { client: client.name().to_owned(), zone: site.zone.name().to_owned(), identities, calls })
+        let client = site
+            .zone
+            .world
+            .get(&self.explainer.key_in_zone(stored))
+            .ok_or_else(|| question.no_client())?;
+        let (configuration, identities, request) = (
+            site.configuration(client)?,
+            site.zone.identities(client),
+            question.request.as_sent(),
+        );
+        let (has_identity, is_planned) = (
+            !identities.is_empty(),
+            !self
+                .health(&site, client)
+                .is_ok_and(|health| health.is_connected()),
+        );
+        let hop = Hop {
+            inquiry: self,
+            site: &site,
+            proxy: client,
+            configuration: &configuration,
+            inbound: None,
+            number: 0,
+            has_identity,
+            is_planned,
+        };
+        let calls = Investigation {
+            question,
+            request: &request,
+            identities: &identities,
+            hop,
+        }
+        .calls()?;
+        Ok(Why {
+            client: client.name().to_owned(),
+            zone: site.zone.name().to_owned(),
+            identities,
+            calls,
+        })
     }
 
     fn health(&self, site: &Site, proxy: &Resource) -> Result<ProxyHealth, String> {
-        self.explainer.reliable(self.world, (site.zone.name(), &site.mesh), &site.zone.world, proxy)
+        self.explainer.reliable(
+            self.world,
+            (site.zone.name(), &site.mesh),
+            &site.zone.world,
+            proxy,
+        )
     }
 
     fn is_late(&self) -> bool {
@@ -209,20 +305,44 @@ impl Inquiry<'_> {
     }
 
     fn site(&self, zone: &str, mesh: &str) -> Rc<Site> {
-        let new = || Rc::new(Site::new(Rc::new(self.explainer.zone(self.world, zone)), mesh, self.explainer.settings.clone()));
-        Rc::clone(self.sites.borrow_mut().entry((zone.to_owned(), mesh.to_owned())).or_insert_with(new))
+        let new = || {
+            Rc::new(Site::new(
+                Rc::new(self.explainer.zone(self.world, zone)),
+                mesh,
+                self.explainer.settings.clone(),
+            ))
+        };
+        Rc::clone(
+            self.sites
+                .borrow_mut()
+                .entry((zone.to_owned(), mesh.to_owned()))
+                .or_insert_with(new),
+        )
     }
 
     fn tracer(&self, site: &Site) -> Rc<Tracer> {
-        Rc::clone(self.tracers.borrow_mut().entry((site.zone.name().to_owned(), site.mesh.clone())).or_insert_with(|| Rc::new(Tracer::new(site))))
+        Rc::clone(
+            self.tracers
+                .borrow_mut()
+                .entry((site.zone.name().to_owned(), site.mesh.clone()))
+                .or_insert_with(|| Rc::new(Tracer::new(site))),
+        )
     }
 }
 
 impl Investigation<'_> {
     fn calls(&self) -> Result<Vec<CallPath>, WhyError> {
-        let flight = Flight { request: self.request.clone(), ..Flight::default() };
-        let outbounds = self.outbounds(self.hop.configuration).into_iter().take(MAX_CALLS + 1);
-        let mut calls: Vec<CallPath> = outbounds.map(|(destination, listener)| self.follow(destination, &listener, &flight)).collect();
+        let flight = Flight {
+            request: self.request.clone(),
+            ..Flight::default()
+        };
+        let outbounds = self
+            .outbounds(self.hop.configuration)
+            .into_iter()
+            .take(MAX_CALLS + 1);
+        let mut calls: Vec<CallPath> = outbounds
+            .map(|(destination, listener)| self.follow(destination, &listener, &flight))
+            .collect();
         if calls.is_empty() {
             calls = self.behind_routes();
         }
@@ -231,70 +351,150 @@ impl Investigation<'_> {
         }
         if calls.len() > MAX_CALLS || self.hop.inquiry.is_late() {
             calls.truncate(MAX_CALLS);
-            let reason = "The answer reached its limit of time or size. Ask about one port, listener or host.";
-            calls.push(CallPath { verdict: Verdict::Unknown, ..unreachable(self.question.service.clone(), reason) });
+            let reason = "The answer reached its limit of time or size. Ask about one port, \
+                          listener or host.";
+            calls.push(CallPath {
+                verdict: Verdict::Unknown,
+                ..unreachable(self.question.service.clone(), reason)
+            });
         }
         Ok(calls)
     }
 
     fn is_gateway(&self) -> bool {
-        self.hop.proxy.view::<Dataplane>().is_some_and(Dataplane::is_builtin_gateway)
+        self.hop
+            .proxy
+            .view::<Dataplane>()
+            .is_some_and(Dataplane::is_builtin_gateway)
     }
 
     /// What a listener is the outbound of, if it is one.
     fn outbound(&self, listener: &Value) -> Option<Outbound> {
         let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
-        let exists = |kri: &Kri| ikada_policy::find_by_kri(&self.hop.site.zone.world, kri).is_some();
-        let kri = tags["kuma.io/unified-name"].as_str().and_then(|name| Kri::parse_existing(name, exists).ok());
-        (listener["trafficDirection"] == "OUTBOUND").then(|| Outbound { kri, service: route::text(&tags[TAG_SERVICE]).unwrap_or_default() })
+        let exists =
+            |kri: &Kri| ikada_policy::find_by_kri(&self.hop.site.zone.world, kri).is_some();
+        let kri = tags["kuma.io/unified-name"]
+            .as_str()
+            .and_then(|name| Kri::parse_existing(name, exists).ok());
+        (listener["trafficDirection"] == "OUTBOUND").then(|| Outbound {
+            kri,
+            service: route::text(&tags[TAG_SERVICE]).unwrap_or_default(),
+        })
     }
 
     /// The listeners of the outbounds to the service, each with a description of its destination.
     fn outbounds(&self, configuration: &site::Configuration) -> Vec<(String, Rc<Value>)> {
-        let Question { service, port, listener: own_port, .. } = self.question;
-        let named = listeners(&configuration.resources).filter(|listener| memchr::memmem::find(&listener.bytes, service.as_bytes()).is_some());
-        let found = named.map(|listener| configuration.json(listener)).filter_map(|listener| {
-            let Outbound { kri, service: tag } = self.outbound(&listener)?;
-            let is_named = kri.as_ref().map_or(tag == *service, |kri| self.question.names(kri));
-            let is_on = |port: u32| u64::from(port) == port_of(&listener);
-            let has_port = port.is_none_or(|port| is_on(port) || kri.as_ref().is_some_and(|kri| self.port(kri) == Some(port)));
-            let is_wanted = is_named && has_port && own_port.is_none_or(is_on);
-            is_wanted.then(|| (kri.as_ref().map_or(tag, |kri| self.describe(kri)), Rc::clone(&listener)))
-        });
+        let Question {
+            service,
+            port,
+            listener: own_port,
+            ..
+        } = self.question;
+        let named = listeners(&configuration.resources)
+            .filter(|listener| memchr::memmem::find(&listener.bytes, service.as_bytes()).is_some());
+        let found = named
+            .map(|listener| configuration.json(listener))
+            .filter_map(|listener| {
+                let Outbound { kri, service: tag } = self.outbound(&listener)?;
+                let is_named = kri
+                    .as_ref()
+                    .map_or(tag == *service, |kri| self.question.names(kri));
+                let is_on = |port: u32| u64::from(port) == port_of(&listener);
+                let has_port = port.is_none_or(|port| {
+                    is_on(port) || kri.as_ref().is_some_and(|kri| self.port(kri) == Some(port))
+                });
+                let is_wanted = is_named && has_port && own_port.is_none_or(is_on);
+                is_wanted.then(|| {
+                    (
+                        kri.as_ref().map_or(tag, |kri| self.describe(kri)),
+                        Rc::clone(&listener),
+                    )
+                })
+            });
         found.collect()
     }
 
     /// The number of the port that a KRI's section names.
     fn port(&self, kri: &Kri) -> Option<u32> {
-        let ports = ports(ikada_policy::find_by_kri(&self.hop.site.zone.world, &kri.without_section())?);
-        ports.into_iter().find(|(port, section)| *section == kri.section || port.to_string() == kri.section).map(|(port, _)| port)
+        let ports = ports(ikada_policy::find_by_kri(
+            &self.hop.site.zone.world,
+            &kri.without_section(),
+        )?);
+        ports
+            .into_iter()
+            .find(|(port, section)| *section == kri.section || port.to_string() == kri.section)
+            .map(|(port, _)| port)
     }
 
     fn describe(&self, kri: &Kri) -> String {
-        let zone = if kri.zone.is_empty() { String::new() } else { format!(" in zone {}", kri.zone) };
-        format!("{} {}:{}{zone}", kri.kind, kri.name, self.port(kri).map_or(kri.section.clone(), |port| port.to_string()))
+        let zone = if kri.zone.is_empty() {
+            String::new()
+        } else {
+            format!(" in zone {}", kri.zone)
+        };
+        format!(
+            "{} {}:{}{zone}",
+            kri.kind,
+            kri.name,
+            self.port(kri)
+                .map_or(kri.section.clone(), |port| port.to_string())
+        )
     }
 
     /// Follows a call that arrives at a listener of the client.
     fn follow(&self, destination: String, listener: &Value, flight: &Flight) -> CallPath {
-        let Hop { inquiry, site, proxy, configuration, .. } = self.hop;
+        let Hop {
+            inquiry,
+            site,
+            proxy,
+            configuration,
+            ..
+        } = self.hop;
         let (passage, onward) = Passage::of(configuration, listener, flight, |_| Ok(()));
         let (mut route, mut policies) = (passage.route.clone(), Vec::new());
         if let Some(route) = &mut route {
-            (route.policy, policies) = sources::policies(site, proxy, (listener, self.outbound(listener).as_ref()), &passage);
-            inquiry.tracer(site).complete(site, route, proxy, listener, flight);
+            (route.policy, policies) = sources::policies(
+                site,
+                proxy,
+                (listener, self.outbound(listener).as_ref()),
+                &passage,
+            );
+            inquiry
+                .tracer(site)
+                .complete(site, route, proxy, listener, flight);
         }
-        let cas = &passage.chain["transportSocket"]["typedConfig"]["commonTlsContext"]["validationContextSdsSecretConfig"]["name"];
-        let needs_certificate = cas.as_str().is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
+        let cas = &passage.chain["transportSocket"]["typedConfig"]["commonTlsContext"]["validationContextSdsSecretConfig"]
+            ["name"];
+        let needs_certificate = cas
+            .as_str()
+            .is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
         // A gateway that passes the client's TLS through sends it inside its own.
-        let (backends, mut permissions) = self.hop.leave(&Flight { tls: None, ..flight.clone() }, passage, onward);
-        for decision in permissions.iter_mut().filter(|decision| needs_certificate && decision.verdict != Verdict::Unknown) {
-            let reason = format!("The listener requires a client certificate, which is not known. With a valid one: {}", decision.reason);
+        let (backends, mut permissions) = self.hop.leave(
+            &Flight {
+                tls: None,
+                ..flight.clone()
+            },
+            passage,
+            onward,
+        );
+        for decision in permissions
+            .iter_mut()
+            .filter(|decision| needs_certificate && decision.verdict != Verdict::Unknown)
+        {
+            let reason = format!(
+                "The listener requires a client certificate, which is not known. With a valid \
+                 one: {}",
+                decision.reason
+            );
             (decision.verdict, decision.reason) = (Verdict::Unknown, reason);
         }
         let (verdict, mut reason) = conclusion(&permissions);
-        if crate::matchers::items(&listener["listenerFilters"]).any(|filter| filter["name"] == "envoy.filters.listener.proxy_protocol") {
-            reason.push_str(" The listener closes a connection that does not begin with the PROXY protocol.");
+        if crate::matchers::items(&listener["listenerFilters"])
+            .any(|filter| filter["name"] == "envoy.filters.listener.proxy_protocol")
+        {
+            reason.push_str(
+                " The listener closes a connection that does not begin with the PROXY protocol.",
+            );
         }
         let never_connected = inquiry.never_connected.take();
         if matches!(verdict, Verdict::Allowed | Verdict::Depends) {
@@ -315,119 +515,260 @@ impl Investigation<'_> {
 
     /// Whether the mesh has the service with the port that was asked about.
     fn exists(&self) -> bool {
-        let (world, Question { mesh, service, port, .. }) = (self.hop.inquiry.world, self.question);
-        let resources = DESTINATION_KINDS.into_iter().flat_map(|kind| world.list_in(kind, mesh)).filter(|r| r.display_name() == service);
-        let is_external = |external: &Arc<Resource>| external.spec.value()["tags"][TAG_SERVICE] == **service;
-        resources.flat_map(|r| ports(r)).any(|(number, _)| port.is_none_or(|port| port == number))
+        let (
+            world,
+            Question {
+                mesh,
+                service,
+                port,
+                ..
+            },
+        ) = (self.hop.inquiry.world, self.question);
+        let resources = DESTINATION_KINDS
+            .into_iter()
+            .flat_map(|kind| world.list_in(kind, mesh))
+            .filter(|r| r.display_name() == service);
+        let is_external =
+            |external: &Arc<Resource>| external.spec.value()["tags"][TAG_SERVICE] == **service;
+        resources
+            .flat_map(|r| ports(r))
+            .any(|(number, _)| port.is_none_or(|port| port == number))
             || world.dataplanes_of_service(mesh, service).next().is_some()
             || world.list_in(Kind::ExternalService, mesh).any(is_external)
     }
 
-    /// Whether the client would have a listener for the service without `experimental.autoReachableServices`.
+    /// Whether the client would have a listener for the service without
+    /// `experimental.autoReachableServices`.
     fn is_left_out_by_permissions(&self) -> bool {
         let site = self.hop.site;
-        let Some(Ok(unpruned)) = site.zone.with_all_services().map(|zone| site.with(zone).configuration(self.hop.proxy)) else { return false };
+        let Some(Ok(unpruned)) = site
+            .zone
+            .with_all_services()
+            .map(|zone| site.with(zone).configuration(self.hop.proxy))
+        else {
+            return false;
+        };
         !self.outbounds(&unpruned).is_empty()
     }
 
     /// The permission is still of interest, because it is what the user needs next.
     fn without_outbound(&self) -> Result<CallPath, WhyError> {
-        let (inquiry, Question { mesh, service, port, listener, .. }) = (self.hop.inquiry, self.question);
+        let (
+            inquiry,
+            Question {
+                mesh,
+                service,
+                port,
+                listener,
+                ..
+            },
+        ) = (self.hop.inquiry, self.question);
         let mut permissions = Vec::new();
         for zone in inquiry.explainer.zone_names(inquiry.world) {
-            self.of_instances(&inquiry.site(&zone, mesh)).into_iter().for_each(|decision| combine(&mut permissions, decision));
+            self.of_instances(&inquiry.site(&zone, mesh))
+                .into_iter()
+                .for_each(|decision| combine(&mut permissions, decision));
         }
         if permissions.is_empty() && !self.exists() {
-            return Err(WhyError::NoService { mesh: mesh.clone(), name: service.clone(), port: *port });
+            return Err(WhyError::NoService {
+                mesh: mesh.clone(),
+                name: service.clone(),
+                port: *port,
+            });
         }
         let (verdict, reason) = if let Some(doubt) = self.hop.doubt_about_listeners() {
             (Verdict::Unknown, doubt.reason)
         } else if let Some(port) = listener {
-            (Verdict::Unreachable, format!("The client has no listener on port {port} that leads to the service."))
+            (
+                Verdict::Unreachable,
+                format!("The client has no listener on port {port} that leads to the service."),
+            )
         } else if self.is_left_out_by_permissions() {
-            let denial = permissions.first().map_or("No permission allows the client.", |decision| decision.reason.as_str());
+            let denial = permissions
+                .first()
+                .map_or("No permission allows the client.", |decision| {
+                    decision.reason.as_str()
+                });
             (
                 Verdict::Denied,
-                format!("{denial} With experimental.autoReachableServices, the client gets a listener for the service once it is allowed."),
+                format!(
+                    "{denial} With experimental.autoReachableServices, the client gets a listener \
+                     for the service once it is allowed."
+                ),
             )
         } else {
             let reason = match self.hop.proxy.view::<Dataplane>() {
                 _ if self.is_gateway() => "No route of the gateway leads to the service.",
                 Some(dataplane) if dataplane.networking.transparent_proxying.is_some() => {
-                    "The client has no listener for the service. Check its reachableBackends or reachableServices, and the mesh's meshServices.mode."
+                    "The client has no listener for the service. Check its reachableBackends or \
+                     reachableServices, and the mesh's meshServices.mode."
                 }
-                _ => "The client has no listener for the service. Add it to networking.outbound of the client's Dataplane.",
+                _ => {
+                    "The client has no listener for the service. Add it to networking.outbound of \
+                     the client's Dataplane."
+                }
             };
             (Verdict::Unreachable, reason.to_owned())
         };
-        Ok(CallPath { verdict, permissions, ..unreachable(service.clone(), &reason) })
+        Ok(CallPath {
+            verdict,
+            permissions,
+            ..unreachable(service.clone(), &reason)
+        })
     }
 
     /// What the permissions of the service's first instances in one zone would decide.
     fn of_instances(&self, site: &Site) -> Vec<PermissionDecision> {
-        let (zone, Question { mesh, service, port, .. }) = (&site.zone, self.question);
-        let mut named = zone.world.list_in(Kind::MeshService, mesh).filter(|r| r.display_name() == service.as_str());
-        let selecting = named.find(|r| r.zone().is_empty() || r.zone() == zone.name()).and_then(|r| r.view::<MeshService>());
-        let servers = zone.world.list_in(Kind::Dataplane, mesh).flat_map(|server| {
-            let inbounds: Vec<&Inbound> = match selecting {
-                Some(selecting) => {
-                    selecting.selector.inbounds(server).unwrap_or_default().into_iter().filter(|i| serves(selecting, *port, i)).collect()
-                }
-                None => inbounds(server).filter(|inbound| inbound.service() == Some(service)).collect(),
-            };
-            inbounds.into_iter().map(move |inbound| (server, inbound))
-        });
-        let caller = Caller { identities: self.identities, server_name: None, request: Some(self.request) };
-        let decisions = servers.take(MAX_LISTED).map(|(server, inbound)| match site.configuration(server) {
-            Ok(configuration) => permission::of_inbound(zone, server, &configuration.resources, inbound, caller),
-            Err(e) => plain(server, Verdict::Unknown, format!("The proxy's configuration cannot be generated: {e}.")),
-        });
+        let (
+            zone,
+            Question {
+                mesh,
+                service,
+                port,
+                ..
+            },
+        ) = (&site.zone, self.question);
+        let mut named = zone
+            .world
+            .list_in(Kind::MeshService, mesh)
+            .filter(|r| r.display_name() == service.as_str());
+        let selecting = named
+            .find(|r| r.zone().is_empty() || r.zone() == zone.name())
+            .and_then(|r| r.view::<MeshService>());
+        let servers = zone
+            .world
+            .list_in(Kind::Dataplane, mesh)
+            .flat_map(|server| {
+                let inbounds: Vec<&Inbound> = match selecting {
+                    Some(selecting) => selecting
+                        .selector
+                        .inbounds(server)
+                        .unwrap_or_default()
+                        .into_iter()
+                        .filter(|i| serves(selecting, *port, i))
+                        .collect(),
+                    None => inbounds(server)
+                        .filter(|inbound| inbound.service() == Some(service))
+                        .collect(),
+                };
+                inbounds.into_iter().map(move |inbound| (server, inbound))
+            });
+        let caller = Caller {
+            identities: self.identities,
+            server_name: None,
+            request: Some(self.request),
+        };
+        let decisions =
+            servers
+                .take(MAX_LISTED)
+                .map(|(server, inbound)| match site.configuration(server) {
+                    Ok(configuration) => permission::of_inbound(
+                        zone,
+                        server,
+                        &configuration.resources,
+                        inbound,
+                        caller,
+                    ),
+                    Err(e) => plain(
+                        server,
+                        Verdict::Unknown,
+                        format!("The proxy's configuration cannot be generated: {e}."),
+                    ),
+                });
         decisions.collect()
     }
 }
 
-/// The verdict of a call that can end in these ways. It is allowed only if each of them is known to be.
+/// The verdict of a call that can end in these ways. It is allowed only if each of them is known to
+/// be.
 fn conclusion(decisions: &[PermissionDecision]) -> (Verdict, String) {
     let verdicts: BTreeSet<Verdict> = decisions.iter().map(|decision| decision.verdict).collect();
-    let reason_of = |verdict: Verdict| decisions.iter().find(|decision| decision.verdict == verdict).map(|decision| decision.reason.clone());
-    match (verdicts.contains(&Verdict::Allowed), reason_of(Verdict::Unreachable), reason_of(Verdict::Unknown)) {
-        (true, Some(failure), _) => (Verdict::Depends, format!("Only some calls get through. {failure}")),
-        (true, ..) if verdicts.contains(&Verdict::Denied) => (Verdict::Depends, "The instances of the service decide differently.".to_owned()),
+    let reason_of = |verdict: Verdict| {
+        decisions
+            .iter()
+            .find(|decision| decision.verdict == verdict)
+            .map(|decision| decision.reason.clone())
+    };
+    match (
+        verdicts.contains(&Verdict::Allowed),
+        reason_of(Verdict::Unreachable),
+        reason_of(Verdict::Unknown),
+    ) {
+        (true, Some(failure), _) => (
+            Verdict::Depends,
+            format!("Only some calls get through. {failure}"),
+        ),
+        (true, ..) if verdicts.contains(&Verdict::Denied) => (
+            Verdict::Depends,
+            "The instances of the service decide differently.".to_owned(),
+        ),
         (.., Some(doubt)) => (Verdict::Unknown, doubt),
         _ => {
             let verdict = verdicts.first().copied().unwrap_or(Verdict::Unreachable);
-            (verdict, reason_of(verdict).unwrap_or_else(|| "The route has no backend.".to_owned()))
+            (
+                verdict,
+                reason_of(verdict).unwrap_or_else(|| "The route has no backend.".to_owned()),
+            )
         }
     }
 }
 
-/// The sentence that follows the reason of a planned call through proxies that have never connected.
+/// The sentence that follows the reason of a planned call through proxies that have never
+/// connected.
 fn note_about(never_connected: &BTreeSet<String>) -> Option<String> {
     const MAX_NAMED: usize = 5;
-    let names = Vec::from_iter(never_connected.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
-    let more = if never_connected.len() > MAX_NAMED { format!(" and {} more", never_connected.len() - MAX_NAMED) } else { String::new() };
+    let names =
+        Vec::from_iter(never_connected.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
+    let more = if never_connected.len() > MAX_NAMED {
+        format!(" and {} more", never_connected.len() - MAX_NAMED)
+    } else {
+        String::new()
+    };
     match never_connected.len() {
         0 => None,
-        1 => Some(format!(" NOTE: The proxy {names} has never connected, and a call through it fails until it does.")),
-        _ => Some(format!(" NOTE: The proxies {names}{more} have never connected, and a call through them fails until they do.")),
+        1 => Some(format!(
+            " NOTE: The proxy {names} has never connected, and a call through it fails until it \
+             does."
+        )),
+        _ => Some(format!(
+            " NOTE: The proxies {names}{more} have never connected, and a call through them fails \
+             until they do."
+        )),
     }
 }
 
 fn inbounds(proxy: &Resource) -> impl Iterator<Item = &Inbound> {
-    proxy.view::<Dataplane>().into_iter().flat_map(|dataplane| &dataplane.networking.inbound)
+    proxy
+        .view::<Dataplane>()
+        .into_iter()
+        .flat_map(|dataplane| &dataplane.networking.inbound)
 }
 
 /// Whether a port of a MeshService, or any port, leads to an inbound.
 fn serves(service: &MeshService, port: Option<u32>, inbound: &Inbound) -> bool {
     use ikada_model::mesh_service::TargetPort;
-    service.ports.iter().filter(|p| port.is_none_or(|port| port == p.port)).any(|p| match &p.target_port {
-        Some(TargetPort::Name(name)) => *name == inbound.name,
-        Some(TargetPort::Number(number)) if *number > 0 => *number == inbound.port,
-        _ => p.port == inbound.port,
-    })
+    service
+        .ports
+        .iter()
+        .filter(|p| port.is_none_or(|port| port == p.port))
+        .any(|p| match &p.target_port {
+            Some(TargetPort::Name(name)) => *name == inbound.name,
+            Some(TargetPort::Number(number)) if *number > 0 => *number == inbound.port,
+            _ => p.port == inbound.port,
+        })
 }
 
 fn unreachable(destination: String, reason: &str) -> CallPath {
     let (listener, request, route, policies, backends, permissions) = Default::default();
-    CallPath { destination, verdict: Verdict::Unreachable, reason: reason.to_owned(), listener, request, route, policies, backends, permissions }
+    CallPath {
+        destination,
+        verdict: Verdict::Unreachable,
+        reason: reason.to_owned(),
+        listener,
+        request,
+        route,
+        policies,
+        backends,
+        permissions,
+    }
 }

@@ -15,7 +15,13 @@ use serde_json::Value;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Parts of the input that only a real request has.
-const UNKNOWN_INPUTS: [&str; 5] = ["socketAddress", "x-forwarded-for", "x-forwarded-client-cert", "x-request-id", "x-envoy-"];
+const UNKNOWN_INPUTS: [&str; 5] = [
+    "socketAddress",
+    "x-forwarded-for",
+    "x-forwarded-client-cert",
+    "x-request-id",
+    "x-envoy-",
+];
 
 /// What the modules say about a request that passes.
 pub(super) struct Passed {
@@ -35,30 +41,74 @@ fn is_dynamic(listener: &str) -> bool {
 
 /// The document in the listener of the dynamic configuration.
 fn served(listener: &Value) -> Option<&str> {
-    let mut routes = items(&listener["filterChains"][0]["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"][0]["routes"]);
-    routes.find_map(|route| route["directResponse"]["body"]["inlineString"].as_str().filter(|_| route["match"]["path"] == PATH))
+    let mut routes = items(
+        &listener["filterChains"][0]["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"][0]
+            ["routes"],
+    );
+    routes.find_map(|route| {
+        route["directResponse"]["body"]["inlineString"]
+            .as_str()
+            .filter(|_| route["match"]["path"] == PATH)
+    })
 }
 
 /// The parts of a listener that decide what OPA policies allow, if it has any.
 pub(crate) fn fingerprint(listener: &Generated) -> Option<Value> {
     if is_dynamic(&listener.name) {
-        let Some(json) = read(listener) else { return Some(listener.version.into()) };
-        let Document { modules, error, only_observes, .. } = serde_json::from_str(served(&json)?).ok()?;
-        return (!only_observes).then(|| serde_json::json!([Vec::from_iter(modules.iter().filter(|module| !module.shadow)), error]));
+        let Some(json) = read(listener) else {
+            return Some(listener.version.into());
+        };
+        let Document {
+            modules,
+            error,
+            only_observes,
+            ..
+        } = serde_json::from_str(served(&json)?).ok()?;
+        return (!only_observes).then(|| {
+            serde_json::json!([
+                Vec::from_iter(modules.iter().filter(|module| !module.shadow)),
+                error
+            ])
+        });
     }
-    let json = memchr::memmem::find(&listener.bytes, ikada_envoy::OPA_CLUSTER.as_bytes()).and_then(|_| read(listener))?;
+    let json = memchr::memmem::find(&listener.bytes, ikada_envoy::OPA_CLUSTER.as_bytes())
+        .and_then(|_| read(listener))?;
     let managers = items(&json["filterChains"]).flat_map(|chain| items(&chain["filters"]));
-    let mut configs = managers.flat_map(|manager| items(&manager["typedConfig"]["httpFilters"])).map(|filter| &filter["typedConfig"]);
-    configs.find(|config| is_filter(config) && config["failureModeAllow"] != true).cloned()
+    let mut configs = managers
+        .flat_map(|manager| items(&manager["typedConfig"]["httpFilters"]))
+        .map(|filter| &filter["typedConfig"]);
+    configs
+        .find(|config| is_filter(config) && config["failureModeAllow"] != true)
+        .cloned()
 }
 
-/// The modules that a proxy is sent, with the texts of Secrets, which its generated configuration hides here.
+/// The modules that a proxy is sent, with the texts of Secrets, which its generated configuration
+/// hides here.
 fn document(configuration: &Configuration) -> Option<Document> {
-    let listener = configuration.resources.iter().find(|resource| resource.type_url == type_urls::LISTENER && is_dynamic(&resource.name))?;
-    let mut document: Document = serde_json::from_str(served(&configuration.json(listener))?).ok()?;
-    for secret in document.modules.iter_mut().filter_map(|module| module.secret.as_mut()) {
-        let find = |name: &str| configuration.zone.world.find(Kind::Secret, &configuration.mesh, name).map(|secret| &**secret);
-        secret.inline_string = Source { secret: Some(secret.name.clone()), ..Source::default() }.read(find).ok()?;
+    let listener = configuration
+        .resources
+        .iter()
+        .find(|resource| resource.type_url == type_urls::LISTENER && is_dynamic(&resource.name))?;
+    let mut document: Document =
+        serde_json::from_str(served(&configuration.json(listener))?).ok()?;
+    for secret in document
+        .modules
+        .iter_mut()
+        .filter_map(|module| module.secret.as_mut())
+    {
+        let find = |name: &str| {
+            configuration
+                .zone
+                .world
+                .find(Kind::Secret, &configuration.mesh, name)
+                .map(|secret| &**secret)
+        };
+        secret.inline_string = Source {
+            secret: Some(secret.name.clone()),
+            ..Source::default()
+        }
+        .read(find)
+        .ok()?;
     }
     Some(document)
 }
@@ -66,16 +116,36 @@ fn document(configuration: &Configuration) -> Option<Document> {
 fn input(request: &Request, [client, server]: [Option<&String>; 2], is_http2: bool) -> Input {
     let header = |name: &str| request.header(name).unwrap_or_default().to_owned();
     let (host, scheme) = (header("host"), header("x-forwarded-proto"));
-    let pseudo = [(":authority", &host), (":method", &request.method), (":path", &request.path), (":scheme", &scheme)];
-    let mut headers: std::collections::BTreeMap<_, _> = pseudo.into_iter().map(|(name, value)| (name.to_owned(), value.clone())).collect();
-    for (name, value) in request.headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host")) {
-        headers.entry(name.to_ascii_lowercase()).and_modify(|known| *known = format!("{known},{value}")).or_insert_with(|| value.clone());
+    let pseudo = [
+        (":authority", &host),
+        (":method", &request.method),
+        (":path", &request.path),
+        (":scheme", &scheme),
+    ];
+    let mut headers: std::collections::BTreeMap<_, _> = pseudo
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value.clone()))
+        .collect();
+    for (name, value) in request
+        .headers
+        .iter()
+        .filter(|(name, _)| !name.eq_ignore_ascii_case("host"))
+    {
+        headers
+            .entry(name.to_ascii_lowercase())
+            .and_modify(|known| *known = format!("{known},{value}"))
+            .or_insert_with(|| value.clone());
     }
-    let peer = |name: Option<&String>| Peer { address: None, principal: name.cloned().unwrap_or_default() };
+    let peer = |name: Option<&String>| Peer {
+        address: None,
+        principal: name.cloned().unwrap_or_default(),
+    };
     Input::from(ikada_rego::Request {
         source: peer(client),
         destination: peer(server),
-        time: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128),
+        time: SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |since| since.as_nanos() as i128),
         method: request.method.clone(),
         path: request.path.clone(),
         protocol: if is_http2 { "HTTP/2" } else { "HTTP/1.1" }.to_owned(),
@@ -87,7 +157,12 @@ fn input(request: &Request, [client, server]: [Option<&String>; 2], is_http2: bo
 }
 
 fn who(decision: &Decision) -> String {
-    decision.package.as_ref().map_or("The OPA policy".to_owned(), |package| format!("The package {package} of the OPA policy"))
+    decision
+        .package
+        .as_ref()
+        .map_or("The OPA policy".to_owned(), |package| {
+            format!("The package {package} of the OPA policy")
+        })
 }
 
 /// Decides about a request without a body. `client` is the first name in the client's certificate.
@@ -102,43 +177,95 @@ pub(super) fn decide(
         Some(document) => document,
         None if configuration.has_unreadable() => return Err(Stop::too_large()),
         None => {
-            let reason = "An OPA policy selects the proxy, which has no evaluator and so denies every request. Run it with ikada-dp.";
-            return Err(Stop::Refused { status: filter["statusOnError"].is_null().then_some(403), reason: reason.to_owned() });
+            let reason = "An OPA policy selects the proxy, which has no evaluator and so denies \
+                          every request. Run it with ikada-dp.";
+            return Err(Stop::Refused {
+                status: filter["statusOnError"].is_null().then_some(403),
+                reason: reason.to_owned(),
+            });
         }
     };
     let mut enforced = document.modules.iter().filter(|module| !module.shadow);
-    if let Some(part) = enforced.find_map(|module| UNKNOWN_INPUTS.into_iter().find(|part| module.source().contains(part))) {
-        return Err(Stop::Unknown(format!("The OPA policy reads {part}, which only a real request has.")));
+    if let Some(part) = enforced.find_map(|module| {
+        UNKNOWN_INPUTS
+            .into_iter()
+            .find(|part| module.source().contains(part))
+    }) {
+        return Err(Stop::Unknown(format!(
+            "The OPA policy reads {part}, which only a real request has."
+        )));
     }
-    let input = input(request, [client, client.and(configuration.identity.as_ref())], is_http2);
-    let run = move || [false, true].map(|shadow| ikada_rego::compile(&document, shadow).map(|program| Some(program?.decide(&input))));
-    let [enforced, shadow] = isolated(run).map_err(|why| Stop::Unknown(format!("The OPA policy was not evaluated: {why}.")))?;
-    let enforced =
-        enforced.map_err(|why| Stop::Unknown(format!("The OPA policy cannot be used, so the proxy has an earlier one or none: {why}.")))?;
+    let input = input(
+        request,
+        [client, client.and(configuration.identity.as_ref())],
+        is_http2,
+    );
+    let run = move || {
+        [false, true].map(|shadow| {
+            ikada_rego::compile(&document, shadow).map(|program| Some(program?.decide(&input)))
+        })
+    };
+    let [enforced, shadow] = isolated(run)
+        .map_err(|why| Stop::Unknown(format!("The OPA policy was not evaluated: {why}.")))?;
+    let enforced = enforced.map_err(|why| {
+        Stop::Unknown(format!(
+            "The OPA policy cannot be used, so the proxy has an earlier one or none: {why}."
+        ))
+    })?;
     let shadow = match shadow.and_then(Option::transpose) {
         Ok(None) => String::new(),
-        Ok(Some(decision)) => format!(" {} in shadow mode would {} it.", who(&decision), if decision.allowed { "allow" } else { "deny" }),
+        Ok(Some(decision)) => format!(
+            " {} in shadow mode would {} it.",
+            who(&decision),
+            if decision.allowed { "allow" } else { "deny" }
+        ),
         Err(why) => format!(" The OPA policy in shadow mode fails: {why}."),
     };
-    let subject = if filter.get("withRequestBody").is_some() { "the request without a body" } else { "the request" };
-    let passes = |decision, remark: String| Ok(Passed { decision, remark: remark + &shadow });
+    let subject = if filter.get("withRequestBody").is_some() {
+        "the request without a body"
+    } else {
+        "the request"
+    };
+    let passes = |decision, remark: String| {
+        Ok(Passed {
+            decision,
+            remark: remark + &shadow,
+        })
+    };
     match enforced {
         None => passes(Decision::default(), String::new()),
         Some(Ok(decision)) if decision.allowed => {
             // A module in a Secret may put a credential into a header, so values are not shown.
-            let names: Vec<&str> = decision.headers.iter().map(|(name, _)| name.as_str()).collect();
-            let edits = if names.is_empty() { String::new() } else { format!(", and sets {}", names.join(", ")) };
-            passes(decision, format!(" The OPA policy allows {subject}{edits}."))
+            let names: Vec<&str> = decision
+                .headers
+                .iter()
+                .map(|(name, _)| name.as_str())
+                .collect();
+            let edits = if names.is_empty() {
+                String::new()
+            } else {
+                format!(", and sets {}", names.join(", "))
+            };
+            passes(
+                decision,
+                format!(" The OPA policy allows {subject}{edits}."),
+            )
         }
         Some(Ok(denial)) => Err(Stop::Refused {
             status: Some(denial.status),
-            reason: format!("{} denies {subject} with status {}.{shadow}", who(&denial), denial.status),
+            reason: format!(
+                "{} denies {subject} with status {}.{shadow}",
+                who(&denial),
+                denial.status
+            ),
         }),
-        Some(Err(why)) if filter["failureModeAllow"] == true => {
-            passes(Decision::default(), format!(" The OPA policy fails, and onAgentFailure lets the request pass: {why}."))
-        }
-        Some(Err(why)) => {
-            Err(Stop::Refused { status: filter["statusOnError"].is_null().then_some(403), reason: format!("The OPA policy fails: {why}.{shadow}") })
-        }
+        Some(Err(why)) if filter["failureModeAllow"] == true => passes(
+            Decision::default(),
+            format!(" The OPA policy fails, and onAgentFailure lets the request pass: {why}."),
+        ),
+        Some(Err(why)) => Err(Stop::Refused {
+            status: filter["statusOnError"].is_null().then_some(403),
+            reason: format!("The OPA policy fails: {why}.{shadow}"),
+        }),
     }
 }

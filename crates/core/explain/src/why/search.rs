@@ -1,4 +1,5 @@
-//! Finds the calls to a service that has no outbound of its own: a gateway's routes lead there, or those of another service do.
+//! Finds the calls to a service that has no outbound of its own: a gateway's routes lead there, or
+//! those of another service do.
 
 use super::{
     DESTINATION_KINDS, Investigation, MAX_CALLS,
@@ -31,16 +32,32 @@ fn arriving(listener: &Value, request: &Request) -> Flight {
         identities: Vec::new(),
         context: json!({"alpnProtocols": expected["applicationProtocols"]}),
     });
-    Flight { request: request.clone(), tls, ..Flight::default() }
+    Flight {
+        request: request.clone(),
+        tls,
+        ..Flight::default()
+    }
 }
 
 impl Investigation<'_> {
     fn wanted(&self) -> Wanted {
         let (question, world) = (self.question, &self.hop.site.zone.world);
-        let resources = DESTINATION_KINDS.into_iter().flat_map(|kind| world.list_in(kind, &question.mesh)).map(|resource| &**resource);
-        let destinations = Destinations::new([question.service.as_str()], resources.filter(|resource| question.names(&Kri::of(resource))));
-        let clusters = self.hop.configuration.resources.iter().filter(|resource| resource.type_url == type_urls::CLUSTER);
-        // The name of the gateway's own service stands for whatever the gateway routes the request to.
+        let resources = DESTINATION_KINDS
+            .into_iter()
+            .flat_map(|kind| world.list_in(kind, &question.mesh))
+            .map(|resource| &**resource);
+        let destinations = Destinations::new(
+            [question.service.as_str()],
+            resources.filter(|resource| question.names(&Kri::of(resource))),
+        );
+        let clusters = self
+            .hop
+            .configuration
+            .resources
+            .iter()
+            .filter(|resource| resource.type_url == type_urls::CLUSTER);
+        // The name of the gateway's own service stands for whatever the gateway routes the request
+        // to.
         let is_own = self.is_gateway() && service_name(self.hop.proxy) == question.service;
         let wanted = clusters.filter_map(|cluster| {
             if is_own {
@@ -48,8 +65,14 @@ impl Investigation<'_> {
             }
             let description = match destinations.of_cluster(&cluster.name).first()? {
                 Destination::Service(service) => service.clone(),
-                Destination::Resource { port, .. } if question.port.is_some_and(|wanted| wanted != *port) => return None,
-                Destination::Resource { kri, port } => self.describe(&kri.clone().with_section(port.to_string())),
+                Destination::Resource { port, .. }
+                    if question.port.is_some_and(|wanted| wanted != *port) =>
+                {
+                    return None;
+                }
+                Destination::Resource { kri, port } => {
+                    self.describe(&kri.clone().with_section(port.to_string()))
+                }
             };
             Some((cluster.name.to_string(), description))
         });
@@ -60,58 +83,117 @@ impl Investigation<'_> {
     fn candidates(&self, wanted: &Wanted) -> Vec<Rc<Value>> {
         let configuration = self.hop.configuration;
         let all = listeners(&configuration.resources).filter(|listener| match self.is_gateway() {
-            true => matches!(listener.name.rsplit(':').nth(1), Some("HTTP" | "HTTPS" | "TCP" | "TLS")),
-            false => wanted.keys().any(|cluster| memchr::memmem::find(&listener.bytes, cluster.as_bytes()).is_some()),
+            true => matches!(
+                listener.name.rsplit(':').nth(1),
+                Some("HTTP" | "HTTPS" | "TCP" | "TLS")
+            ),
+            false => wanted
+                .keys()
+                .any(|cluster| memchr::memmem::find(&listener.bytes, cluster.as_bytes()).is_some()),
         });
-        let all = all.map(|listener| configuration.json(listener)).filter(|json| self.is_gateway() || json["trafficDirection"] == "OUTBOUND");
-        all.filter(|listener| self.question.listener.is_none_or(|port| u64::from(port) == port_of(listener))).collect()
+        let all = all
+            .map(|listener| configuration.json(listener))
+            .filter(|json| self.is_gateway() || json["trafficDirection"] == "OUTBOUND");
+        all.filter(|listener| {
+            self.question
+                .listener
+                .is_none_or(|port| u64::from(port) == port_of(listener))
+        })
+        .collect()
     }
 
-    /// For each host of a listener that has a route to the wanted clusters, the requests to try there. The first is the one that was asked about.
+    /// For each host of a listener that has a route to the wanted clusters, the requests to try
+    /// there. The first is the one that was asked about.
     fn requests(&self, listener: &Value, wanted: &Wanted) -> Vec<Vec<Request>> {
-        let leads = |action: &Value| route::clusters(action).any(|(cluster, ..)| wanted.contains_key(cluster));
+        let leads = |action: &Value| {
+            route::clusters(action).any(|(cluster, ..)| wanted.contains_key(cluster))
+        };
         let at = |host: Option<&str>| {
             let mut request = self.request.clone();
-            if let Some(host) = host.filter(|_| self.is_gateway() && self.request.header("host").is_none()) {
+            if let Some(host) =
+                host.filter(|_| self.is_gateway() && self.request.header("host").is_none())
+            {
                 request.set("host", host);
             }
             request
         };
         let mut groups = Vec::new();
         for chain in items(&listener["filterChains"]) {
-            let Some(filter) = items(&chain["filters"]).last().map(|filter| &filter["typedConfig"]) else { continue };
+            let Some(filter) = items(&chain["filters"])
+                .last()
+                .map(|filter| &filter["typedConfig"])
+            else {
+                continue;
+            };
             if leads(filter) {
-                groups.push(vec![at(chain["filterChainMatch"]["serverNames"][0].as_str())]);
+                groups.push(vec![at(
+                    chain["filterChainMatch"]["serverNames"][0].as_str()
+                )]);
             }
-            let separate = filter["rds"]["routeConfigName"].as_str().and_then(|name| self.hop.configuration.read(type_urls::ROUTE, name));
-            for host in items(&separate.as_deref().unwrap_or(&filter["routeConfig"])["virtualHosts"]) {
-                let routes: Vec<&Value> = items(&host["routes"]).filter(|candidate| leads(&candidate["route"])).take(MAX_EXAMPLES).collect();
+            let separate = filter["rds"]["routeConfigName"]
+                .as_str()
+                .and_then(|name| self.hop.configuration.read(type_urls::ROUTE, name));
+            for host in
+                items(&separate.as_deref().unwrap_or(&filter["routeConfig"])["virtualHosts"])
+            {
+                let routes: Vec<&Value> = items(&host["routes"])
+                    .filter(|candidate| leads(&candidate["route"]))
+                    .take(MAX_EXAMPLES)
+                    .collect();
                 let asked = at(host["domains"][0].as_str());
-                let examples = routes.iter().filter(|_| self.question.any_path).filter_map(|found| route::example(&found["match"], &asked));
+                let examples = routes
+                    .iter()
+                    .filter(|_| self.question.any_path)
+                    .filter_map(|found| route::example(&found["match"], &asked));
                 let group: Vec<Request> = std::iter::once(asked.clone()).chain(examples).collect();
                 groups.extend((!routes.is_empty()).then_some(group));
             }
         }
         let is_named = self.is_gateway() && self.question.listener.is_some();
-        if self.is_gateway() && self.request.header("host").is_some() || is_named && groups.is_empty() {
-            return vec![std::iter::once(self.request.clone()).chain(groups.into_iter().flatten()).collect()];
+        if self.is_gateway() && self.request.header("host").is_some()
+            || is_named && groups.is_empty()
+        {
+            return vec![
+                std::iter::once(self.request.clone())
+                    .chain(groups.into_iter().flatten())
+                    .collect(),
+            ];
         }
         groups
     }
 
-    /// The calls that a route leads to the service. If there are none, those that show where the request goes instead.
+    /// The calls that a route leads to the service. If there are none, those that show where the
+    /// request goes instead.
     pub(super) fn behind_routes(&self) -> Vec<CallPath> {
         let wanted = self.wanted();
         let (mut leading, mut others) = (Vec::new(), Vec::new());
         for listener in self.candidates(&wanted) {
             let destination_of = |request: &Request| {
-                let (_, onward) = Passage::of(self.hop.configuration, &listener, &arriving(&listener, request), |_| Ok(()));
-                onward.ok()?.iter().find_map(|onward| wanted.get(&onward.cluster)).cloned()
+                let (_, onward) = Passage::of(
+                    self.hop.configuration,
+                    &listener,
+                    &arriving(&listener, request),
+                    |_| Ok(()),
+                );
+                onward
+                    .ok()?
+                    .iter()
+                    .find_map(|onward| wanted.get(&onward.cluster))
+                    .cloned()
             };
             for group in self.requests(&listener, &wanted) {
-                match group.iter().find_map(|request| Some((destination_of(request)?, request))) {
-                    Some((destination, request)) => leading.push((Some(destination), Rc::clone(&listener), request.clone())),
-                    None => others.extend(group.first().map(|request| (None, Rc::clone(&listener), request.clone()))),
+                match group
+                    .iter()
+                    .find_map(|request| Some((destination_of(request)?, request)))
+                {
+                    Some((destination, request)) => {
+                        leading.push((Some(destination), Rc::clone(&listener), request.clone()))
+                    }
+                    None => others.extend(
+                        group
+                            .first()
+                            .map(|request| (None, Rc::clone(&listener), request.clone())),
+                    ),
                 }
                 if leading.len() > MAX_CALLS || self.hop.inquiry.is_late() {
                     break;
@@ -120,15 +202,34 @@ impl Investigation<'_> {
         }
         let follow = |(destination, listener, request): (Option<String>, Rc<Value>, Request)| {
             let (is_elsewhere, service) = (destination.is_none(), &self.question.service);
-            let mut call = self.follow(destination.unwrap_or_else(|| service.clone()), &listener, &arriving(&listener, &request));
-            let target = format!("{}{}", request.header("host").unwrap_or_default(), request.path);
-            call.request = call.route.as_ref().is_none_or(|route| route.matches.is_some()).then(|| format!("{} {target}", request.method));
+            let mut call = self.follow(
+                destination.unwrap_or_else(|| service.clone()),
+                &listener,
+                &arriving(&listener, &request),
+            );
+            let target = format!(
+                "{}{}",
+                request.header("host").unwrap_or_default(),
+                request.path
+            );
+            call.request = call
+                .route
+                .as_ref()
+                .is_none_or(|route| route.matches.is_some())
+                .then(|| format!("{} {target}", request.method));
             if is_elsewhere && !call.backends.is_empty() && call.verdict != Verdict::Unknown {
-                (call.verdict, call.reason) = (Verdict::Unreachable, format!("The route of this request does not lead to {service}."));
+                (call.verdict, call.reason) = (
+                    Verdict::Unreachable,
+                    format!("The route of this request does not lead to {service}."),
+                );
             }
             call
         };
-        let calls = if leading.is_empty() && self.exists() { others } else { leading };
+        let calls = if leading.is_empty() && self.exists() {
+            others
+        } else {
+            leading
+        };
         calls.into_iter().take(MAX_CALLS + 1).map(follow).collect()
     }
 }

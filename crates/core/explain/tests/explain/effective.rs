@@ -7,26 +7,56 @@ use ikada_world::World;
 use serde_json::{Value, json};
 
 fn ports(explainer: &Explainer, world: &World, proxy: &str) -> Vec<ProxyPort> {
-    let found = explainer.ports(world, world.find(Kind::Dataplane, "default", proxy).unwrap()).unwrap();
+    let found = explainer
+        .ports(
+            world,
+            world.find(Kind::Dataplane, "default", proxy).unwrap(),
+        )
+        .unwrap();
     assert_eq!(found.error, None);
     found.ports
 }
 
 /// The configuration of the first port with this role.
 fn effective(explainer: &Explainer, world: &World, proxy: &str, role: PortRole) -> EffectiveConfig {
-    let port = ports(explainer, world, proxy).into_iter().find(|port| port.role == role).unwrap();
-    explainer.effective(world, world.find(Kind::Dataplane, "default", proxy).unwrap(), Some(&port.name)).unwrap()
+    let port = ports(explainer, world, proxy)
+        .into_iter()
+        .find(|port| port.role == role)
+        .unwrap();
+    explainer
+        .effective(
+            world,
+            world.find(Kind::Dataplane, "default", proxy).unwrap(),
+            Some(&port.name),
+        )
+        .unwrap()
 }
 
 fn sections<'c>(config: &'c EffectiveConfig, kind: &str) -> Vec<&'c EffectiveSection> {
-    config.sections.iter().filter(|section| section.kind == kind).collect()
+    config
+        .sections
+        .iter()
+        .filter(|section| section.kind == kind)
+        .collect()
 }
 
 /// A value and its source, followed by the sources that it overrides.
 fn setting(section: &EffectiveSection, path: &str) -> String {
-    let found = section.settings.iter().find(|setting| setting.path == path).unwrap_or_else(|| panic!("{path} is not in {section:#?}"));
-    let sources = [&found.source].into_iter().chain(found.overrides.iter().map(|weaker| &weaker.source));
-    let names: Vec<String> = sources.map(|source| source.as_ref().map_or("-".to_owned(), |source| source.name.clone())).collect();
+    let found = section
+        .settings
+        .iter()
+        .find(|setting| setting.path == path)
+        .unwrap_or_else(|| panic!("{path} is not in {section:#?}"));
+    let sources = [&found.source]
+        .into_iter()
+        .chain(found.overrides.iter().map(|weaker| &weaker.source));
+    let names: Vec<String> = sources
+        .map(|source| {
+            source
+                .as_ref()
+                .map_or("-".to_owned(), |source| source.name.clone())
+        })
+        .collect();
     format!("{} {}", found.value, names.join(" > "))
 }
 
@@ -36,97 +66,265 @@ fn to(target: Value, conf: Value) -> Value {
 
 #[test]
 fn each_value_of_an_outbound_names_its_policy_or_default() {
-    let mut of_web = to(json!({"kind": "MeshService", "name": "backend"}), json!({"http": {"requestTimeout": "2s"}}));
+    let mut of_web = to(
+        json!({"kind": "MeshService", "name": "backend"}),
+        json!({"http": {"requestTimeout": "2s"}}),
+    );
     of_web["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "web"}});
     let policies = [
-        policy("MeshTimeout", "all", to(json!({"kind": "Mesh"}), json!({"idleTimeout": "1m", "http": {"requestTimeout": "9s"}}))),
+        policy(
+            "MeshTimeout",
+            "all",
+            to(
+                json!({"kind": "Mesh"}),
+                json!({"idleTimeout": "1m", "http": {"requestTimeout": "9s"}}),
+            ),
+        ),
         policy("MeshTimeout", "of-web", of_web),
-        policy("MeshTimeout", "elsewhere", to(json!({"kind": "MeshService", "name": "cron"}), json!({"connectionTimeout": "1s"}))),
-        policy("MeshRetry", "retry", to(json!({"kind": "Mesh"}), json!({"http": {"numRetries": 3}, "tcp": {"maxConnectAttempt": 2}}))),
+        policy(
+            "MeshTimeout",
+            "elsewhere",
+            to(
+                json!({"kind": "MeshService", "name": "cron"}),
+                json!({"connectionTimeout": "1s"}),
+            ),
+        ),
+        policy(
+            "MeshRetry",
+            "retry",
+            to(
+                json!({"kind": "Mesh"}),
+                json!({"http": {"numRetries": 3}, "tcp": {"maxConnectAttempt": 2}}),
+            ),
+        ),
     ];
     let (explainer, world) = (Explainer::default(), with(&shop(true), policies));
     let config = effective(&explainer, &world, "web-1", PortRole::Outbound);
     let timeout = sections(&config, "MeshTimeout")[0];
-    assert_eq!(setting(timeout, "/http/requestTimeout"), r#""2s" of-web > all > -"#);
+    assert_eq!(
+        setting(timeout, "/http/requestTimeout"),
+        r#""2s" of-web > all > -"#
+    );
     assert_eq!(setting(timeout, "/idleTimeout"), r#""1m0s" all > -"#);
     assert_eq!(setting(timeout, "/connectionTimeout"), r#""5s" -"#);
     let retry = sections(&config, "MeshRetry")[0];
     assert_eq!(setting(retry, "/http/numRetries"), "3 retry > -");
-    assert!(retry.settings.iter().all(|setting| setting.path.starts_with("/http/")), "TCP retries do not apply to an HTTP service");
+    assert!(
+        retry
+            .settings
+            .iter()
+            .all(|setting| setting.path.starts_with("/http/")),
+        "TCP retries do not apply to an HTTP service"
+    );
     let of_cron = effective(&explainer, &world, "cron-1", PortRole::Outbound);
-    assert_eq!(setting(sections(&of_cron, "MeshTimeout")[0], "/http/requestTimeout"), r#""9s" all > -"#);
+    assert_eq!(
+        setting(sections(&of_cron, "MeshTimeout")[0], "/http/requestTimeout"),
+        r#""9s" all > -"#
+    );
 
     // `why` reads the generated configuration, so the two must agree.
-    let question = Question { mesh: "default".into(), client: "web-1".into(), service: "backend".into(), ..Question::default() };
+    let question = Question {
+        mesh: "default".into(),
+        client: "web-1".into(),
+        service: "backend".into(),
+        ..Question::default()
+    };
     let call = json!(explainer.why(&world, &question).unwrap().calls[0]).to_string();
-    assert!(call.contains(r#""2s""#) && call.contains(r#""5s""#), "{call}");
+    assert!(
+        call.contains(r#""2s""#) && call.contains(r#""5s""#),
+        "{call}"
+    );
 }
 
 #[test]
 fn an_inbound_shows_the_mesh_and_its_clients() {
-    let policies = [permission("z-all", &[("", "Allow")]), permission("a-cron", &[("cron", "Deny")])];
+    let policies = [
+        permission("z-all", &[("", "Allow")]),
+        permission("a-cron", &[("cron", "Deny")]),
+    ];
     let explainer = Explainer::default();
     let inbound = |world: &World| effective(&explainer, world, "backend-1", PortRole::Inbound);
-    assert_eq!(setting(sections(&inbound(&shop(true)), "MeshTrafficPermission")[0], "/action"), r#""Deny" -"#);
+    assert_eq!(
+        setting(
+            sections(&inbound(&shop(true)), "MeshTrafficPermission")[0],
+            "/action"
+        ),
+        r#""Deny" -"#
+    );
     let config = inbound(&with(&shop(true), policies.clone()));
-    assert_eq!(setting(sections(&config, "MeshTLS")[0], "/mode"), r#""Strict" default"#, "the Mesh sets it");
+    assert_eq!(
+        setting(sections(&config, "MeshTLS")[0], "/mode"),
+        r#""Strict" default"#,
+        "the Mesh sets it"
+    );
     let clients = sections(&config, "MeshTrafficPermission");
-    assert_eq!(json!(clients[0].when), json!({"clientTags": {"kuma.io/service": "cron"}}));
-    assert_eq!([0, 1].map(|at| setting(clients[at], "/action")), [r#""Deny" a-cron > z-all"#, r#""Allow" z-all > -"#]);
+    assert_eq!(
+        json!(clients[0].when),
+        json!({"clientTags": {"kuma.io/service": "cron"}})
+    );
+    assert_eq!(
+        [0, 1].map(|at| setting(clients[at], "/action")),
+        [r#""Deny" a-cron > z-all"#, r#""Allow" z-all > -"#]
+    );
     let without_mtls = inbound(&with(&shop(false), policies));
-    assert!(sections(&without_mtls, "MeshTrafficPermission")[0].note.as_ref().unwrap().contains("does not use mTLS"));
+    assert!(
+        sections(&without_mtls, "MeshTrafficPermission")[0]
+            .note
+            .as_ref()
+            .unwrap()
+            .contains("does not use mTLS")
+    );
 }
 
 #[test]
 fn ports_name_their_clusters_and_statistics() {
     let (explainer, world) = (Explainer::default(), shop(true));
-    let [inbound, outbound]: [ProxyPort; 2] = ports(&explainer, &world, "web-1").try_into().unwrap();
-    assert_eq!((&*inbound.name, inbound.tls, &*inbound.protocol), ("inbound:10.0.0.1:8080", true, "http"));
-    assert_eq!(inbound.stat_prefixes, ["cluster.localhost_8080.", "http.localhost_8080.", "listener.10.0.0.1_8080."]);
-    assert_eq!((&*outbound.service, outbound.tls, outbound.clusters), ("backend", true, vec!["backend".to_owned()]));
-    let missing = explainer.effective(&world, world.find(Kind::Dataplane, "default", "web-1").unwrap(), Some("nothing"));
+    let [inbound, outbound]: [ProxyPort; 2] =
+        ports(&explainer, &world, "web-1").try_into().unwrap();
+    assert_eq!(
+        (&*inbound.name, inbound.tls, &*inbound.protocol),
+        ("inbound:10.0.0.1:8080", true, "http")
+    );
+    assert_eq!(
+        inbound.stat_prefixes,
+        [
+            "cluster.localhost_8080.",
+            "http.localhost_8080.",
+            "listener.10.0.0.1_8080."
+        ]
+    );
+    assert_eq!(
+        (&*outbound.service, outbound.tls, outbound.clusters),
+        ("backend", true, vec!["backend".to_owned()])
+    );
+    let missing = explainer.effective(
+        &world,
+        world.find(Kind::Dataplane, "default", "web-1").unwrap(),
+        Some("nothing"),
+    );
     assert!(matches!(missing, Err(EffectiveError::NoPort(_))));
 }
 
 #[test]
 fn a_route_has_a_section_for_each_rule_and_for_the_policies_that_target_it() {
-    let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/slow"}}], "default": {"backendRefs": [{"kind": "MeshService", "name": "backend"}]}});
-    let route = policy("MeshHTTPRoute", "slow", json!({"to": [{"targetRef": {"kind": "MeshService", "name": "backend"}, "rules": [rule.clone()]}]}));
-    let mut timeout = to(json!({"kind": "Mesh"}), json!({"http": {"requestTimeout": "50s"}}));
+    let rule = json!({
+        "matches": [{"path": {"type": "PathPrefix", "value": "/slow"}}],
+        "default": {"backendRefs": [{"kind": "MeshService", "name": "backend"}]},
+    });
+    let route = policy(
+        "MeshHTTPRoute",
+        "slow",
+        json!({
+            "to": [{
+                "targetRef": {"kind": "MeshService", "name": "backend"},
+                "rules": [rule.clone()],
+            }],
+        }),
+    );
+    let mut timeout = to(
+        json!({"kind": "Mesh"}),
+        json!({"http": {"requestTimeout": "50s"}}),
+    );
     timeout["targetRef"] = json!({"kind": "MeshHTTPRoute", "name": "slow"});
-    let world = with(&shop(true), [route, policy("MeshTimeout", "of-route", timeout)]);
+    let world = with(
+        &shop(true),
+        [route, policy("MeshTimeout", "of-route", timeout)],
+    );
     let config = effective(&Explainer::default(), &world, "web-1", PortRole::Outbound);
     let route = sections(&config, "MeshHTTPRoute")[0];
-    assert_eq!((route.when.requests.as_ref(), &*route.sources[0].name), (Some(&rule["matches"]), "slow"));
-    let of_route = sections(&config, "MeshTimeout").into_iter().find(|section| section.when == route.when).unwrap();
-    assert_eq!(setting(of_route, "/http/requestTimeout"), r#""50s" of-route"#);
+    assert_eq!(
+        (route.when.requests.as_ref(), &*route.sources[0].name),
+        (Some(&rule["matches"]), "slow")
+    );
+    let of_route = sections(&config, "MeshTimeout")
+        .into_iter()
+        .find(|section| section.when == route.when)
+        .unwrap();
+    assert_eq!(
+        setting(of_route, "/http/requestTimeout"),
+        r#""50s" of-route"#
+    );
 }
 
 #[test]
 fn a_global_names_a_zones_policy_as_it_stores_it() {
-    let timeout = |name, seconds| policy("MeshTimeout", name, to(json!({"kind": "Mesh"}), json!({"connectionTimeout": seconds})));
-    let world = with(&two_zones(), [timeout("all", "9s"), synced(timeout("local", "2s"), "east"), synced(timeout("other", "1s"), "west")]);
-    let settle = std::sync::Arc::new(|world: World, _: &str| settle(world, &ServiceOptions::default()));
-    let global = Explainer { is_global: true, settle, ..Explainer::default() };
+    let timeout = |name, seconds| {
+        policy(
+            "MeshTimeout",
+            name,
+            to(
+                json!({"kind": "Mesh"}),
+                json!({"connectionTimeout": seconds}),
+            ),
+        )
+    };
+    let world = with(
+        &two_zones(),
+        [
+            timeout("all", "9s"),
+            synced(timeout("local", "2s"), "east"),
+            synced(timeout("other", "1s"), "west"),
+        ],
+    );
+    let settle =
+        std::sync::Arc::new(|world: World, _: &str| settle(world, &ServiceOptions::default()));
+    let global = Explainer {
+        is_global: true,
+        settle,
+        ..Explainer::default()
+    };
     let config = effective(&global, &world, "web-1-of-east", PortRole::Outbound);
-    assert_eq!(setting(sections(&config, "MeshTimeout")[0], "/connectionTimeout"), r#""2s" local-of-east > all > -"#);
+    assert_eq!(
+        setting(sections(&config, "MeshTimeout")[0], "/connectionTimeout"),
+        r#""2s" local-of-east > all > -"#
+    );
 }
 
 #[test]
 fn a_gateway_lists_its_routes_in_the_order_in_which_they_match() {
     let tags = json!({"kuma.io/service": "edge"});
-    let gateway = json!({"type": "MeshGateway", "name": "edge", "selectors": [{"match": tags}],
-        "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}, {"port": 81, "protocol": "TCP"}]}});
-    let proxy = json!({"type": "Dataplane", "name": "edge-1", "networking": {"address": "10.0.0.9", "gateway": {"type": "BUILTIN", "tags": tags}}});
-    let rule = |path, service| json!({"matches": [{"path": {"match": "PREFIX", "value": path}}], "backends": [{"destination": {"kuma.io/service": service}}]});
+    let gateway = json!({
+        "type": "MeshGateway",
+        "name": "edge",
+        "selectors": [{"match": tags}],
+        "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}, {"port": 81, "protocol": "TCP"}]},
+    });
+    let proxy = json!({
+        "type": "Dataplane",
+        "name": "edge-1",
+        "networking": {"address": "10.0.0.9", "gateway": {"type": "BUILTIN", "tags": tags}},
+    });
+    let rule = |path, service| {
+        json!({
+            "matches": [{"path": {"match": "PREFIX", "value": path}}],
+            "backends": [{"destination": {"kuma.io/service": service}}],
+        })
+    };
     let route = json!({"type": "MeshGatewayRoute", "name": "shop", "selectors": [{"match": tags}],
         "conf": {"http": {"rules": [rule("/", "web"), rule("/api", "backend")]}}});
     let world = with(&shop(true), [gateway, proxy, route]);
-    let (gateway, proxy) = (world.find(Kind::MeshGateway, "default", "edge").unwrap(), world.find(Kind::Dataplane, "default", "edge-1").unwrap());
+    let (gateway, proxy) = (
+        world.find(Kind::MeshGateway, "default", "edge").unwrap(),
+        world.find(Kind::Dataplane, "default", "edge-1").unwrap(),
+    );
     let listeners = gateway_routes(&world, gateway, proxy).unwrap().listeners;
-    let routes: Vec<Value> = listeners[0].routes.iter().map(|route| json!([route.r#match["path"]["value"], route.backends[0]["name"]])).collect();
-    assert_eq!((json!(routes), listeners[1].routes.len()), (json!([["/api", "backend"], ["/", "web"]]), 0));
+    let routes: Vec<Value> = listeners[0]
+        .routes
+        .iter()
+        .map(|route| json!([route.r#match["path"]["value"], route.backends[0]["name"]]))
+        .collect();
+    assert_eq!(
+        (json!(routes), listeners[1].routes.len()),
+        (json!([["/api", "backend"], ["/", "web"]]), 0)
+    );
     let ports = ports(&Explainer::default(), &world, "edge-1");
-    let backends: Vec<&str> = ports.iter().filter(|port| port.role == PortRole::GatewayBackend).map(|port| port.service.as_str()).collect();
-    assert_eq!((backends, ports[0].clusters.len()), (vec!["backend", "web"], 2));
+    let backends: Vec<&str> = ports
+        .iter()
+        .filter(|port| port.role == PortRole::GatewayBackend)
+        .map(|port| port.service.as_str())
+        .collect();
+    assert_eq!(
+        (backends, ports[0].clusters.len()),
+        (vec!["backend", "web"], 2)
+    );
 }

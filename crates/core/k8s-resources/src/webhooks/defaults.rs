@@ -10,7 +10,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{checks::text, kinds};
 use serde_json::{Value, json};
 
-/// Adds to `target` the fields that `after` has and `before` lacks. Everything else stays as the user wrote it, so that validation sees it.
+/// Adds to `target` the fields that `after` has and `before` lacks. Everything else stays as the
+/// user wrote it, so that validation sees it.
 fn add_defaults(target: &mut Value, before: &Value, after: &Value) {
     match (target, after) {
         (Value::Object(target), Value::Object(after)) => {
@@ -23,32 +24,52 @@ fn add_defaults(target: &mut Value, before: &Value, after: &Value) {
             }
         }
         (Value::Array(target), Value::Array(after)) => {
-            target.iter_mut().zip(after).enumerate().for_each(|(i, (inner, value))| add_defaults(inner, &before[i], value));
+            target
+                .iter_mut()
+                .zip(after)
+                .enumerate()
+                .for_each(|(i, (inner, value))| add_defaults(inner, &before[i], value));
         }
         _ => {}
     }
 }
 
-/// The object of a request, with its defaults and computed labels. As in Kuma, only the role overwrites a label that the object has.
+/// The object of a request, with its defaults and computed labels. As in Kuma, only the role
+/// overwrites a label that the object has.
 ///
 /// # Errors
 /// The user may not write it in this place.
 pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
     let request = Request(request);
     let (given, mut object) = (request.object(), request.object().clone());
-    // The control plane writes the status of objects that it has refused, and they stay as they are.
-    let is_left_alone = request.is("DELETE") || request.is_finalizing() || (request.is_privileged(zone) && request.keeps_content());
-    let Some(kind) = kind_of(given).filter(|_| !is_left_alone) else { return Ok(object) };
+    // The control plane writes the status of objects that it has refused, and they stay as they
+    // are.
+    let is_left_alone = request.is("DELETE")
+        || request.is_finalizing()
+        || (request.is_privileged(zone) && request.keeps_content());
+    let Some(kind) = kind_of(given).filter(|_| !is_left_alone) else {
+        return Ok(object);
+    };
     // The origin is checked before it is filled in.
     request.check_operation(zone, kind)?;
     // A spec that cannot be read is refused by the validating webhook.
-    let canonical = kinds::spec_of(kind).canonical(&spec_of(kind, given)).unwrap_or_default();
+    let canonical = kinds::spec_of(kind)
+        .canonical(&spec_of(kind, given))
+        .unwrap_or_default();
     if let Some(spec) = object.get_mut("spec").filter(|_| canonical.is_object()) {
-        add_defaults(spec, &canonical, &ikada_admission::with_defaults(kind, &canonical));
+        add_defaults(
+            spec,
+            &canonical,
+            &ikada_admission::with_defaults(kind, &canonical),
+        );
     }
-    let place = Place { namespace: text(&given["metadata"], "namespace"), ..Place::of(kind, given) };
+    let place = Place {
+        namespace: text(&given["metadata"], "namespace"),
+        ..Place::of(kind, given)
+    };
     let mut all = labels::given(given);
-    // Only a privileged user gets here with a policy that has no role. It is refused when it is taken in.
+    // Only a privileged user gets here with a policy that has no role. It is refused when it is
+    // taken in.
     if labels::complete(zone, place, &canonical, &mut all).is_ok()
         && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
     {
@@ -61,13 +82,23 @@ pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
 pub fn default(zone: &Zone, request: &Value) -> Value {
     let (object, request) = (defaulted(zone, request), Request(request));
     let changed = |path: &str| {
-        let value = object.as_ref().ok()?.pointer(path).filter(|value| request.object().pointer(path) != Some(value))?;
+        let value = object
+            .as_ref()
+            .ok()?
+            .pointer(path)
+            .filter(|value| request.object().pointer(path) != Some(value))?;
         Some(json!({"op": "add", "path": path, "value": value}))
     };
-    let patch: Vec<Value> = ["/metadata/labels", "/metadata/annotations", "/spec"].into_iter().filter_map(changed).collect();
+    let patch: Vec<Value> = ["/metadata/labels", "/metadata/annotations", "/spec"]
+        .into_iter()
+        .filter_map(changed)
+        .collect();
     let mut response = request.respond(object.map(|_| Vec::new()));
     if !patch.is_empty() {
-        (response["patchType"], response["patch"]) = ("JSONPatch".into(), STANDARD.encode(Value::from(patch).to_string()).into());
+        (response["patchType"], response["patch"]) = (
+            "JSONPatch".into(),
+            STANDARD.encode(Value::from(patch).to_string()).into(),
+        );
     }
     response
 }

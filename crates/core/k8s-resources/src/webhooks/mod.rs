@@ -1,6 +1,8 @@
-//! The webhooks, as functions from the `request` of an AdmissionReview to its `response`. They write nothing, and generate no keys.
+//! The webhooks, as functions from the `request` of an AdmissionReview to its `response`. They
+//! write nothing, and generate no keys.
 //!
-//! They only tell the user early. [`crate::read`] and admission check every object again when it is taken in.
+//! They only tell the user early. [`crate::read`] and admission check every object again when it is
+//! taken in.
 
 mod defaults;
 mod others;
@@ -32,7 +34,11 @@ impl<'a> Request<'a> {
 
     /// The object that is written or deleted.
     fn object(self) -> &'a Value {
-        &self.0[if self.is("DELETE") { "oldObject" } else { "object" }]
+        &self.0[if self.is("DELETE") {
+            "oldObject"
+        } else {
+            "object"
+        }]
     }
 
     /// The same with the namespace of the request, if it has none of its own.
@@ -54,15 +60,22 @@ impl<'a> Request<'a> {
         KUBERNETES_USERS.contains(&user) || zone.allowed_users.iter().any(|allowed| allowed == user)
     }
 
-    /// Whether it updates an object that only waits for its finalizers. A refusal would keep that object for ever.
+    /// Whether it updates an object that only waits for its finalizers. A refusal would keep that
+    /// object for ever.
     fn is_finalizing(self) -> bool {
-        self.is("UPDATE") && self.0["oldObject"]["metadata"]["deletionTimestamp"].is_string() && self.keeps_content()
+        self.is("UPDATE")
+            && self.0["oldObject"]["metadata"]["deletionTimestamp"].is_string()
+            && self.keeps_content()
     }
 
     /// Whether it updates nothing that a resource is made of.
     fn keeps_content(self) -> bool {
-        let is_same = |path: &&str| self.0["object"].pointer(path) == self.0["oldObject"].pointer(path);
-        self.is("UPDATE") && ["/spec", "/mesh", "/data", "/metadata/labels"].iter().all(is_same)
+        let is_same =
+            |path: &&str| self.0["object"].pointer(path) == self.0["oldObject"].pointer(path);
+        self.is("UPDATE")
+            && ["/spec", "/mesh", "/data", "/metadata/labels"]
+                .iter()
+                .all(is_same)
     }
 
     /// Whether this user may write this kind in this place. Kuma checks in this order.
@@ -82,15 +95,31 @@ impl<'a> Request<'a> {
         if !kind.descriptor().is_plugin() {
             return Ok(());
         }
-        let (origin, checks_origin) = (label(object, labels::ORIGIN), !settings.disable_origin_validation);
+        let (origin, checks_origin) = (
+            label(object, labels::ORIGIN),
+            !settings.disable_origin_validation,
+        );
         let wrong = |name: &str, wanted: &str, got: &str| {
-            Err(Refusal::Forbidden(format!("Operation not allowed. '{name}' label should have '{wanted}' value, got '{got}'")))
+            Err(Refusal::Forbidden(format!(
+                "Operation not allowed. '{name}' label should have '{wanted}' value, got '{got}'"
+            )))
         };
         match (settings.mode, label(object, labels::ZONE)) {
-            (Mode::Global, _) if checks_origin && origin == Some("zone") => wrong(labels::ORIGIN, "global", "zone"),
+            (Mode::Global, _) if checks_origin && origin == Some("zone") => {
+                wrong(labels::ORIGIN, "global", "zone")
+            }
             (Mode::Global | Mode::Zone { federated: false }, _) => Ok(()),
-            _ if checks_origin && self.namespace() == zone.system_namespace && origin != Some("zone") => Err(Refusal::MissingOrigin),
-            (_, Some(other)) if is_written && origin != Some("global") && other != settings.zone => wrong(labels::ZONE, &settings.zone, other),
+            _ if checks_origin
+                && self.namespace() == zone.system_namespace
+                && origin != Some("zone") =>
+            {
+                Err(Refusal::MissingOrigin)
+            }
+            (_, Some(other))
+                if is_written && origin != Some("global") && other != settings.zone =>
+            {
+                wrong(labels::ZONE, &settings.zone, other)
+            }
             _ => Ok(()),
         }
     }
@@ -98,10 +127,20 @@ impl<'a> Request<'a> {
     /// The response, with the warnings of an object that is allowed.
     fn respond(self, verdict: Result<Vec<String>, Refusal>) -> Value {
         let refusal = match verdict {
-            Ok(warnings) => return json!({"uid": self.0["uid"], "allowed": true, "status": {"code": 200}, "warnings": warnings}),
+            Ok(warnings) => {
+                return json!({
+                    "uid": self.0["uid"],
+                    "allowed": true,
+                    "status": {"code": 200},
+                    "warnings": warnings,
+                });
+            }
             Err(refusal) => refusal,
         };
-        let missing_origin = [Violation::new("metadata.labels[kuma.io/origin]", "cannot be empty")];
+        let missing_origin = [Violation::new(
+            "metadata.labels[kuma.io/origin]",
+            "cannot be empty",
+        )];
         let (code, reason, causes): (u16, &str, &[Violation]) = match &refusal {
             Refusal::Malformed(_) | Refusal::NoMesh(_) => (400, "BadRequest", &[]),
             Refusal::Forbidden(_) => (403, "Forbidden", &[]),
@@ -109,10 +148,25 @@ impl<'a> Request<'a> {
             Refusal::Invalid(violations) => (422, "Invalid", violations),
             Refusal::Unavailable(_) => (503, "ServiceUnavailable", &[]),
         };
-        let mut status = json!({"status": "Failure", "code": code, "reason": reason, "message": refusal.to_string()});
+        let mut status = json!({
+            "status": "Failure",
+            "code": code,
+            "reason": reason,
+            "message": refusal.to_string(),
+        });
         if !causes.is_empty() {
-            let causes = causes.iter().map(|cause| json!({"reason": "FieldValueInvalid", "field": cause.field, "message": cause.message}));
-            status["details"] = json!({"kind": self.object()["kind"], "name": self.object()["metadata"]["name"], "causes": Value::from_iter(causes)});
+            let causes = causes.iter().map(|cause| {
+                json!({
+                    "reason": "FieldValueInvalid",
+                    "field": cause.field,
+                    "message": cause.message,
+                })
+            });
+            status["details"] = json!({
+                "kind": self.object()["kind"],
+                "name": self.object()["metadata"]["name"],
+                "causes": Value::from_iter(causes),
+            });
         }
         json!({"uid": self.0["uid"], "allowed": false, "status": status})
     }

@@ -10,35 +10,63 @@ use ikada_model::{
 use ikada_world::World;
 use std::collections::BTreeSet;
 
-/// The most bytes of listeners that a gateway, or a mesh, offers. Other meshes pay for them, so this is a fixed limit and no charge to a budget.
+/// The most bytes of listeners that a gateway, or a mesh, offers. Other meshes pay for them, so
+/// this is a fixed limit and no charge to a budget.
 pub const MAX_OFFERED_BYTES: usize = 256 << 10;
 /// What a listener counts besides its tags.
 const LISTENER_BYTES: usize = 768;
 
 /// Whether a resource is a MeshGateway with a cross-mesh listener.
 pub fn is_offered(gateway: &Resource) -> bool {
-    gateway.view::<MeshGateway>().is_some_and(|spec| spec.listeners().iter().any(|l| l.cross_mesh))
+    gateway
+        .view::<MeshGateway>()
+        .is_some_and(|spec| spec.listeners().iter().any(|l| l.cross_mesh))
 }
 
-/// The first cross-mesh listeners that fit into `room`, which they use up. Each also has `shared` bytes of tags.
-fn fitting<'a>(gateway: &'a MeshGateway, shared: usize, room: &mut usize) -> Vec<&'a mesh_gateway::Listener> {
+/// The first cross-mesh listeners that fit into `room`, which they use up. Each also has `shared`
+/// bytes of tags.
+fn fitting<'a>(
+    gateway: &'a MeshGateway,
+    shared: usize,
+    room: &mut usize,
+) -> Vec<&'a mesh_gateway::Listener> {
     let fits = |spec: &&mesh_gateway::Listener| {
-        room.checked_sub(LISTENER_BYTES + shared + weight_of_tags(&spec.tags)).inspect(|left| *room = *left).is_some()
+        room.checked_sub(LISTENER_BYTES + shared + weight_of_tags(&spec.tags))
+            .inspect(|left| *room = *left)
+            .is_some()
     };
-    gateway.listeners().iter().filter(|spec| spec.cross_mesh).take_while(fits).collect()
+    gateway
+        .listeners()
+        .iter()
+        .filter(|spec| spec.cross_mesh)
+        .take_while(fits)
+        .collect()
 }
 
-fn gateway_of<'w, 'r>(world: &'w World, resource: &'r Resource) -> Option<(&'w Resource, &'r Dataplane)> {
+fn gateway_of<'w, 'r>(
+    world: &'w World,
+    resource: &'r Resource,
+) -> Option<(&'w Resource, &'r Dataplane)> {
     let dataplane = resource.view::<Dataplane>()?;
     Some((selected_gateway(world, resource, dataplane)?, dataplane))
 }
 
 /// The cross-mesh listeners that a Dataplane offers.
 pub fn listeners_of<'w>(world: &'w World, resource: &Resource) -> Vec<Listener<'w>> {
-    let found = gateway_of(world, resource).and_then(|(gateway, dataplane)| Some((gateway.view::<MeshGateway>()?, dataplane)));
-    let Some((gateway, dataplane)) = found else { return Vec::new() };
+    let found = gateway_of(world, resource)
+        .and_then(|(gateway, dataplane)| Some((gateway.view::<MeshGateway>()?, dataplane)));
+    let Some((gateway, dataplane)) = found else {
+        return Vec::new();
+    };
     let mut room = MAX_OFFERED_BYTES;
-    fitting(gateway, weight_of_shared_tags(gateway, dataplane), &mut room).into_iter().map(|spec| listener(gateway, dataplane, spec)).collect()
+    fitting(
+        gateway,
+        weight_of_shared_tags(gateway, dataplane),
+        &mut room,
+    )
+    .into_iter()
+    .map(|spec| listener(gateway, dataplane, spec))
+    .collect()
 }
 
 /// How transparent proxies reach a cross-mesh listener.
@@ -51,24 +79,53 @@ pub struct Entrance {
     pub tags: Tags,
 }
 
-/// The first entrances of a MeshGateway that fit into `room` bytes, which they use up. `domain` is `dnsServer.domain`.
+/// The first entrances of a MeshGateway that fit into `room` bytes, which they use up. `domain` is
+/// `dnsServer.domain`.
 pub fn entrances(gateway: &Resource, domain: &str, room: &mut usize) -> Vec<Entrance> {
-    let Some((spec, selector)) = gateway.view::<MeshGateway>().and_then(|spec| Some((spec, spec.selectors.first()?))) else { return Vec::new() };
+    let Some((spec, selector)) = gateway
+        .view::<MeshGateway>()
+        .and_then(|spec| Some((spec, spec.selectors.first()?)))
+    else {
+        return Vec::new();
+    };
     let mesh = Tags::from([(labels::MESH.to_owned(), gateway.mesh().to_owned())]);
     let entrance = |listener: &mesh_gateway::Listener| {
         let is_unnamed = listener.hostname.is_empty() || listener.hostname.contains('*');
-        let host = if is_unnamed { format!("internal.{}.{}.{domain}", gateway.name(), gateway.mesh()) } else { listener.hostname.clone() };
+        let host = if is_unnamed {
+            format!("internal.{}.{}.{domain}", gateway.name(), gateway.mesh())
+        } else {
+            listener.hostname.clone()
+        };
         // The mesh comes last, so that no selector makes the outbound lead into another mesh.
-        let tags = [&spec.tags, &listener.tags, &selector.tags, &mesh].into_iter().flat_map(Tags::clone).collect();
-        Entrance { host, port: listener.port, tags }
+        let tags = [&spec.tags, &listener.tags, &selector.tags, &mesh]
+            .into_iter()
+            .flat_map(Tags::clone)
+            .collect();
+        Entrance {
+            host,
+            port: listener.port,
+            tags,
+        }
     };
-    fitting(spec, weight_of_tags(&spec.tags) + weight_of_tags(&selector.tags), room).into_iter().map(entrance).collect()
+    fitting(
+        spec,
+        weight_of_tags(&spec.tags) + weight_of_tags(&selector.tags),
+        room,
+    )
+    .into_iter()
+    .map(entrance)
+    .collect()
 }
 
-/// The meshes whose CAs a proxy may need: all of them for a gateway with a cross-mesh listener, and otherwise those with such a gateway.
+/// The meshes whose CAs a proxy may need: all of them for a gateway with a cross-mesh listener, and
+/// otherwise those with such a gateway.
 pub fn trusted_meshes<'w>(world: &'w World, proxy: &Resource) -> BTreeSet<&'w str> {
     if gateway_of(world, proxy).is_none_or(|(gateway, _)| !is_offered(gateway)) {
-        world.list(Kind::MeshGateway).filter(|gateway| is_offered(gateway)).map(|gateway| gateway.mesh()).collect()
+        world
+            .list(Kind::MeshGateway)
+            .filter(|gateway| is_offered(gateway))
+            .map(|gateway| gateway.mesh())
+            .collect()
     } else {
         world.list(Kind::Mesh).map(|mesh| mesh.name()).collect()
     }

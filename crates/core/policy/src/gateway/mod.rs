@@ -39,31 +39,75 @@ pub struct Port<'a> {
     pub listeners: Vec<Listener<'a>>,
 }
 
-/// The most bytes of tags that the listeners of one gateway may have together. Each has a copy of the tags of the MeshGateway and the Dataplane.
+/// The most bytes of tags that the listeners of one gateway may have together. Each has a copy of
+/// the tags of the MeshGateway and the Dataplane.
 const MAX_TAG_BYTES: usize = 16 << 20;
 
 /// The listeners of a MeshGateway on a Dataplane, in the order in which they were written.
 ///
-/// Listeners with too many tags exceed any budget, so the gateway's generation fails. A caller without a budget gets none of them.
-pub fn listeners<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> impl Iterator<Item = Listener<'a>> {
+/// Listeners with too many tags exceed any budget, so the gateway's generation fails. A caller
+/// without a budget gets none of them.
+pub fn listeners<'a>(
+    gateway: &'a MeshGateway,
+    dataplane: &Dataplane,
+) -> impl Iterator<Item = Listener<'a>> {
     let shared = weight_of_shared_tags(gateway, dataplane);
-    let fits = gateway.listeners().iter().map(|spec| shared + budget::weight_of_tags(&spec.tags)).sum::<usize>() <= MAX_TAG_BYTES;
+    let fits = gateway
+        .listeners()
+        .iter()
+        .map(|spec| shared + budget::weight_of_tags(&spec.tags))
+        .sum::<usize>()
+        <= MAX_TAG_BYTES;
     if !fits {
         budget::for_kind(Kind::MeshGateway, || budget::bytes(usize::MAX));
     }
-    gateway.listeners().iter().filter(move |_| fits).map(|spec| listener(gateway, dataplane, spec))
+    gateway
+        .listeners()
+        .iter()
+        .filter(move |_| fits)
+        .map(|spec| listener(gateway, dataplane, spec))
 }
 
 fn weight_of_shared_tags(gateway: &MeshGateway, dataplane: &Dataplane) -> usize {
-    dataplane.networking.gateway.iter().map(|own| &own.tags).chain([&gateway.tags]).map(budget::weight_of_tags).sum()
+    dataplane
+        .networking
+        .gateway
+        .iter()
+        .map(|own| &own.tags)
+        .chain([&gateway.tags])
+        .map(budget::weight_of_tags)
+        .sum()
 }
 
-fn listener<'a>(gateway: &MeshGateway, dataplane: &Dataplane, spec: &'a mesh_gateway::Listener) -> Listener<'a> {
+fn listener<'a>(
+    gateway: &MeshGateway,
+    dataplane: &Dataplane,
+    spec: &'a mesh_gateway::Listener,
+) -> Listener<'a> {
     let networking = &dataplane.networking;
     let own = networking.gateway.iter().flat_map(|g| &g.tags);
-    let tags: Tags = own.chain(&gateway.tags).chain(&spec.tags).map(|(k, v)| (k.clone(), v.clone())).collect();
-    let hostname = if spec.hostname.is_empty() { hostname::ANY } else { &spec.hostname }.to_owned();
-    Listener { spec, tags, key: ListenerKey { listener: InboundKey { address: networking.address.clone(), port: spec.port }, hostname } }
+    let tags: Tags = own
+        .chain(&gateway.tags)
+        .chain(&spec.tags)
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .collect();
+    let hostname = if spec.hostname.is_empty() {
+        hostname::ANY
+    } else {
+        &spec.hostname
+    }
+    .to_owned();
+    Listener {
+        spec,
+        tags,
+        key: ListenerKey {
+            listener: InboundKey {
+                address: networking.address.clone(),
+                port: spec.port,
+            },
+            hostname,
+        },
+    }
 }
 
 /// The same by port, in ascending order.
@@ -71,13 +115,25 @@ pub fn ports<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> Vec<Port<'a
     let mut ports: BTreeMap<u32, Port<'a>> = BTreeMap::new();
     for listener in listeners(gateway, dataplane) {
         budget::bytes(size_of::<Listener<'_>>() + budget::weight_of_tags(&listener.tags));
-        let new = || Port { key: listener.key.listener.clone(), protocol: listener.spec.protocol, listeners: Vec::new() };
-        ports.entry(listener.spec.port).or_insert_with(new).listeners.push(listener);
+        let new = || Port {
+            key: listener.key.listener.clone(),
+            protocol: listener.spec.protocol,
+            listeners: Vec::new(),
+        };
+        ports
+            .entry(listener.spec.port)
+            .or_insert_with(new)
+            .listeners
+            .push(listener);
     }
     for port in ports.values_mut() {
-        port.listeners.sort_by(|a, b| hostname::exactness(&a.key.hostname).cmp(&hostname::exactness(&b.key.hostname)));
-        // An empty host name and `*` pass validation side by side, and Envoy rejects two filter chains for the same name.
-        port.listeners.dedup_by(|a, b| a.key.hostname == b.key.hostname);
+        port.listeners.sort_by(|a, b| {
+            hostname::exactness(&a.key.hostname).cmp(&hostname::exactness(&b.key.hostname))
+        });
+        // An empty host name and `*` pass validation side by side, and Envoy rejects two filter
+        // chains for the same name.
+        port.listeners
+            .dedup_by(|a, b| a.key.hostname == b.key.hostname);
     }
     ports.into_values().collect()
 }
@@ -88,7 +144,8 @@ impl<'a> Port<'a> {
         matches!(self.protocol, Protocol::Http | Protocol::Https)
     }
 
-    /// Whether its clients are proxies of other meshes. One such listener decides, so that none is ever served in plain text.
+    /// Whether its clients are proxies of other meshes. One such listener decides, so that none is
+    /// ever served in plain text.
     pub fn is_cross_mesh(&self) -> bool {
         self.listeners.iter().any(|l| l.spec.cross_mesh)
     }
@@ -100,7 +157,11 @@ impl<'a> Port<'a> {
 
     /// The listeners of each filter chain.
     pub fn chains(&self) -> impl Iterator<Item = &[Listener<'a>]> {
-        self.listeners.chunks(if self.has_server_names() { 1 } else { self.listeners.len().max(1) })
+        self.listeners.chunks(if self.has_server_names() {
+            1
+        } else {
+            self.listeners.len().max(1)
+        })
     }
 
     /// Whether its connections begin with a header of the PROXY protocol.
@@ -110,6 +171,10 @@ impl<'a> Port<'a> {
 
     /// The most connections that it accepts at a time.
     pub fn connection_limit(&self) -> Option<u32> {
-        self.listeners.iter().filter_map(|l| l.spec.resources).map(|r| r.connection_limit).find(|limit| *limit > 0)
+        self.listeners
+            .iter()
+            .filter_map(|l| l.spec.resources)
+            .map(|r| r.connection_limit)
+            .find(|limit| *limit > 0)
     }
 }

@@ -8,7 +8,8 @@ use ikada_model::{
 };
 use std::{cmp::Reverse, collections::HashSet, sync::Arc};
 
-/// A rule of a route policy, in the terms of MeshHTTPRoute. A rule for connections has one empty match.
+/// A rule of a route policy, in the terms of MeshHTTPRoute. A rule for connections has one empty
+/// match.
 #[derive(Debug)]
 pub struct Rule {
     /// The name of its Envoy routes, by which other policies refer to them.
@@ -52,25 +53,50 @@ pub struct Entry<'r> {
 impl Rule {
     /// Whether a filter replaces the prefix that matched.
     fn replaces_prefix(&self) -> bool {
-        let replaces = |path: Option<&PathRewrite>| path.is_some_and(|path| path.replace_prefix_match.is_some());
+        let replaces = |path: Option<&PathRewrite>| {
+            path.is_some_and(|path| path.replace_prefix_match.is_some())
+        };
         self.filters.iter().any(|filter| {
             replaces(filter.url_rewrite.as_ref().and_then(|r| r.path.as_ref()))
-                || replaces(filter.request_redirect.as_ref().and_then(|r| r.path.as_ref()))
+                || replaces(
+                    filter
+                        .request_redirect
+                        .as_ref()
+                        .and_then(|r| r.path.as_ref()),
+                )
         })
     }
 }
 
-/// The routes of a host, most specific first. A prefix matches whole segments, so `/a` becomes the prefix `/a/` and the path `/a`, unless some
-/// rule has that exact path.
+/// The routes of a host, most specific first. A prefix matches whole segments, so `/a` becomes the
+/// prefix `/a/` and the path `/a`, unless some rule has that exact path.
 pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
-    let matches = || rules.iter().flat_map(|rule| rule.matches.iter().map(move |matcher| (&**rule, matcher)));
+    let matches = || {
+        rules
+            .iter()
+            .flat_map(|rule| rule.matches.iter().map(move |matcher| (&**rule, matcher)))
+    };
     let paths = matches().filter_map(|(_, matcher)| matcher.path.as_ref());
-    let exact: HashSet<&str> = paths.filter(|path| path.match_type == PathMatchType::Exact).map(|path| path.value.as_str()).collect();
+    let exact: HashSet<&str> = paths
+        .filter(|path| path.match_type == PathMatchType::Exact)
+        .map(|path| path.value.as_str())
+        .collect();
     let mut entries = Vec::new();
     for (rule, matcher) in matches() {
-        let (kind, value) = matcher.path.as_ref().map_or((PathMatchType::PathPrefix, "/"), |path| (path.match_type, path.value.as_str()));
+        let (kind, value) = matcher
+            .path
+            .as_ref()
+            .map_or((PathMatchType::PathPrefix, "/"), |path| {
+                (path.match_type, path.value.as_str())
+            });
         budget::bytes(2 * (size_of::<Entry<'_>>() + value.len()));
-        let entry = |kind, path: String, is_whole_prefix| Entry { rule, matcher, kind, path, is_whole_prefix };
+        let entry = |kind, path: String, is_whole_prefix| Entry {
+            rule,
+            matcher,
+            kind,
+            path,
+            is_whole_prefix,
+        };
         if kind != PathMatchType::PathPrefix {
             entries.push(entry(kind, value.to_owned(), false));
             continue;
@@ -94,7 +120,17 @@ impl Entry<'_> {
             PathMatchType::RegularExpression => 2,
         };
         let m = self.matcher;
-        let (headers, parameters) = (m.headers.as_ref().map_or(0, Vec::len), m.query_params.as_ref().map_or(0, Vec::len));
-        (class, Reverse(self.path.len()), m.method.is_none(), Reverse(headers), Reverse(parameters), self.path.as_str())
+        let (headers, parameters) = (
+            m.headers.as_ref().map_or(0, Vec::len),
+            m.query_params.as_ref().map_or(0, Vec::len),
+        );
+        (
+            class,
+            Reverse(self.path.len()),
+            m.method.is_none(),
+            Reverse(headers),
+            Reverse(parameters),
+            self.path.as_str(),
+        )
     }
 }

@@ -1,7 +1,8 @@
 //! The virtual IPs of legacy services and of their host names.
 //!
-//! The leader stores them as one table per mesh (see [`derived`]), in Configs of Kuma's format. The first has Kuma's name, and is the only one
-//! that earlier releases read and write. The others count only while it is marked as continued, a mark that those releases drop when they write.
+//! The leader stores them as one table per mesh (see [`derived`]), in Configs of Kuma's format. The
+//! first has Kuma's name, and is the only one that earlier releases read and write. The others
+//! count only while it is marked as continued, a mark that those releases drop when they write.
 
 use crate::derived::{self, Item};
 use ikada_model::{Json, Key, Kind, Resource, Tags, labels::TAG_SERVICE};
@@ -14,8 +15,8 @@ use std::{
     sync::Arc,
 };
 
-/// The bytes of the first record: a little less than one commit. It holds any table that an earlier release could store, so members of that
-/// release, and a rollback to it, keep every address.
+/// The bytes of the first record: a little less than one commit. It holds any table that an earlier
+/// release could store, so members of that release, and a rollback to it, keep every address.
 const FIRST_RECORD_BYTES: usize = 1976 << 10;
 
 /// The key of a service's entry begins with this.
@@ -24,7 +25,8 @@ pub const SERVICE: &str = "0:";
 pub const HOST: &str = "1:";
 /// The key of an entry for any other host name begins with this.
 pub const NAME: &str = "2:";
-/// The key of an entry without an address begins with this. Several meshes claim its host name, and the origin of its port is the one that has it.
+/// The key of an entry without an address begins with this. Several meshes claim its host name, and
+/// the origin of its port is the one that has it.
 pub const CONTESTED: &str = "3:";
 
 /// The stored entries, by key.
@@ -65,7 +67,11 @@ pub struct Address {
 }
 
 fn record_name(mesh: &str, number: usize) -> String {
-    if number == 0 { format!("kuma-{mesh}-dns-vips") } else { format!("ikada-vips-{number}-{mesh}") }
+    if number == 0 {
+        format!("kuma-{mesh}-dns-vips")
+    } else {
+        format!("ikada-vips-{number}-{mesh}")
+    }
 }
 
 /// The mesh whose table a Config with this name belongs to.
@@ -82,9 +88,16 @@ pub fn is_continued(config: &Resource) -> bool {
 }
 
 /// The records of a mesh's table. `find` looks up a Config by its name.
-pub fn records<'w>(mesh: &str, find: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Vec<&'w Arc<Resource>> {
-    let Some(first) = find(&record_name(mesh, 0)) else { return Vec::new() };
-    let others = (1..).take_while(|_| is_continued(first)).map_while(|number| find(&record_name(mesh, number)));
+pub fn records<'w>(
+    mesh: &str,
+    find: impl Fn(&str) -> Option<&'w Arc<Resource>>,
+) -> Vec<&'w Arc<Resource>> {
+    let Some(first) = find(&record_name(mesh, 0)) else {
+        return Vec::new();
+    };
+    let others = (1..)
+        .take_while(|_| is_continued(first))
+        .map_while(|number| find(&record_name(mesh, number)));
     [first].into_iter().chain(others).collect()
 }
 
@@ -101,9 +114,14 @@ impl Table {
     /// Reads it from a world.
     pub fn of(world: &World, mesh: &str) -> Table {
         let mut table = Table::default();
-        for (number, record) in records(mesh, |name| world.find(Kind::Config, "", name)).into_iter().enumerate() {
+        for (number, record) in records(mesh, |name| world.find(Kind::Config, "", name))
+            .into_iter()
+            .enumerate()
+        {
             let entries = entries(record);
-            table.record_of.extend(entries.keys().map(|key| (key.clone(), number)));
+            table
+                .record_of
+                .extend(entries.keys().map(|key| (key.clone(), number)));
             table.entries.extend(entries);
         }
         table
@@ -112,10 +130,23 @@ impl Table {
     /// The operations that store these entries in its place.
     pub fn replace(&self, world: &World, mesh: &str, entries: &Entries) -> Vec<Op> {
         let items = entries.iter().map(|(key, entry)| {
-            let value = format!("{}:{}", json!(key), serde_json::to_string(entry).unwrap_or_default());
+            let value = format!(
+                "{}:{}",
+                json!(key),
+                serde_json::to_string(entry).unwrap_or_default()
+            );
             // The record has this text inside of a JSON string.
-            let bytes = value.len() + 1 + value.bytes().filter(|byte| matches!(byte, b'"' | b'\\')).count();
-            Item { value, bytes, record: self.record_of.get(key).copied() }
+            let bytes = value.len()
+                + 1
+                + value
+                    .bytes()
+                    .filter(|byte| matches!(byte, b'"' | b'\\'))
+                    .count();
+            Item {
+                value,
+                bytes,
+                record: self.record_of.get(key).copied(),
+            }
         });
         let mut records = derived::distribute(items.collect(), FIRST_RECORD_BYTES);
         // The same entries give the same text, whichever came last.
@@ -128,19 +159,30 @@ impl Table {
             Json::from_value(&spec)
         };
         let specs: Vec<Json> = records.iter().enumerate().map(spec).collect();
-        derived::write_records(world, mesh, |number| Key::new(Kind::Config, "", &record_name(mesh, number)), &specs)
+        derived::write_records(
+            world,
+            mesh,
+            |number| Key::new(Kind::Config, "", &record_name(mesh, number)),
+            &specs,
+        )
     }
 }
 
 /// The entries of one record. It has none if it cannot be read.
 pub fn entries(config: &Resource) -> Entries {
-    config.spec.value()["config"].as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    config.spec.value()["config"]
+        .as_str()
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
 }
 
 /// The DNS names of the entry with this key. `domain` is `dnsServer.domain`.
 pub fn names(key: &str, domain: &str) -> Vec<String> {
     let mut names = match key.split_at_checked(SERVICE.len()) {
-        Some((SERVICE, name)) => vec![format!("{name}.{domain}"), format!("{}.{domain}", name.replace('_', "."))],
+        Some((SERVICE, name)) => vec![
+            format!("{name}.{domain}"),
+            format!("{}.{domain}", name.replace('_', ".")),
+        ],
         Some((HOST | NAME, name)) if name.parse::<IpAddr>().is_err() => vec![name.to_owned()],
         _ => Vec::new(),
     };
@@ -159,14 +201,33 @@ pub fn addresses(entries: Entries, domain: &str, service_port: u32) -> Vec<Addre
             HOST if is_virtual => entry.outbounds.first().map(|first| first.tag_set.clone()),
             _ => None,
         };
-        let mut ports: BTreeMap<u32, Arc<Tags>> = usual.map(|tags| (service_port, Arc::new(tags))).into_iter().collect();
-        ports.extend(entry.outbounds.into_iter().filter(|port| port.port != 0).map(|port| (port.port, Arc::new(port.tag_set))));
-        Some(Address { ip: entry.address.parse().ok()?, is_virtual, names, ports })
+        let mut ports: BTreeMap<u32, Arc<Tags>> = usual
+            .map(|tags| (service_port, Arc::new(tags)))
+            .into_iter()
+            .collect();
+        ports.extend(
+            entry
+                .outbounds
+                .into_iter()
+                .filter(|port| port.port != 0)
+                .map(|port| (port.port, Arc::new(port.tag_set))),
+        );
+        Some(Address {
+            ip: entry.address.parse().ok()?,
+            is_virtual,
+            names,
+            ports,
+        })
     };
     entries.into_iter().filter_map(address).collect()
 }
 
 /// The services that an entry leads to.
 pub fn services<'a>(key: &'a str, entry: &'a Entry) -> impl Iterator<Item = &'a str> {
-    key.strip_prefix(SERVICE).into_iter().chain(entry.outbounds.iter().filter_map(|port| Some(port.tag_set.get(TAG_SERVICE)?.as_str())))
+    key.strip_prefix(SERVICE).into_iter().chain(
+        entry
+            .outbounds
+            .iter()
+            .filter_map(|port| Some(port.tag_set.get(TAG_SERVICE)?.as_str())),
+    )
 }

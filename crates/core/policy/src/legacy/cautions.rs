@@ -1,11 +1,13 @@
-//! Warnings for the writer of a legacy policy or ExternalService whose effect is not what it seems to say.
+//! Warnings for the writer of a legacy policy or ExternalService whose effect is not what it seems
+//! to say.
 
 use super::{best_for_inbound, destinations, rank};
 use crate::select::tags_match;
 use ikada_model::{
     Json, Key, Kind, Mesh, Resource, Tags,
     kinds::{
-        external_service::ExternalService, mesh_gateway::MeshGateway, proxy_template::ProxyTemplate, timeout::Timeout, traffic_log::TrafficLog,
+        external_service::ExternalService, mesh_gateway::MeshGateway,
+        proxy_template::ProxyTemplate, timeout::Timeout, traffic_log::TrafficLog,
         traffic_trace::TrafficTrace,
     },
     labels::TAG_SERVICE,
@@ -19,8 +21,15 @@ const COMPARED: usize = 32;
 
 /// The warnings about one write. There are none for other kinds.
 pub fn cautions(world: &World, key: &Key, spec: &Json) -> Vec<String> {
-    let Some(mesh) = world.mesh(&key.mesh).and_then(|mesh| mesh.view::<Mesh>()) else { return Vec::new() };
-    let mut write = Write { world, mesh, resource: &Resource::new(key.clone(), spec.clone()), warnings: Vec::new() };
+    let Some(mesh) = world.mesh(&key.mesh).and_then(|mesh| mesh.view::<Mesh>()) else {
+        return Vec::new();
+    };
+    let mut write = Write {
+        world,
+        mesh,
+        resource: &Resource::new(key.clone(), spec.clone()),
+        warnings: Vec::new(),
+    };
     match key.kind {
         Kind::TrafficPermission => write.permission(),
         Kind::TrafficRoute => write.route(),
@@ -47,7 +56,9 @@ struct Write<'a> {
 
 impl<'a> Write<'a> {
     fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> + use<'a> {
-        self.world.list_in(kind, self.resource.mesh()).map(|resource| &**resource)
+        self.world
+            .list_in(kind, self.resource.mesh())
+            .map(|resource| &**resource)
     }
 
     fn has_routes(&self) -> bool {
@@ -68,40 +79,69 @@ impl<'a> Write<'a> {
 
     fn permission(&mut self) {
         let own: Vec<&Tags> = destinations(self.resource).take(COMPARED).collect();
-        let is_rival = |other: &&Resource| other.key != self.resource.key && destinations(other).any(|a| own.iter().any(|b| tie(a, b)));
+        let is_rival = |other: &&Resource| {
+            other.key != self.resource.key
+                && destinations(other).any(|a| own.iter().any(|b| tie(a, b)))
+        };
         if let Some(rival) = self.all(Kind::TrafficPermission).find(is_rival) {
             let name = rival.name();
             self.warnings.push(format!(
-                "destinations: {name:?} may match an inbound as closely as this policy, and then only the newer one applies in each zone"
+                "destinations: {name:?} may match an inbound as closely as this policy, and then \
+                 only the newer one applies in each zone"
             ));
         }
-        let is_selected = |r: &&Resource| r.view::<ExternalService>().is_some_and(|spec| own.iter().any(|selector| tags_match(selector, &spec.tags)));
-        if let Some(service) = self.all(Kind::ExternalService).find(is_selected).filter(|_| !self.has_routes() && !self.has_egress()) {
+        let is_selected = |r: &&Resource| {
+            r.view::<ExternalService>()
+                .is_some_and(|spec| own.iter().any(|selector| tags_match(selector, &spec.tags)))
+        };
+        if let Some(service) = self
+            .all(Kind::ExternalService)
+            .find(is_selected)
+            .filter(|_| !self.has_routes() && !self.has_egress())
+        {
             let name = service.name();
-            self.warnings
-                .push(format!("destinations: the mesh has no TrafficRoute, so sidecars reach ExternalService {name:?} without a permission"));
+            self.warnings.push(format!(
+                "destinations: the mesh has no TrafficRoute, so sidecars reach ExternalService \
+                 {name:?} without a permission"
+            ));
         }
     }
 
     fn route(&mut self) {
-        let for_all = |tags: &Tags| tags.len() == 1 && tags.get(TAG_SERVICE).is_some_and(|service| service == "*");
-        let covers_all = super::sources(self.resource).any(for_all) && destinations(self.resource).any(for_all);
+        let for_all = |tags: &Tags| {
+            tags.len() == 1 && tags.get(TAG_SERVICE).is_some_and(|service| service == "*")
+        };
+        let covers_all =
+            super::sources(self.resource).any(for_all) && destinations(self.resource).any(for_all);
         let is_first = !self.has_routes();
         self.warn_if(
             is_first && !covers_all,
-            "TrafficRoute: this is the first one in the mesh, and from now on an outbound that no TrafficRoute matches closes its connections. Add one from \"*\" to \"*\"",
+            "TrafficRoute: this is the first one in the mesh, and from now on an outbound that no \
+             TrafficRoute matches closes its connections. Add one from \"*\" to \"*\"",
         );
         self.warn_if(
             is_first && !self.has_egress() && self.all(Kind::ExternalService).next().is_some(),
-            "TrafficRoute: this is the first one in the mesh, and from now on sidecars need a TrafficPermission to reach an ExternalService",
+            "TrafficRoute: this is the first one in the mesh, and from now on sidecars need a \
+             TrafficPermission to reach an ExternalService",
         );
     }
 
-    /// Each of its sources names the service of a builtin gateway, so nothing about sidecars concerns it.
+    /// Each of its sources names the service of a builtin gateway, so nothing about sidecars
+    /// concerns it.
     fn is_for_gateways(&self) -> bool {
-        let selectors = self.all(Kind::MeshGateway).filter_map(|gateway| gateway.view::<MeshGateway>()).flat_map(|spec| &spec.selectors);
-        let services: BTreeSet<&String> = selectors.filter_map(|selector| selector.tags.get(TAG_SERVICE)).filter(|name| *name != "*").collect();
-        !services.is_empty() && super::sources(self.resource).all(|tags| tags.get(TAG_SERVICE).is_some_and(|service| services.contains(service)))
+        let selectors = self
+            .all(Kind::MeshGateway)
+            .filter_map(|gateway| gateway.view::<MeshGateway>())
+            .flat_map(|spec| &spec.selectors);
+        let services: BTreeSet<&String> = selectors
+            .filter_map(|selector| selector.tags.get(TAG_SERVICE))
+            .filter(|name| *name != "*")
+            .collect();
+        !services.is_empty()
+            && super::sources(self.resource).all(|tags| {
+                tags.get(TAG_SERVICE)
+                    .is_some_and(|service| services.contains(service))
+            })
     }
 
     fn on_outbounds(&mut self, successor: Option<Kind>) {
@@ -109,69 +149,132 @@ impl<'a> Write<'a> {
             return;
         }
         let kind = self.resource.kind();
-        self.warn_if(!self.has_routes(), &format!("{kind}: it has no effect on the outbounds of sidecars while the mesh has no TrafficRoute"));
-        if let Some(other) = successor.and_then(|successor| self.all(successor).next()).filter(|_| self.has_routes()) {
-            self.warnings.push(format!("{kind}: a {} overrides it where both apply, and the mesh has {:?}", other.kind(), other.name()));
+        self.warn_if(
+            !self.has_routes(),
+            &format!(
+                "{kind}: it has no effect on the outbounds of sidecars while the mesh has no \
+                 TrafficRoute"
+            ),
+        );
+        if let Some(other) = successor
+            .and_then(|successor| self.all(successor).next())
+            .filter(|_| self.has_routes())
+        {
+            self.warnings.push(format!(
+                "{kind}: a {} overrides it where both apply, and the mesh has {:?}",
+                other.kind(),
+                other.name()
+            ));
         }
     }
 
     fn timeout(&mut self) {
         self.on_outbounds(Some(Kind::MeshTimeout));
-        let Some(Timeout { conf, .. }) = self.resource.view::<Timeout>().filter(|_| !self.is_for_gateways()) else { return };
+        let Some(Timeout { conf, .. }) = self
+            .resource
+            .view::<Timeout>()
+            .filter(|_| !self.is_for_gateways())
+        else {
+            return;
+        };
         self.warn_if(
             conf.connect_timeout.is_some(),
-            "conf.connectTimeout: it has no effect on sidecars, as in Kuma. Set connectionTimeout in a MeshTimeout",
+            "conf.connectTimeout: it has no effect on sidecars, as in Kuma. Set connectionTimeout \
+             in a MeshTimeout",
         );
         let http = conf.http.clone().unwrap_or_default();
-        for (field, value) in [("idleTimeout", http.idle_timeout), ("maxStreamDuration", http.max_stream_duration)] {
+        for (field, value) in [
+            ("idleTimeout", http.idle_timeout),
+            ("maxStreamDuration", http.max_stream_duration),
+        ] {
             self.warn_if(
                 value.is_some(),
-                &format!("conf.http.{field}: on sidecars it applies only to gRPC services, as in Kuma. Set it in a MeshTimeout"),
+                &format!(
+                    "conf.http.{field}: on sidecars it applies only to gRPC services, as in Kuma. \
+                     Set it in a MeshTimeout"
+                ),
             );
         }
     }
 
     fn log(&mut self) {
         self.on_outbounds(None);
-        let is_lost = self.resource.view::<TrafficLog>().is_some_and(|log| log.conf.successor(self.mesh).is_none());
-        self.warn_if(is_lost, "conf.backend: the Mesh has no such logging backend, so nothing is logged");
+        let is_lost = self
+            .resource
+            .view::<TrafficLog>()
+            .is_some_and(|log| log.conf.successor(self.mesh).is_none());
+        self.warn_if(
+            is_lost,
+            "conf.backend: the Mesh has no such logging backend, so nothing is logged",
+        );
     }
 
     fn trace(&mut self) {
-        let is_lost = self.resource.view::<TrafficTrace>().is_some_and(|trace| trace.conf.backend(self.mesh).is_none());
-        self.warn_if(is_lost, "conf.backend: the Mesh has no such tracing backend, so nothing is traced");
+        let is_lost = self
+            .resource
+            .view::<TrafficTrace>()
+            .is_some_and(|trace| trace.conf.backend(self.mesh).is_none());
+        self.warn_if(
+            is_lost,
+            "conf.backend: the Mesh has no such tracing backend, so nothing is traced",
+        );
     }
 
     fn template(&mut self) {
-        let Some(ProxyTemplate { conf, .. }) = self.resource.view::<ProxyTemplate>() else { return };
+        let Some(ProxyTemplate { conf, .. }) = self.resource.view::<ProxyTemplate>() else {
+            return;
+        };
         self.warn_if(
-            !conf.imports.iter().any(|profile| profile == "default-proxy" || profile == "gateway-proxy"),
-            "conf.imports: without default-proxy or gateway-proxy, the selected proxies lose all their generated listeners and clusters",
+            !conf
+                .imports
+                .iter()
+                .any(|profile| profile == "default-proxy" || profile == "gateway-proxy"),
+            "conf.imports: without default-proxy or gateway-proxy, the selected proxies lose all \
+             their generated listeners and clusters",
         );
     }
 
     fn virtual_outbound(&mut self) {
-        self.warn_if(self.is_exclusive(), "VirtualOutbound: it has no effect while meshServices.mode is Exclusive. Use a HostnameGenerator");
+        self.warn_if(
+            self.is_exclusive(),
+            "VirtualOutbound: it has no effect while meshServices.mode is Exclusive. Use a \
+             HostnameGenerator",
+        );
     }
 
     fn external_service(&mut self) {
-        let Some(service) = self.resource.view::<ExternalService>() else { return };
+        let Some(service) = self.resource.view::<ExternalService>() else {
+            return;
+        };
         let tls = &service.networking.tls;
-        self.warn_if(tls.enabled && tls.ca_cert.is_none(), "networking.tls: without caCert, proxies do not verify the server's certificate");
+        self.warn_if(
+            tls.enabled && tls.ca_cert.is_none(),
+            "networking.tls: without caCert, proxies do not verify the server's certificate",
+        );
         if self.has_egress() {
             return;
         }
-        self.warn_if(!self.has_routes(), "ExternalService: the mesh has no TrafficRoute, so every sidecar may reach it without a TrafficPermission");
         self.warn_if(
-            self.has_routes() && best_for_inbound(self.all(Kind::TrafficPermission), &service.tags).is_none(),
-            "ExternalService: no TrafficPermission selects it, so outbounds that follow a TrafficRoute cannot reach it",
+            !self.has_routes(),
+            "ExternalService: the mesh has no TrafficRoute, so every sidecar may reach it without \
+             a TrafficPermission",
+        );
+        self.warn_if(
+            self.has_routes()
+                && best_for_inbound(self.all(Kind::TrafficPermission), &service.tags).is_none(),
+            "ExternalService: no TrafficPermission selects it, so outbounds that follow a \
+             TrafficRoute cannot reach it",
         );
     }
 }
 
 /// Both have the same rank, and some inbound may fit both.
 fn tie(a: &Tags, b: &Tags) -> bool {
-    rank(a) == rank(b) && a.iter().all(|(key, value)| b.get(key).is_none_or(|other| value == other || value == "*" || other == "*"))
+    rank(a) == rank(b)
+        && a.iter().all(|(key, value)| {
+            b.get(key)
+                .is_none_or(|other| value == other || value == "*" || other == "*")
+        })
 }
 
 #[cfg(test)]
@@ -187,41 +290,83 @@ mod tests {
         resource(
             kind,
             service,
-            json!({"sources": [{"match": {TAG_SERVICE: "*"}}], "destinations": [{"match": {TAG_SERVICE: service}}], "conf": conf}),
+            json!({
+                "sources": [{"match": {TAG_SERVICE: "*"}}],
+                "destinations": [{"match": {TAG_SERVICE: service}}],
+                "conf": conf,
+            }),
         )
     }
 
     fn warnings(stored: &[&Resource], written: &Resource) -> String {
-        let all = stored.iter().copied().cloned().chain([resource(Kind::Mesh, "m", json!({}))]).collect();
+        let all = stored
+            .iter()
+            .copied()
+            .cloned()
+            .chain([resource(Kind::Mesh, "m", json!({}))])
+            .collect();
         cautions(&crate::testing::world(all), &written.key, &written.spec).join("\n")
     }
 
     #[test]
     fn a_timeout_names_what_has_no_effect() {
         let route = between(Kind::TrafficRoute, "*", json!({}));
-        let request = between(Kind::Timeout, "web", json!({"http": {"requestTimeout": "1s"}}));
+        let request = between(
+            Kind::Timeout,
+            "web",
+            json!({"http": {"requestTimeout": "1s"}}),
+        );
         assert_eq!(warnings(&[&route], &request), "");
         assert!(warnings(&[], &request).contains("while the mesh has no TrafficRoute"));
-        assert!(warnings(&[&route, &resource(Kind::MeshTimeout, "t", json!({}))], &request).contains("a MeshTimeout overrides it"));
         assert!(
-            warnings(&[&route], &between(Kind::Timeout, "web", json!({"connectTimeout": "1s"}))).starts_with("conf.connectTimeout: it has no effect")
+            warnings(
+                &[&route, &resource(Kind::MeshTimeout, "t", json!({}))],
+                &request
+            )
+            .contains("a MeshTimeout overrides it")
+        );
+        assert!(
+            warnings(
+                &[&route],
+                &between(Kind::Timeout, "web", json!({"connectTimeout": "1s"}))
+            )
+            .starts_with("conf.connectTimeout: it has no effect")
         );
     }
 
     #[test]
     fn external_services_say_whether_permissions_apply() {
-        let pay = resource(Kind::ExternalService, "pay", json!({"networking": {"address": "pay.test:80"}, "tags": {TAG_SERVICE: "pay"}}));
-        let (route, permission) = (between(Kind::TrafficRoute, "*", json!({})), between(Kind::TrafficPermission, "pay", json!({})));
+        let pay = resource(
+            Kind::ExternalService,
+            "pay",
+            json!({"networking": {"address": "pay.test:80"}, "tags": {TAG_SERVICE: "pay"}}),
+        );
+        let (route, permission) = (
+            between(Kind::TrafficRoute, "*", json!({})),
+            between(Kind::TrafficPermission, "pay", json!({})),
+        );
         assert!(warnings(&[], &pay).contains("every sidecar may reach it"));
-        assert!(warnings(&[&pay], &permission).contains("reach ExternalService \"pay\" without a permission"));
+        assert!(
+            warnings(&[&pay], &permission)
+                .contains("reach ExternalService \"pay\" without a permission")
+        );
         assert!(warnings(&[&route], &pay).contains("no TrafficPermission selects it"));
-        assert_eq!([warnings(&[&route, &permission], &pay), warnings(&[&route, &pay], &permission)], ["", ""]);
+        assert_eq!(
+            [
+                warnings(&[&route, &permission], &pay),
+                warnings(&[&route, &pay], &permission)
+            ],
+            ["", ""]
+        );
         assert!(warnings(&[&pay], &route).contains("sidecars need a TrafficPermission"));
     }
 
     #[test]
     fn the_first_route_should_cover_everything() {
-        let (all, web) = (between(Kind::TrafficRoute, "*", json!({})), between(Kind::TrafficRoute, "web", json!({})));
+        let (all, web) = (
+            between(Kind::TrafficRoute, "*", json!({})),
+            between(Kind::TrafficRoute, "web", json!({})),
+        );
         assert!(warnings(&[], &web).contains("closes its connections"));
         assert_eq!([warnings(&[], &all), warnings(&[&all], &web)], ["", ""]);
     }

@@ -1,7 +1,9 @@
-//! Finds the references and fields of a resource that can have no effect, for the answer to a write.
+//! Finds the references and fields of a resource that can have no effect, for the answer to a
+//! write.
 //!
-//! None of them rejects the write: what a reference names may be created later. The checks use the lookups that generation uses, and they see
-//! only what this control plane knows. A check that cannot be sure reports nothing.
+//! None of them rejects the write: what a reference names may be created later. The checks use the
+//! lookups that generation uses, and they see only what this control plane knows. A check that
+//! cannot be sure reports nothing.
 
 mod dataplane;
 mod destinations;
@@ -45,18 +47,31 @@ pub struct Finding {
 
 /// Whether [`warnings`] has checks for this kind.
 pub fn is_checked(kind: Kind) -> bool {
-    matches!(kind, Kind::Dataplane | Kind::MeshIdentity | Kind::MeshTrust | Kind::MeshGateway | Kind::MeshGatewayRoute | Kind::ZoneIngress)
-        || OlderPolicies::KINDS.contains(&kind)
+    matches!(
+        kind,
+        Kind::Dataplane
+            | Kind::MeshIdentity
+            | Kind::MeshTrust
+            | Kind::MeshGateway
+            | Kind::MeshGatewayRoute
+            | Kind::ZoneIngress
+    ) || OlderPolicies::KINDS.contains(&kind)
         || kind.is_target_ref_policy()
         || kind.descriptor().is_destination()
 }
 
-/// One warning for each part of `resource` that has no effect in `world`. A MeshGateway must be in that world.
+/// One warning for each part of `resource` that has no effect in `world`. A MeshGateway must be in
+/// that world.
 pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> {
     if resource.kind() == Kind::ZoneIngress {
-        return Vec::from_iter(zones::ingress(resource).map(|text| Finding { text, sources: Vec::new() }));
+        return Vec::from_iter(zones::ingress(resource).map(|text| Finding {
+            text,
+            sources: Vec::new(),
+        }));
     }
-    let Some(check) = Check::new(world, mode, resource) else { return Vec::new() };
+    let Some(check) = Check::new(world, mode, resource) else {
+        return Vec::new();
+    };
     match resource.kind() {
         Kind::Dataplane => dataplane::check(&check),
         Kind::MeshService => services::mesh_service(&check),
@@ -81,10 +96,13 @@ pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> 
     check.warnings.into_inner()
 }
 
-/// What the write of `resource` does to other resources, and they to it. The user may have meant that, so a stored resource is not reported for it.
-/// `before` is the world without the write, and `world` is as for [`warnings`].
+/// What the write of `resource` does to other resources, and they to it. The user may have meant
+/// that, so a stored resource is not reported for it. `before` is the world without the write, and
+/// `world` is as for [`warnings`].
 pub fn conflicts(before: &World, world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> {
-    let Some(check) = Check::new(world, mode, resource) else { return Vec::new() };
+    let Some(check) = Check::new(world, mode, resource) else {
+        return Vec::new();
+    };
     if let Some(spec) = resource.view::<PolicySpec>() {
         undone::check(&check, spec, false);
     }
@@ -108,9 +126,23 @@ struct Check<'a> {
 
 impl<'a> Check<'a> {
     fn new(world: &'a World, mode: Mode, resource: &'a Resource) -> Option<Self> {
-        let mesh: &Resource = if resource.kind() == Kind::Mesh { resource } else { world.mesh(resource.mesh())? };
-        let (steps, sources, warnings) = (Cell::new(MAX_STEPS), RefCell::default(), RefCell::default());
-        Some(Check { world, mode, mesh: mesh.view::<Mesh>()?, mesh_name: mesh.name(), resource, steps, sources, warnings })
+        let mesh: &Resource = if resource.kind() == Kind::Mesh {
+            resource
+        } else {
+            world.mesh(resource.mesh())?
+        };
+        let (steps, sources, warnings) =
+            (Cell::new(MAX_STEPS), RefCell::default(), RefCell::default());
+        Some(Check {
+            world,
+            mode,
+            mesh: mesh.view::<Mesh>()?,
+            mesh_name: mesh.name(),
+            resource,
+            steps,
+            sources,
+            warnings,
+        })
     }
 
     /// Runs a check whose warnings do not depend on what the earlier ones have read.
@@ -122,7 +154,9 @@ impl<'a> Check<'a> {
     /// Records that the check reads the resources of a kind.
     fn note(&self, kind: Kind) {
         if self.world.list_in(kind, self.mesh_name).next().is_some() {
-            self.sources.borrow_mut().insert((kind, self.mesh_name.to_owned()));
+            self.sources
+                .borrow_mut()
+                .insert((kind, self.mesh_name.to_owned()));
         }
     }
 
@@ -137,7 +171,10 @@ impl<'a> Check<'a> {
     fn tell(&self, path: &str, message: &str) {
         let (mut warnings, text) = (self.warnings.borrow_mut(), format!("{path}: {message}"));
         if warnings.len() < MAX_WARNINGS && warnings.iter().all(|known| known.text != text) {
-            warnings.push(Finding { text, sources: self.sources.borrow().iter().cloned().collect() });
+            warnings.push(Finding {
+                text,
+                sources: self.sources.borrow().iter().cloned().collect(),
+            });
         }
     }
 
@@ -159,36 +196,57 @@ impl<'a> Check<'a> {
     /// The resources of a kind in the mesh.
     fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Arc<Resource>> {
         self.note(kind);
-        self.world.list_in(kind, self.mesh_name).take_while(|r| self.pay_for(r))
+        self.world
+            .list_in(kind, self.mesh_name)
+            .take_while(|r| self.pay_for(r))
     }
 
     /// A resource of the mesh by its stored name.
     fn find(&self, kind: Kind, name: &str) -> Option<&'a Arc<Resource>> {
         self.note(kind);
-        self.world.find(kind, self.mesh_name, name).filter(|r| self.pay_for(r))
+        self.world
+            .find(kind, self.mesh_name, name)
+            .filter(|r| self.pay_for(r))
     }
 
     /// The Dataplanes that may have these tags.
     fn dataplanes_for(&self, tags: &Tags) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
         self.note(Kind::Dataplane);
         match tags.get(TAG_SERVICE).filter(|service| *service != "*") {
-            Some(service) => Box::new(self.world.dataplanes_of_service(self.mesh_name, service).take_while(|r| self.pay_for(r))),
+            Some(service) => Box::new(
+                self.world
+                    .dataplanes_of_service(self.mesh_name, service)
+                    .take_while(|r| self.pay_for(r)),
+            ),
             None => Box::new(self.all(Kind::Dataplane)),
         }
     }
 
     /// The Dataplanes that a MeshService may select.
-    fn dataplanes_for_selector(&self, selector: &ikada_model::mesh_service::Selector) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
+    fn dataplanes_for_selector(
+        &self,
+        selector: &ikada_model::mesh_service::Selector,
+    ) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
         self.note(Kind::Dataplane);
-        match (&selector.dataplane_tags, &selector.dataplane_ref, &selector.dataplane_labels) {
+        match (
+            &selector.dataplane_tags,
+            &selector.dataplane_ref,
+            &selector.dataplane_labels,
+        ) {
             (Some(tags), ..) => match self.world.rarest_tag(self.mesh_name, tags) {
-                Some(tag) => Box::new(self.world.dataplanes_with_tag(self.mesh_name, tag).take_while(|r| self.pay_for(r))),
+                Some(tag) => Box::new(
+                    self.world
+                        .dataplanes_with_tag(self.mesh_name, tag)
+                        .take_while(|r| self.pay_for(r)),
+                ),
                 None => self.dataplanes_for(tags),
             },
             (None, Some(named), _) => Box::new(self.find(Kind::Dataplane, &named.name).into_iter()),
-            (None, None, Some(labels)) => {
-                Box::new(self.world.dataplane_candidates(self.mesh_name, &labels.match_labels).take_while(|r| self.pay_for(r)))
-            }
+            (None, None, Some(labels)) => Box::new(
+                self.world
+                    .dataplane_candidates(self.mesh_name, &labels.match_labels)
+                    .take_while(|r| self.pay_for(r)),
+            ),
             (None, None, None) => Box::new(std::iter::empty()),
         }
     }
@@ -206,25 +264,43 @@ impl<'a> Check<'a> {
 
 /// `app=web, version=v1`
 fn pairs(tags: &Tags) -> String {
-    tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ")
+    tags.iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Says that a reference by name, or by labels if there are any, finds nothing.
 fn not_found(kind: &str, name: &str, labels: &Tags) -> String {
-    if labels.is_empty() { format!("{kind} {name:?} does not exist") } else { format!("no {kind} has the labels {}", pairs(labels)) }
+    if labels.is_empty() {
+        format!("{kind} {name:?} does not exist")
+    } else {
+        format!("no {kind} has the labels {}", pairs(labels))
+    }
 }
 
 /// Says that a service lacks a port, and which ports it has.
 fn no_port(service: &Resource, wanted: &str) -> String {
-    let ports: Vec<String> = crate::resource::ports(service).into_iter().map(|(number, name)| port_label(number, &name)).collect();
+    let ports: Vec<String> = crate::resource::ports(service)
+        .into_iter()
+        .map(|(number, name)| port_label(number, &name))
+        .collect();
     format!(
         "{} {:?} has no port {wanted} (it has {})",
         service.kind(),
         service.display_name(),
-        if ports.is_empty() { "none".into() } else { ports.join(", ") }
+        if ports.is_empty() {
+            "none".into()
+        } else {
+            ports.join(", ")
+        }
     )
 }
 
 fn port_label(number: u32, name: &str) -> String {
-    if name == number.to_string() { name.to_owned() } else { format!("{number} named {name}") }
+    if name == number.to_string() {
+        name.to_owned()
+    } else {
+        format!("{number} named {name}")
+    }
 }

@@ -1,4 +1,5 @@
-//! Checks the rules of MeshHTTPRoutes and MeshTCPRoutes: their backends, and filters and matches that cancel each other.
+//! Checks the rules of MeshHTTPRoutes and MeshTCPRoutes: their backends, and filters and matches
+//! that cancel each other.
 
 use super::{
     Check,
@@ -26,14 +27,40 @@ pub(super) fn check(check: &Check<'_>) {
     let spec = check.resource.spec.value();
     match check.resource.kind() {
         Kind::MeshHTTPRoute => {
-            for (i, to) in MeshHTTPRoute::deserialize(spec).unwrap_or_default().to().iter().enumerate() {
-                to.rules.iter().enumerate().for_each(|(j, rule)| http_rule(check, &format!("spec.to[{i}].rules[{j}]"), &to.target_ref, rule));
+            for (i, to) in MeshHTTPRoute::deserialize(spec)
+                .unwrap_or_default()
+                .to()
+                .iter()
+                .enumerate()
+            {
+                to.rules.iter().enumerate().for_each(|(j, rule)| {
+                    http_rule(
+                        check,
+                        &format!("spec.to[{i}].rules[{j}]"),
+                        &to.target_ref,
+                        rule,
+                    )
+                });
             }
         }
         Kind::MeshTCPRoute => {
-            for (i, to) in MeshTCPRoute::deserialize(spec).into_iter().flat_map(|route| route.to).flatten().enumerate() {
-                let refs = to.rules.first().and_then(|rule| rule.default.backend_refs.as_deref()).unwrap_or_default();
-                backends(check, &format!("spec.to[{i}].rules[0].default.backendRefs"), refs, false);
+            for (i, to) in MeshTCPRoute::deserialize(spec)
+                .into_iter()
+                .flat_map(|route| route.to)
+                .flatten()
+                .enumerate()
+            {
+                let refs = to
+                    .rules
+                    .first()
+                    .and_then(|rule| rule.default.backend_refs.as_deref())
+                    .unwrap_or_default();
+                backends(
+                    check,
+                    &format!("spec.to[{i}].rules[0].default.backendRefs"),
+                    refs,
+                    false,
+                );
             }
         }
         _ => {}
@@ -43,49 +70,116 @@ pub(super) fn check(check: &Check<'_>) {
 fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule) {
     for (i, matcher) in rule.matches.iter().enumerate() {
         let mut seen = BTreeSet::new();
-        for (j, header) in matcher.headers.iter().flatten().enumerate().filter(|(_, header)| !seen.insert(&header.name)) {
-            check.warn(&format!("{path}.matches[{i}].headers[{j}]"), &format!("only the first condition on the header {:?} counts", header.name));
+        for (j, header) in matcher
+            .headers
+            .iter()
+            .flatten()
+            .enumerate()
+            .filter(|(_, header)| !seen.insert(&header.name))
+        {
+            check.warn(
+                &format!("{path}.matches[{i}].headers[{j}]"),
+                &format!(
+                    "only the first condition on the header {:?} counts",
+                    header.name
+                ),
+            );
         }
     }
-    let (filters, refs) = (rule.default.filters.as_deref().unwrap_or_default(), rule.default.backend_refs.as_deref().unwrap_or_default());
-    let redirect = filters.iter().rposition(|filter| filter.filter_type == FilterType::RequestRedirect);
+    let (filters, refs) = (
+        rule.default.filters.as_deref().unwrap_or_default(),
+        rule.default.backend_refs.as_deref().unwrap_or_default(),
+    );
+    let redirect = filters
+        .iter()
+        .rposition(|filter| filter.filter_type == FilterType::RequestRedirect);
     let answered = "the rule answers with a redirect, so this has no effect";
     match redirect {
         Some(_) if !refs.is_empty() => check.warn(&format!("{path}.default.backendRefs"), answered),
-        // Only a gateway's items target the mesh, and a gateway speaks HTTP to a backend of any protocol.
-        _ => backends(check, &format!("{path}.default.backendRefs"), refs, destination.kind != TargetRefKind::Mesh),
+        // Only a gateway's items target the mesh, and a gateway speaks HTTP to a backend of any
+        // protocol.
+        _ => backends(
+            check,
+            &format!("{path}.default.backendRefs"),
+            refs,
+            destination.kind != TargetRefKind::Mesh,
+        ),
     }
     for (i, filter) in filters.iter().enumerate() {
         let path = format!("{path}.default.filters[{i}]");
-        if redirect.is_some_and(|last| last != i) && filter.filter_type != FilterType::ResponseHeaderModifier {
+        if redirect.is_some_and(|last| last != i)
+            && filter.filter_type != FilterType::ResponseHeaderModifier
+        {
             check.warn(&path, answered);
-        } else if let (FilterType::RequestMirror, Some(mirror)) = (filter.filter_type, &filter.request_mirror)
+        } else if let (FilterType::RequestMirror, Some(mirror)) =
+            (filter.filter_type, &filter.request_mirror)
             && let Err(why) = resolve(check, &mirror.backend_ref, false)
         {
-            check.warn(&format!("{path}.requestMirror.backendRef"), &format!("{why}, so no request is mirrored"));
+            check.warn(
+                &format!("{path}.requestMirror.backendRef"),
+                &format!("{why}, so no request is mirrored"),
+            );
         } else if filter.web_socket.is_some_and(|conf| conf.enabled)
-            && !check.mesh.networking.as_ref().is_some_and(|networking| networking.web_sockets)
+            && !check
+                .mesh
+                .networking
+                .as_ref()
+                .is_some_and(|networking| networking.web_sockets)
             && refs.iter().any(|r| !is_direct(check, &r.target_ref))
         {
-            check.warn(&format!("{path}.webSocket"), "the proxy of an HTTP backend rejects WebSockets unless the Mesh has networking.webSockets");
-        } else if filter.filter_type == FilterType::UrlRewrite && filter.url_rewrite.as_ref().is_some_and(|rewrite| rewrite.hostname.is_some()) {
-            let mut targets = refs.iter().map(|r| &r.target_ref).chain(refs.is_empty().then_some(destination));
+            check.warn(
+                &format!("{path}.webSocket"),
+                "the proxy of an HTTP backend rejects WebSockets unless the Mesh has \
+                 networking.webSockets",
+            );
+        } else if filter.filter_type == FilterType::UrlRewrite
+            && filter
+                .url_rewrite
+                .as_ref()
+                .is_some_and(|rewrite| rewrite.hostname.is_some())
+        {
+            let mut targets = refs
+                .iter()
+                .map(|r| &r.target_ref)
+                .chain(refs.is_empty().then_some(destination));
             if targets.any(|target| is_external_by_dns(check, target)) {
-                check.warn(&format!("{path}.urlRewrite.hostname"), "the egress replaces the host with the DNS name of the external endpoint");
+                check.warn(
+                    &format!("{path}.urlRewrite.hostname"),
+                    "the egress replaces the host with the DNS name of the external endpoint",
+                );
             }
         }
     }
 }
 
 /// Whether the reference means a MeshExternalService for which `holds` is true.
-fn is_external(check: &Check<'_>, target: &TargetRef, holds: impl Fn(&MeshExternalService) -> bool) -> bool {
-    let is_meant = |r: &Resource| if target.labels.is_empty() { r.display_name() == target.name } else { labels_match(&target.labels, &r.labels) };
-    let mut services = check.all(Kind::MeshExternalService).filter(|r| is_meant(r)).filter_map(|r| r.view::<MeshExternalService>());
+fn is_external(
+    check: &Check<'_>,
+    target: &TargetRef,
+    holds: impl Fn(&MeshExternalService) -> bool,
+) -> bool {
+    let is_meant = |r: &Resource| {
+        if target.labels.is_empty() {
+            r.display_name() == target.name
+        } else {
+            labels_match(&target.labels, &r.labels)
+        }
+    };
+    let mut services = check
+        .all(Kind::MeshExternalService)
+        .filter(|r| is_meant(r))
+        .filter_map(|r| r.view::<MeshExternalService>());
     target.kind == TargetRefKind::MeshExternalService && services.any(holds)
 }
 
 fn is_external_by_dns(check: &Check<'_>, target: &TargetRef) -> bool {
-    is_external(check, target, |service| service.endpoints.iter().flatten().any(|endpoint| endpoint.address.parse::<IpAddr>().is_err()))
+    is_external(check, target, |service| {
+        service
+            .endpoints
+            .iter()
+            .flatten()
+            .any(|endpoint| endpoint.address.parse::<IpAddr>().is_err())
+    })
 }
 
 fn is_direct(check: &Check<'_>, target: &TargetRef) -> bool {
@@ -98,7 +192,11 @@ fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool
     }
     for (i, r) in refs.iter().enumerate() {
         if let Err(why) = resolve(check, r, needs_http) {
-            let effect = if r.weight() > 0 { ". Its share of the traffic fails" } else { "" };
+            let effect = if r.weight() > 0 {
+                ". Its share of the traffic fails"
+            } else {
+                ""
+            };
             check.warn(&format!("{path}[{i}]"), &format!("{why}{effect}"));
         }
     }
@@ -116,35 +214,65 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
         Some(Backend::Real(kri)) => {
             let found = find_by_kri(world, &kri).or_else(|| of_global(check.all(kind), &kri.name));
             // The global stores its own services without the label by which zones recognize them.
-            let found = found.or_else(|| world.find(kind, policy.mesh(), &kri.name).filter(|_| kind != Kind::MeshService));
+            let found = found.or_else(|| {
+                world
+                    .find(kind, policy.mesh(), &kri.name)
+                    .filter(|_| kind != Kind::MeshService)
+            });
             let service = found.ok_or_else(|| check.why_not_found(kind, target))?;
             match resolve_port(service, &kri.section) {
                 Some((_, section)) => port_protocols(service, &section),
-                None if kind == Kind::MeshExternalService && kri.section.is_empty() => port_protocols(service, ""),
+                None if kind == Kind::MeshExternalService && kri.section.is_empty() => {
+                    port_protocols(service, "")
+                }
                 None => return Err(no_port(service, &kri.section)),
             }
         }
-        Some(Backend::Legacy(_)) if target.name.is_empty() => return Err("a reference to a MeshService by labels needs `port`".to_owned()),
+        Some(Backend::Legacy(_)) if target.name.is_empty() => {
+            return Err("a reference to a MeshService by labels needs `port`".to_owned());
+        }
         Some(Backend::Legacy(tags)) => {
             if let Some(found) = check.cross_mesh(&tags) {
                 return found;
             }
             let protocols = check.protocols_of_tags(&tags);
             if protocols.is_empty() {
-                let is_service = tags.len() == 1 && check.all(kind).any(|service| service.display_name() == target.name);
-                let hint = if is_service { ". To refer to the MeshService of this name, add `port`" } else { "" };
+                let is_service = tags.len() == 1
+                    && check
+                        .all(kind)
+                        .any(|service| service.display_name() == target.name);
+                let hint = if is_service {
+                    ". To refer to the MeshService of this name, add `port`"
+                } else {
+                    ""
+                };
                 return Err(format!("no proxy has the tags {}{hint}", pairs(&tags)));
             }
-            // Only a MeshService tells a client the identities of the instances, and none is generated for such a name.
-            let has_only_identities = || !check.mesh.mtls_enabled() && check.all(Kind::MeshIdentity).next().is_some();
-            if !ident::dns1035_errors(&target.name).is_empty() && has_only_identities() && check.find(kind, &target.name).is_none() {
-                return Err(format!("under a MeshIdentity, {:?} can be called only through a MeshService: name one, with `port`", target.name));
+            // Only a MeshService tells a client the identities of the instances, and none is
+            // generated for such a name.
+            let has_only_identities =
+                || !check.mesh.mtls_enabled() && check.all(Kind::MeshIdentity).next().is_some();
+            if !ident::dns1035_errors(&target.name).is_empty()
+                && has_only_identities()
+                && check.find(kind, &target.name).is_none()
+            {
+                return Err(format!(
+                    "under a MeshIdentity, {:?} can be called only through a MeshService: name \
+                     one, with `port`",
+                    target.name
+                ));
             }
             protocols.into_iter().collect()
         }
     };
-    match protocols.iter().find(|protocol| needs_http && !HTTP.contains(protocol)) {
-        Some(protocol) => Err(format!("a MeshHTTPRoute needs a backend with the protocol http, http2 or grpc, and its protocol is {protocol}")),
+    match protocols
+        .iter()
+        .find(|protocol| needs_http && !HTTP.contains(protocol))
+    {
+        Some(protocol) => Err(format!(
+            "a MeshHTTPRoute needs a backend with the protocol http, http2 or grpc, and its \
+             protocol is {protocol}"
+        )),
         None => Ok(()),
     }
 }

@@ -6,47 +6,95 @@ const STANDALONE: Mode = Mode::Zone { federated: false };
 const FEDERATED: Mode = Mode::Zone { federated: true };
 
 fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<String> {
-    super::warnings(world, mode, resource).into_iter().map(|finding| finding.text).collect()
+    super::warnings(world, mode, resource)
+        .into_iter()
+        .map(|finding| finding.text)
+        .collect()
 }
 
 fn resource(kind: Kind, name: &str, labels: Value, spec: Value) -> Resource {
     let key = Key::new(kind, if kind.is_mesh_scoped() { "m" } else { "" }, name);
-    Resource::new(key, Json::from_value(&spec)).with_labels(serde_json::from_value::<Tags>(labels).unwrap())
+    Resource::new(key, Json::from_value(&spec))
+        .with_labels(serde_json::from_value::<Tags>(labels).unwrap())
 }
 
 fn of_east(kind: Kind, name: &str, spec: Value) -> Resource {
-    resource(kind, name, json!({"kuma.io/origin": "zone", "kuma.io/zone": "east", "app": name}), spec)
+    resource(
+        kind,
+        name,
+        json!({"kuma.io/origin": "zone", "kuma.io/zone": "east", "app": name}),
+        spec,
+    )
 }
 
-/// Zone east has `web` (HTTP on port 80) and `db` (TCP on port 5432). The global has the external service `pay`.
+/// Zone east has `web` (HTTP on port 80) and `db` (TCP on port 5432). The global has the external
+/// service `pay`.
 fn east(mesh: Value) -> World {
-    let mut all = vec![resource(Kind::Mesh, "m", json!({}), mesh), resource(Kind::Zone, "east", json!({}), json!({}))];
+    let mut all = vec![
+        resource(Kind::Mesh, "m", json!({}), mesh),
+        resource(Kind::Zone, "east", json!({}), json!({})),
+    ];
     for (name, port, protocol) in [("web", 80, "http"), ("db", 5432, "tcp")] {
         let tags = json!({"kuma.io/service": name, "kuma.io/protocol": protocol, "version": "v1"});
-        all.push(of_east(Kind::Dataplane, name, json!({"networking": {"address": "10.0.0.1", "inbound": [{"port": port, "tags": tags}]}})));
-        all.push(of_east(Kind::MeshService, name, json!({"ports": [{"port": port, "name": "main", "appProtocol": protocol}]})));
+        all.push(of_east(
+            Kind::Dataplane,
+            name,
+            json!({
+                "networking": {"address": "10.0.0.1", "inbound": [{"port": port, "tags": tags}]},
+            }),
+        ));
+        all.push(of_east(
+            Kind::MeshService,
+            name,
+            json!({"ports": [{"port": port, "name": "main", "appProtocol": protocol}]}),
+        ));
     }
     let synced = json!({"kuma.io/origin": "global", "kuma.io/display-name": "pay"});
-    let pay = json!({"match": {"port": 443, "protocol": "http"}, "endpoints": [{"address": "pay.example", "port": 443}]});
+    let pay = json!({
+        "match": {"port": 443, "protocol": "http"},
+        "endpoints": [{"address": "pay.example", "port": 443}],
+    });
     all.push(resource(Kind::MeshExternalService, "pay-8c4f", synced, pay));
-    all.push(of_east(Kind::MeshService, "ledger", json!({"ports": [{"port": 80, "appProtocol": "grpc"}]})));
-    all.push(of_east(Kind::DataplaneInsight, "db", json!({"metadata": {"features": ["feature-embedded-dns"]}})));
+    all.push(of_east(
+        Kind::MeshService,
+        "ledger",
+        json!({"ports": [{"port": 80, "appProtocol": "grpc"}]}),
+    ));
+    all.push(of_east(
+        Kind::DataplaneInsight,
+        "db",
+        json!({"metadata": {"features": ["feature-embedded-dns"]}}),
+    ));
     crate::testing::world(all)
 }
 
 fn secured() -> World {
-    east(json!({"meshServices": {"mode": "Exclusive"}, "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}}))
+    east(json!({
+        "meshServices": {"mode": "Exclusive"},
+        "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]},
+    }))
 }
 
-/// Each expected text must be part of the warning at the same position, and there must be no other warning.
+/// Each expected text must be part of the warning at the same position, and there must be no other
+/// warning.
 #[track_caller]
 fn assert_warns(found: &[String], expected: &[&str]) {
-    assert!(found.len() == expected.len() && found.iter().zip(expected).all(|(text, part)| text.contains(part)), "{found:#?}");
+    assert!(
+        found.len() == expected.len()
+            && found
+                .iter()
+                .zip(expected)
+                .all(|(text, part)| text.contains(part)),
+        "{found:#?}"
+    );
 }
 
 #[track_caller]
 fn expect(kind: Kind, spec: Value, expected: &[&str]) {
-    assert_warns(&warnings(&secured(), STANDALONE, &of_east(kind, "new", spec)), expected);
+    assert_warns(
+        &warnings(&secured(), STANDALONE, &of_east(kind, "new", spec)),
+        expected,
+    );
 }
 
 fn service(name: &str) -> Value {
@@ -64,170 +112,452 @@ fn route(conf: Value) -> Value {
 #[test]
 fn each_backend_that_leads_nowhere_is_named() {
     for (backend, expected) in [
-        (json!({"kind": "MeshService", "name": "web", "port": 80}), None),
-        (json!({"kind": "MeshService", "labels": {"app": "web"}, "sectionName": "main"}), None),
+        (
+            json!({"kind": "MeshService", "name": "web", "port": 80}),
+            None,
+        ),
+        (
+            json!({"kind": "MeshService", "labels": {"app": "web"}, "sectionName": "main"}),
+            None,
+        ),
         (json!({"kind": "MeshExternalService", "name": "pay"}), None),
-        (json!({"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v1"}}), None),
-        (json!({"kind": "MeshService", "name": "wbe", "port": 80}), Some("backendRefs[0]: MeshService \"wbe\" does not exist. Its share")),
-        (json!({"kind": "MeshService", "labels": {"app": "wbe"}, "port": 80}), Some("no MeshService has the labels app=wbe")),
-        (json!({"kind": "MeshService", "name": "web", "port": 81}), Some("has no port 81 (it has 80 named main)")),
-        (json!({"kind": "MeshExternalService", "name": "pay", "port": 80}), Some("has no port 80 (it has 443)")),
-        (json!({"kind": "MeshService", "labels": {"app": "web"}}), Some("needs `port`")),
-        (json!({"kind": "MeshService", "name": "db", "port": 5432}), Some("its protocol is tcp")),
-        (json!({"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v2"}}), Some("version=v2")),
-        (json!({"kind": "MeshService", "name": "web", "port": 80, "weight": 0}), Some("every weight is 0")),
+        (
+            json!({"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v1"}}),
+            None,
+        ),
+        (
+            json!({"kind": "MeshService", "name": "wbe", "port": 80}),
+            Some("backendRefs[0]: MeshService \"wbe\" does not exist. Its share"),
+        ),
+        (
+            json!({"kind": "MeshService", "labels": {"app": "wbe"}, "port": 80}),
+            Some("no MeshService has the labels app=wbe"),
+        ),
+        (
+            json!({"kind": "MeshService", "name": "web", "port": 81}),
+            Some("has no port 81 (it has 80 named main)"),
+        ),
+        (
+            json!({"kind": "MeshExternalService", "name": "pay", "port": 80}),
+            Some("has no port 80 (it has 443)"),
+        ),
+        (
+            json!({"kind": "MeshService", "labels": {"app": "web"}}),
+            Some("needs `port`"),
+        ),
+        (
+            json!({"kind": "MeshService", "name": "db", "port": 5432}),
+            Some("its protocol is tcp"),
+        ),
+        (
+            json!({"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v2"}}),
+            Some("version=v2"),
+        ),
+        (
+            json!({"kind": "MeshService", "name": "web", "port": 80, "weight": 0}),
+            Some("every weight is 0"),
+        ),
     ] {
-        expect(Kind::MeshHTTPRoute, route(json!({"backendRefs": [backend]})), expected.as_slice());
+        expect(
+            Kind::MeshHTTPRoute,
+            route(json!({"backendRefs": [backend]})),
+            expected.as_slice(),
+        );
     }
-    let backends = json!([{"kind": "MeshService", "name": "db", "port": 5432}, {"kind": "MeshMultiZoneService", "name": "db", "port": 5432}]);
-    expect(Kind::MeshTCPRoute, route(json!({"backendRefs": backends})), &["backendRefs[1]: MeshMultiZoneService \"db\" does not exist"]);
+    let backends = json!([
+        {"kind": "MeshService", "name": "db", "port": 5432},
+        {"kind": "MeshMultiZoneService", "name": "db", "port": 5432},
+    ]);
+    expect(
+        Kind::MeshTCPRoute,
+        route(json!({"backendRefs": backends})),
+        &["backendRefs[1]: MeshMultiZoneService \"db\" does not exist"],
+    );
 }
 
 #[test]
 fn a_tcp_route_that_an_http_route_overrides_is_named() {
     let tcp = of_east(Kind::MeshTCPRoute, "new", route(json!({})));
-    for (top, expected) in
-        [(json!({"kind": "Mesh"}), Some("MeshHTTPRoute \"paths\" has the same")), (json!({"kind": "Dataplane", "name": "db"}), None)]
-    {
+    for (top, expected) in [
+        (
+            json!({"kind": "Mesh"}),
+            Some("MeshHTTPRoute \"paths\" has the same"),
+        ),
+        (json!({"kind": "Dataplane", "name": "db"}), None),
+    ] {
         let mut http = route(json!({}));
         http["targetRef"] = top;
-        let web = of_east(Kind::MeshService, "web", json!({"ports": [{"port": 80, "appProtocol": "http"}]}));
-        let all = vec![resource(Kind::Mesh, "m", json!({}), json!({})), web, of_east(Kind::MeshHTTPRoute, "paths", http)];
-        assert_warns(&warnings(&crate::testing::world(all), STANDALONE, &tcp), expected.as_slice());
+        let web = of_east(
+            Kind::MeshService,
+            "web",
+            json!({"ports": [{"port": 80, "appProtocol": "http"}]}),
+        );
+        let all = vec![
+            resource(Kind::Mesh, "m", json!({}), json!({})),
+            web,
+            of_east(Kind::MeshHTTPRoute, "paths", http),
+        ];
+        assert_warns(
+            &warnings(&crate::testing::world(all), STANDALONE, &tcp),
+            expected.as_slice(),
+        );
     }
 }
 
 #[test]
 fn an_unknown_origin_of_a_patch_is_named() {
-    let modifications = ["outbound", "outbond"].map(|origin| json!({"cluster": {"operation": "Remove", "match": {"origin": origin}}}));
-    expect(Kind::MeshProxyPatch, json!({"default": {"appendModifications": modifications}}), &["[1].cluster.match.origin: no resource has"]);
+    let modifications = ["outbound", "outbond"]
+        .map(|origin| json!({"cluster": {"operation": "Remove", "match": {"origin": origin}}}));
+    expect(
+        Kind::MeshProxyPatch,
+        json!({"default": {"appendModifications": modifications}}),
+        &["[1].cluster.match.origin: no resource has"],
+    );
 }
 
 #[test]
 fn filters_without_effect_are_named() {
-    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"kind": "MeshService", "name": "copy", "port": 80}}});
-    expect(Kind::MeshHTTPRoute, route(json!({"filters": [mirror]})), &["no request is mirrored"]);
+    let mirror = json!({
+        "type": "RequestMirror",
+        "requestMirror": {"backendRef": {"kind": "MeshService", "name": "copy", "port": 80}},
+    });
+    expect(
+        Kind::MeshHTTPRoute,
+        route(json!({"filters": [mirror]})),
+        &["no request is mirrored"],
+    );
     let host = json!([{"type": "URLRewrite", "urlRewrite": {"hostname": "a.example"}}]);
     expect(Kind::MeshHTTPRoute, route(json!({"filters": host})), &[]);
     let external = json!([{"kind": "MeshExternalService", "name": "pay"}]);
-    expect(Kind::MeshHTTPRoute, route(json!({"filters": host, "backendRefs": external})), &["the egress replaces the host"]);
-    let filters = json!([{"type": "URLRewrite", "urlRewrite": {}}, {"type": "RequestRedirect", "requestRedirect": {}, "urlRewrite": {}}]);
+    expect(
+        Kind::MeshHTTPRoute,
+        route(json!({"filters": host, "backendRefs": external})),
+        &["the egress replaces the host"],
+    );
+    let filters = json!([
+        {"type": "URLRewrite", "urlRewrite": {}},
+        {"type": "RequestRedirect", "requestRedirect": {}, "urlRewrite": {}},
+    ]);
     let conf = json!({"filters": filters, "backendRefs": [service("web")]});
     expect(
         Kind::MeshHTTPRoute,
         route(conf),
-        &["backendRefs: the rule answers", "filters[0]: the rule answers", "filters[1].urlRewrite: the type is"],
+        &[
+            "backendRefs: the rule answers",
+            "filters[0]: the rule answers",
+            "filters[1].urlRewrite: the type is",
+        ],
     );
 }
 
 #[test]
 fn one_wrong_destination_among_right_ones_is_named() {
-    let targets = [service("web"), service("wbe"), json!({"kind": "MeshService", "name": "web", "sectionName": "admin"}), json!({"kind": "Mesh"})];
-    let items = targets.map(|target| json!({"targetRef": target, "default": {"idleTimeout": "1s"}}));
+    let targets = [
+        service("web"),
+        service("wbe"),
+        json!({"kind": "MeshService", "name": "web", "sectionName": "admin"}),
+        json!({"kind": "Mesh"}),
+    ];
+    let items =
+        targets.map(|target| json!({"targetRef": target, "default": {"idleTimeout": "1s"}}));
     expect(
         Kind::MeshTimeout,
         json!({"to": items}),
-        &["to[1].targetRef: MeshService \"wbe\"", "to[2].targetRef: MeshService \"web\" has no port named"],
+        &[
+            "to[1].targetRef: MeshService \"wbe\"",
+            "to[2].targetRef: MeshService \"web\" has no port named",
+        ],
     );
-    expect(Kind::MeshTimeout, to(json!({"kind": "MeshHTTPRoute", "name": "gone"}), json!({})), &["MeshHTTPRoute \"gone\" does not exist"]);
+    expect(
+        Kind::MeshTimeout,
+        to(json!({"kind": "MeshHTTPRoute", "name": "gone"}), json!({})),
+        &["MeshHTTPRoute \"gone\" does not exist"],
+    );
 }
 
 #[test]
 fn a_name_of_another_control_plane_gets_a_hint() {
     let external = json!({"kind": "MeshExternalService", "name": "pay"});
-    expect(Kind::MeshTimeout, to(external, json!({})), &["belongs to the global: write `labels: {kuma.io/display-name: pay}`"]);
-    let of_global = resource(Kind::MeshTimeout, "new", json!({}), to(service("web"), json!({})));
-    assert_warns(&warnings(&secured(), Mode::Global, &of_global), &["belongs to zone \"east\""]);
+    expect(
+        Kind::MeshTimeout,
+        to(external, json!({})),
+        &["belongs to the global: write `labels: {kuma.io/display-name: pay}`"],
+    );
+    let of_global = resource(
+        Kind::MeshTimeout,
+        "new",
+        json!({}),
+        to(service("web"), json!({})),
+    );
+    assert_warns(
+        &warnings(&secured(), Mode::Global, &of_global),
+        &["belongs to zone \"east\""],
+    );
     // Outside of the mode Exclusive, the name also means the tag kuma.io/service.
     assert_warns(&warnings(&east(json!({})), Mode::Global, &of_global), &[]);
 }
 
 #[test]
 fn settings_for_another_protocol_are_named() {
-    expect(Kind::MeshRetry, to(service("web"), json!({"http": {}, "grpc": {}})), &["default.grpc: this applies only to the protocol grpc"]);
+    expect(
+        Kind::MeshRetry,
+        to(service("web"), json!({"http": {}, "grpc": {}})),
+        &["default.grpc: this applies only to the protocol grpc"],
+    );
     let timeouts = json!({"http": {"requestTimeout": "1s", "maxStreamDuration": "1s"}});
-    expect(Kind::MeshTimeout, to(service("db"), timeouts.clone()), &["the protocol of the destination is tcp"]);
-    expect(Kind::MeshTimeout, to(service("ledger"), timeouts), &["default.http.maxStreamDuration"]);
-    expect(Kind::MeshHealthCheck, to(service("web"), json!({"tcp": {}})), &["set http.disabled"]);
-    expect(Kind::MeshHealthCheck, to(service("web"), json!({"tcp": {}, "http": {"disabled": true}})), &[]);
-    let fault = |name: &str| json!({"targetRef": {"kind": "Dataplane", "name": name}, "rules": [{"default": {"http": [{}]}}]});
+    expect(
+        Kind::MeshTimeout,
+        to(service("db"), timeouts.clone()),
+        &["the protocol of the destination is tcp"],
+    );
+    expect(
+        Kind::MeshTimeout,
+        to(service("ledger"), timeouts),
+        &["default.http.maxStreamDuration"],
+    );
+    expect(
+        Kind::MeshHealthCheck,
+        to(service("web"), json!({"tcp": {}})),
+        &["set http.disabled"],
+    );
+    expect(
+        Kind::MeshHealthCheck,
+        to(
+            service("web"),
+            json!({"tcp": {}, "http": {"disabled": true}}),
+        ),
+        &[],
+    );
+    let fault = |name: &str| {
+        json!({
+            "targetRef": {"kind": "Dataplane", "name": name},
+            "rules": [{"default": {"http": [{}]}}],
+        })
+    };
     expect(Kind::MeshFaultInjection, fault("web"), &[]);
-    expect(Kind::MeshFaultInjection, fault("db"), &["rules[0].default.http: no selected inbound"]);
+    expect(
+        Kind::MeshFaultInjection,
+        fault("db"),
+        &["rules[0].default.http: no selected inbound"],
+    );
 }
 
 #[test]
 fn selectors_of_proxies_and_clients_are_checked() {
     let on = |target: Value| json!({"targetRef": target, "rules": [{"default": {}}]});
-    expect(Kind::MeshTimeout, on(json!({"kind": "Dataplane", "labels": {"app": "wbe"}})), &["no Dataplane has the labels app=wbe"]);
-    expect(Kind::MeshTimeout, on(json!({"kind": "Dataplane", "name": "web", "sectionName": "81"})), &["an inbound named \"81\""]);
-    expect(Kind::MeshTimeout, on(json!({"kind": "MeshSubset", "tags": {"version": "v2"}})), &["by the tags version=v2"]);
-    expect(Kind::MeshTimeout, on(json!({"kind": "Mesh", "proxyTypes": ["Gateway"]})), &["no gateway"]);
-    expect(Kind::MeshPassthrough, json!({"targetRef": {"kind": "Dataplane", "name": "db"}, "default": {}}), &["only to transparent proxies"]);
-    expect(Kind::MeshIdentity, json!({"selector": {"dataplane": {"matchLabels": {"app": "wbe"}}}}), &["app=wbe"]);
+    expect(
+        Kind::MeshTimeout,
+        on(json!({"kind": "Dataplane", "labels": {"app": "wbe"}})),
+        &["no Dataplane has the labels app=wbe"],
+    );
+    expect(
+        Kind::MeshTimeout,
+        on(json!({"kind": "Dataplane", "name": "web", "sectionName": "81"})),
+        &["an inbound named \"81\""],
+    );
+    expect(
+        Kind::MeshTimeout,
+        on(json!({"kind": "MeshSubset", "tags": {"version": "v2"}})),
+        &["by the tags version=v2"],
+    );
+    expect(
+        Kind::MeshTimeout,
+        on(json!({"kind": "Mesh", "proxyTypes": ["Gateway"]})),
+        &["no gateway"],
+    );
+    expect(
+        Kind::MeshPassthrough,
+        json!({"targetRef": {"kind": "Dataplane", "name": "db"}, "default": {}}),
+        &["only to transparent proxies"],
+    );
+    expect(
+        Kind::MeshIdentity,
+        json!({"selector": {"dataplane": {"matchLabels": {"app": "wbe"}}}}),
+        &["app=wbe"],
+    );
     let deny = json!({"from": [{"targetRef": service("wbe"), "default": {"action": "Deny"}}]});
-    expect(Kind::MeshTrafficPermission, deny.clone(), &["from[0].targetRef: no proxy has the tags kuma.io/service=wbe"]);
+    expect(
+        Kind::MeshTrafficPermission,
+        deny.clone(),
+        &["from[0].targetRef: no proxy has the tags kuma.io/service=wbe"],
+    );
     let deny = of_east(Kind::MeshTrafficPermission, "new", deny);
     assert_warns(&warnings(&secured(), FEDERATED, &deny), &[]);
-    assert_warns(&warnings(&east(json!({})), FEDERATED, &deny), &["is not enforced"]);
+    assert_warns(
+        &warnings(&east(json!({})), FEDERATED, &deny),
+        &["is not enforced"],
+    );
     let selector = |service: &str| json!([{"match": {"kuma.io/service": service}}]);
-    expect(Kind::TrafficPermission, json!({"sources": selector("*"), "destinations": selector("wbe")}), &["destinations[0].match"]);
+    expect(
+        Kind::TrafficPermission,
+        json!({"sources": selector("*"), "destinations": selector("wbe")}),
+        &["destinations[0].match"],
+    );
 }
 
 #[test]
 fn fields_that_another_field_turns_off_are_named() {
     let mesh = || json!({"kind": "Mesh"});
-    expect(Kind::MeshPassthrough, json!({"default": {"passthroughMode": "All", "appendMatch": [{}]}}), &["only if it is Matched"]);
-    expect(Kind::MeshRetry, to(mesh(), json!({"http": {"numRetries": 0, "perTryTimeout": "1s"}})), &["http.perTryTimeout: numRetries is 0"]);
+    expect(
+        Kind::MeshPassthrough,
+        json!({"default": {"passthroughMode": "All", "appendMatch": [{}]}}),
+        &["only if it is Matched"],
+    );
+    expect(
+        Kind::MeshRetry,
+        to(
+            mesh(),
+            json!({"http": {"numRetries": 0, "perTryTimeout": "1s"}}),
+        ),
+        &["http.perTryTimeout: numRetries is 0"],
+    );
     let detectors = json!({"outlierDetection": {"detectors": {"localOriginFailures": {}}}});
-    expect(Kind::MeshCircuitBreaker, to(mesh(), detectors), &["splitExternalAndLocalErrors"]);
-    let balance = |kind: &str| to(mesh(), json!({"hashPolicies": [{}], "loadBalancer": {"type": kind, "maglev": {}}}));
+    expect(
+        Kind::MeshCircuitBreaker,
+        to(mesh(), detectors),
+        &["splitExternalAndLocalErrors"],
+    );
+    let balance = |kind: &str| {
+        to(
+            mesh(),
+            json!({"hashPolicies": [{}], "loadBalancer": {"type": kind, "maglev": {}}}),
+        )
+    };
     expect(Kind::MeshLoadBalancingStrategy, balance("Maglev"), &[]);
-    expect(Kind::MeshLoadBalancingStrategy, balance("Random"), &["hashPolicies: this has no effect", "maglev: the type is Random"]);
+    expect(
+        Kind::MeshLoadBalancingStrategy,
+        balance("Random"),
+        &[
+            "hashPolicies: this has no effect",
+            "maglev: the type is Random",
+        ],
+    );
 }
 
 #[test]
 fn names_inside_confs_are_checked() {
-    let collector = json!({"backendRef": {"kind": "MeshOpenTelemetryBackend", "labels": {"team": "a"}}});
+    let collector =
+        json!({"backendRef": {"kind": "MeshOpenTelemetryBackend", "labels": {"team": "a"}}});
     expect(
         Kind::MeshTrace,
         json!({"default": {"backends": [{"type": "OpenTelemetry", "openTelemetry": collector}]}}),
         &["team=a, so nothing is sent"],
     );
-    let locality = json!({"crossZone": {"failover": [{"to": {"zones": ["east", "esat"]}}]}, "localZone": {"affinityTags": [{"key": "version"}, {"key": "rack"}]}});
-    let policy = resource(Kind::MeshLoadBalancingStrategy, "new", json!({}), to(json!({"kind": "Mesh"}), json!({"localityAwareness": locality})));
-    assert_warns(&warnings(&secured(), Mode::Global, &policy), &["zones[1]: zone \"esat\"", "affinityTags[1].key", "no MeshMultiZoneService"]);
+    let locality = json!({
+        "crossZone": {"failover": [{"to": {"zones": ["east", "esat"]}}]},
+        "localZone": {"affinityTags": [{"key": "version"}, {"key": "rack"}]},
+    });
+    let policy = resource(
+        Kind::MeshLoadBalancingStrategy,
+        "new",
+        json!({}),
+        to(
+            json!({"kind": "Mesh"}),
+            json!({"localityAwareness": locality}),
+        ),
+    );
+    assert_warns(
+        &warnings(&secured(), Mode::Global, &policy),
+        &[
+            "zones[1]: zone \"esat\"",
+            "affinityTags[1].key",
+            "no MeshMultiZoneService",
+        ],
+    );
 }
 
 #[test]
 fn outbounds_and_reachable_backends_are_checked() {
-    let refs = [("MeshService", "web", 80), ("MeshExternalService", "pay", 443), ("MeshService", "web", 81), ("MeshMultiZoneService", "web", 80)];
+    let refs = [
+        ("MeshService", "web", 80),
+        ("MeshExternalService", "pay", 443),
+        ("MeshService", "web", 81),
+        ("MeshMultiZoneService", "web", 80),
+    ];
     let refs = refs.map(|(kind, name, port)| json!({"kind": kind, "name": name, "port": port}));
-    let mut outbounds: Vec<Value> = refs.iter().map(|r| json!({"port": 9000, "backendRef": r})).collect();
-    outbounds.push(json!({"port": 9001, "backendRef": {"kind": "MeshExternalService", "name": "pay"}}));
-    outbounds.extend(["db", "bd"].map(|service| json!({"port": 9002, "tags": {"kuma.io/service": service}})));
-    let expected = ["outbound[2].backendRef: MeshService \"web\" has no port 81", "does not listen on port 9000", "outbound[6].tags"];
-    expect(Kind::Dataplane, json!({"networking": {"outbound": outbounds}}), &expected);
-    let transparent = json!({"networking": {"outbound": outbounds, "transparentProxying": {"redirectPortOutbound": 15001}}});
+    let mut outbounds: Vec<Value> = refs
+        .iter()
+        .map(|r| json!({"port": 9000, "backendRef": r}))
+        .collect();
+    outbounds
+        .push(json!({"port": 9001, "backendRef": {"kind": "MeshExternalService", "name": "pay"}}));
+    outbounds.extend(
+        ["db", "bd"].map(|service| json!({"port": 9002, "tags": {"kuma.io/service": service}})),
+    );
+    let expected = [
+        "outbound[2].backendRef: MeshService \"web\" has no port 81",
+        "does not listen on port 9000",
+        "outbound[6].tags",
+    ];
+    expect(
+        Kind::Dataplane,
+        json!({"networking": {"outbound": outbounds}}),
+        &expected,
+    );
+    let transparent = json!({
+        "networking": {
+            "outbound": outbounds,
+            "transparentProxying": {"redirectPortOutbound": 15001},
+        },
+    });
     expect(Kind::Dataplane, transparent, &["this list has no effect"]);
-    let lists = json!({"reachableBackends": {"refs": refs}, "directAccessServices": ["*", "web", "wbe"]});
-    expect(Kind::Dataplane, json!({"networking": {"transparentProxying": lists}}), &["directAccessServices[2]", "refs[2]", "refs[3]"]);
+    let lists =
+        json!({"reachableBackends": {"refs": refs}, "directAccessServices": ["*", "web", "wbe"]});
+    expect(
+        Kind::Dataplane,
+        json!({"networking": {"transparentProxying": lists}}),
+        &["directAccessServices[2]", "refs[2]", "refs[3]"],
+    );
 }
 
 #[test]
 fn services_without_endpoints_or_an_egress_are_named() {
     let ports = json!([{"port": 80, "targetPort": 80}, {"port": 81, "targetPort": "admin"}]);
-    expect(Kind::MeshService, json!({"selector": {"dataplaneRef": {"name": "web"}}, "ports": ports}), &["ports[1].targetPort"]);
-    expect(Kind::MeshService, json!({"selector": {"dataplaneRef": {"name": "wbe"}}, "ports": ports}), &["spec.selector"]);
-    expect(Kind::MeshMultiZoneService, json!({"selector": {"meshService": {"matchLabels": {"app": "web"}}}, "ports": ports}), &["the port 81"]);
-    let external = json!({"match": {"port": 80}, "tls": {"verification": {"serverName": "a.example"}}});
-    expect(Kind::MeshExternalService, external, &["this zone has none", "every call fails", "sends plain text"]);
+    expect(
+        Kind::MeshService,
+        json!({"selector": {"dataplaneRef": {"name": "web"}}, "ports": ports}),
+        &["ports[1].targetPort"],
+    );
+    expect(
+        Kind::MeshService,
+        json!({"selector": {"dataplaneRef": {"name": "wbe"}}, "ports": ports}),
+        &["spec.selector"],
+    );
+    expect(
+        Kind::MeshMultiZoneService,
+        json!({"selector": {"meshService": {"matchLabels": {"app": "web"}}}, "ports": ports}),
+        &["the port 81"],
+    );
+    let external =
+        json!({"match": {"port": 80}, "tls": {"verification": {"serverName": "a.example"}}});
+    expect(
+        Kind::MeshExternalService,
+        external,
+        &["this zone has none", "every call fails", "sends plain text"],
+    );
 }
 
 #[test]
 fn a_search_that_is_cut_short_reports_nothing() {
     let mut all = vec![resource(Kind::Mesh, "m", json!({}), json!({}))];
-    all.extend((0..1000).map(|n| of_east(Kind::MeshService, &format!("s{n:04}"), json!({"ports": [{"port": 80}]}))));
-    let outbound = json!({"port": 1, "backendRef": {"kind": "MeshService", "labels": {"app": "s0999"}, "port": 80}});
-    let dataplane = of_east(Kind::Dataplane, "new", json!({"networking": {"outbound": vec![outbound; 2 * super::MAX_STEPS / 1000]}}));
-    assert_warns(&warnings(&crate::testing::world(all), STANDALONE, &dataplane), &[]);
+    all.extend((0..1000).map(|n| {
+        of_east(
+            Kind::MeshService,
+            &format!("s{n:04}"),
+            json!({"ports": [{"port": 80}]}),
+        )
+    }));
+    let outbound = json!({
+        "port": 1,
+        "backendRef": {"kind": "MeshService", "labels": {"app": "s0999"}, "port": 80},
+    });
+    let dataplane = of_east(
+        Kind::Dataplane,
+        "new",
+        json!({"networking": {"outbound": vec![outbound; 2 * super::MAX_STEPS / 1000]}}),
+    );
+    assert_warns(
+        &warnings(&crate::testing::world(all), STANDALONE, &dataplane),
+        &[],
+    );
 }

@@ -1,6 +1,8 @@
-//! Finds the values of a policy that another policy undoes: a default policy that wins the merge, or a shorter timeout that ends a request first.
+//! Finds the values of a policy that another policy undoes: a default policy that wins the merge,
+//! or a shorter timeout that ends a request first.
 //!
-//! It merges the real rules of a few selected proxies. So what it reports is true of those, and it may miss what holds only for others.
+//! It merges the real rules of a few selected proxies. So what it reports is true of those, and it
+//! may miss what holds only for others.
 
 use super::{Check, destinations::port_protocols};
 use crate::{
@@ -10,7 +12,9 @@ use crate::{
     provenance::{Layer, Source, attribute},
     spec::is_shadow,
 };
-use ikada_model::{GoDuration, Kind, Resource, Tags, TargetRefKind, labels::TAG_SERVICE, mesh::MeshServicesMode};
+use ikada_model::{
+    GoDuration, Kind, Resource, Tags, TargetRefKind, labels::TAG_SERVICE, mesh::MeshServicesMode,
+};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +23,10 @@ const PROXIES: usize = 3;
 /// The most destinations that are compared for one proxy.
 const DESTINATIONS: usize = 16;
 /// What the merging may take for one check.
-const LIMITS: Limits = Limits { bytes: 16 << 20, steps: 1 << 19 };
+const LIMITS: Limits = Limits {
+    bytes: 16 << 20,
+    steps: 1 << 19,
+};
 
 const REQUEST: &str = "/http/requestTimeout";
 const STREAM_IDLE: &str = "/http/streamIdleTimeout";
@@ -27,8 +34,17 @@ const PER_TRY: [&str; 2] = ["/http/perTryTimeout", "/grpc/perTryTimeout"];
 
 /// Whether the control plane created this policy with its mesh.
 fn is_default_policy(policy: &Resource) -> bool {
-    let stem = policy.display_name().strip_suffix(policy.mesh()).unwrap_or_default();
-    matches!(stem, "mesh-timeout-all-" | "mesh-gateways-timeout-all-" | "mesh-retry-all-" | "mesh-circuit-breaker-all-")
+    let stem = policy
+        .display_name()
+        .strip_suffix(policy.mesh())
+        .unwrap_or_default();
+    matches!(
+        stem,
+        "mesh-timeout-all-"
+            | "mesh-gateways-timeout-all-"
+            | "mesh-retry-all-"
+            | "mesh-circuit-breaker-all-"
+    )
 }
 
 /// The check of one policy against either the default policies or the others.
@@ -58,7 +74,11 @@ struct Setting<'l> {
 
 fn setting<'l>(layers: &'l [Layer], pointer: &str) -> Option<Setting<'l>> {
     layers.iter().rev().find_map(|layer| match &layer.source {
-        Source::Resource(policy) => Some(Setting { policy, conf: &layer.conf, value: layer.conf.pointer(pointer)? }),
+        Source::Resource(policy) => Some(Setting {
+            policy,
+            conf: &layer.conf,
+            value: layer.conf.pointer(pointer)?,
+        }),
         Source::Default => None,
     })
 }
@@ -66,14 +86,27 @@ fn setting<'l>(layers: &'l [Layer], pointer: &str) -> Option<Setting<'l>> {
 /// Zero turns a timeout off.
 fn limit(value: &Value) -> Option<Duration> {
     let duration = GoDuration::parse(value.as_str()?).ok()?.to_std()?;
-    Some(if duration.is_zero() { Duration::MAX } else { duration })
+    Some(if duration.is_zero() {
+        Duration::MAX
+    } else {
+        duration
+    })
 }
 
 /// The timeouts that the `to` items of a policy set at these places.
 fn limits<'p>(spec: &'p PolicySpec, pointers: &'p [&'p str]) -> impl Iterator<Item = Duration> {
     // `Value::pointer` allocates for each step, and this runs for every policy of the mesh.
-    let at = |conf: &'p Value, pointer: &str| pointer.split('/').skip(1).try_fold(conf, |value, field| value.get(field));
-    spec.to.iter().flat_map(move |item| pointers.iter().filter_map(move |pointer| limit(at(&item.conf, pointer)?)))
+    let at = |conf: &'p Value, pointer: &str| {
+        pointer
+            .split('/')
+            .skip(1)
+            .try_fold(conf, |value, field| value.get(field))
+    };
+    spec.to.iter().flat_map(move |item| {
+        pointers
+            .iter()
+            .filter_map(move |pointer| limit(at(&item.conf, pointer)?))
+    })
 }
 
 fn dotted(pointer: &str) -> String {
@@ -81,19 +114,30 @@ fn dotted(pointer: &str) -> String {
 }
 
 fn by_tags(rules: Option<&ToRules>, tags: &Tags) -> Vec<Layer> {
-    rules.and_then(|rules| rules.for_tags(tags)).map(|rule| rule.layers_to(tags)).unwrap_or_default()
+    rules
+        .and_then(|rules| rules.for_tags(tags))
+        .map(|rule| rule.layers_to(tags))
+        .unwrap_or_default()
 }
 
-/// A default policy undoes a value without anybody having meant it. Other policies may be meant to, so only a write is told of them.
+/// A default policy undoes a value without anybody having meant it. Other policies may be meant to,
+/// so only a write is told of them.
 pub(super) fn check<'a>(check: &Check<'a>, spec: &'a PolicySpec, of_defaults: bool) {
     let kind = check.resource.kind();
-    if !matches!(kind, Kind::MeshTimeout | Kind::MeshRetry | Kind::MeshCircuitBreaker)
-        || is_shadow(check.resource)
+    if !matches!(
+        kind,
+        Kind::MeshTimeout | Kind::MeshRetry | Kind::MeshCircuitBreaker
+    ) || is_shadow(check.resource)
         || is_default_policy(check.resource)
     {
         return;
     }
-    let search = Search { check, spec, own: Arc::new(check.resource.clone()), of_defaults };
+    let search = Search {
+        check,
+        spec,
+        own: Arc::new(check.resource.clone()),
+        of_defaults,
+    };
     // What was found before the budget ended is still true.
     budget::run(LIMITS, || {
         match kind {
@@ -117,64 +161,148 @@ impl<'a> Search<'_, 'a> {
         !self.is_own(policy) && is_default_policy(policy) == self.of_defaults && !is_shadow(policy)
     }
 
-    /// A few proxies that the policy selects together with a rival of this kind that passes the test.
+    /// A few proxies that the policy selects together with a rival of this kind that passes the
+    /// test.
     fn proxies(&self, kind: Kind, test: impl Fn(&PolicySpec) -> bool) -> Vec<Proxy<'a>> {
         let (check, world) = (self.check, self.check.world);
-        let rivals = check.all(kind).filter(|policy| self.is_rival(policy)).filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)));
+        let rivals = check
+            .all(kind)
+            .filter(|policy| self.is_rival(policy))
+            .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)));
         let rivals: Vec<_> = rivals.filter(|(_, spec)| test(spec)).collect();
         if rivals.is_empty() {
             return Vec::new();
         }
-        let selects = |proxy: &Proxy<'_>, policy: &Resource, spec: &PolicySpec| proxy.select(world, policy, spec).is_ok_and(|s| !s.is_empty());
-        let gateways = check.gateways().into_iter().filter(|proxy| selects(proxy, &self.own, self.spec)).take(PROXIES);
+        let selects = |proxy: &Proxy<'_>, policy: &Resource, spec: &PolicySpec| {
+            proxy
+                .select(world, policy, spec)
+                .is_ok_and(|s| !s.is_empty())
+        };
+        let gateways = check
+            .gateways()
+            .into_iter()
+            .filter(|proxy| selects(proxy, &self.own, self.spec))
+            .take(PROXIES);
         let sidecars = super::proxies::sidecars(check, self.spec).take(PROXIES);
-        gateways.chain(sidecars).filter(|proxy| check.bounded(rivals.iter()).any(|(policy, spec)| selects(proxy, policy, spec))).collect()
+        gateways
+            .chain(sidecars)
+            .filter(|proxy| {
+                check
+                    .bounded(rivals.iter())
+                    .any(|(policy, spec)| selects(proxy, policy, spec))
+            })
+            .collect()
     }
 
     /// The same for the rivals that set a timeout below `longest` at one of these places.
-    fn proxies_with_shorter(&self, kind: Kind, pointers: &[&str], longest: Duration) -> Vec<Proxy<'a>> {
-        // Most policies set none of the timeouts that are compared, and their writes need not read the other policies.
-        if longest.is_zero() { Vec::new() } else { self.proxies(kind, |spec| limits(spec, pointers).any(|limit| limit < longest)) }
+    fn proxies_with_shorter(
+        &self,
+        kind: Kind,
+        pointers: &[&str],
+        longest: Duration,
+    ) -> Vec<Proxy<'a>> {
+        // Most policies set none of the timeouts that are compared, and their writes need not read
+        // the other policies.
+        if longest.is_zero() {
+            Vec::new()
+        } else {
+            self.proxies(kind, |spec| {
+                limits(spec, pointers).any(|limit| limit < longest)
+            })
+        }
     }
 
     fn matched(&self, proxy: &Proxy<'_>, kind: Kind) -> TypedMatch {
-        let stored = self.check.world.list_in(kind, self.check.mesh_name).filter(|policy| !self.is_own(policy)).inspect(|_| budget::steps(8));
-        match_kind(self.check.world, proxy, stored.chain(Some(&self.own).filter(|own| own.kind() == kind)), &MatchOptions::default())
+        let stored = self
+            .check
+            .world
+            .list_in(kind, self.check.mesh_name)
+            .filter(|policy| !self.is_own(policy))
+            .inspect(|_| budget::steps(8));
+        match_kind(
+            self.check.world,
+            proxy,
+            stored.chain(Some(&self.own).filter(|own| own.kind() == kind)),
+            &MatchOptions::default(),
+        )
     }
 
     /// The destinations of a proxy to which the policy applies.
-    fn destinations(&self, proxy: &Proxy<'_>, own: &TypedMatch, other: &TypedMatch) -> Vec<Destination> {
+    fn destinations(
+        &self,
+        proxy: &Proxy<'_>,
+        own: &TypedMatch,
+        other: &TypedMatch,
+    ) -> Vec<Destination> {
         let mut all = Vec::new();
         let mut add_by_tags = |own: &ToRules, other: Option<&ToRules>, of_services: bool| {
-            for rule in own.subset.iter().filter(|rule| rule.origins.iter().any(|policy| self.is_own(policy))).take(DESTINATIONS) {
-                let tags: Tags = rule.subset.iter().filter(|tag| !tag.not).map(|tag| (tag.key.clone(), tag.value.clone())).collect();
-                if tags.get(TAG_SERVICE).is_some_and(|service| !service.is_empty()) == of_services {
-                    all.push(Destination { own: by_tags(Some(own), &tags), other: by_tags(other, &tags), part: "http" });
+            for rule in own
+                .subset
+                .iter()
+                .filter(|rule| rule.origins.iter().any(|policy| self.is_own(policy)))
+                .take(DESTINATIONS)
+            {
+                let tags: Tags = rule
+                    .subset
+                    .iter()
+                    .filter(|tag| !tag.not)
+                    .map(|tag| (tag.key.clone(), tag.value.clone()))
+                    .collect();
+                if tags
+                    .get(TAG_SERVICE)
+                    .is_some_and(|service| !service.is_empty())
+                    == of_services
+                {
+                    all.push(Destination {
+                        own: by_tags(Some(own), &tags),
+                        other: by_tags(other, &tags),
+                        part: "http",
+                    });
                 }
             }
         };
         if proxy.gateway.is_some() {
             for (key, rules) in own.gateway.by_listener.iter().take(DESTINATIONS) {
-                add_by_tags(rules, other.gateway.by_listener.get(key).map(|rules| &**rules), false);
+                add_by_tags(
+                    rules,
+                    other.gateway.by_listener.get(key).map(|rules| &**rules),
+                    false,
+                );
             }
             return all;
         }
         if self.check.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
             add_by_tags(&own.to, Some(&*other.to), true);
         }
-        let rules = own.to.resource.iter().filter(|(_, rule)| rule.origins.iter().any(|origin| self.is_own(&origin.policy)));
+        let rules = own.to.resource.iter().filter(|(_, rule)| {
+            rule.origins
+                .iter()
+                .any(|origin| self.is_own(&origin.policy))
+        });
         for (kri, rule) in rules.take(DESTINATIONS) {
-            // The rules for the service of a route come before those for the mesh, and that service is not known here.
+            // The rules for the service of a route come before those for the mesh, and that service
+            // is not known here.
             let is_unsure = kri.kind == Kind::MeshHTTPRoute
                 && !other.to.resource.contains_key(kri)
-                && other.to.resource.keys().any(|k| k.kind.descriptor().is_destination());
-            let found = other.to.resource_context(None, Some(kri), self.check.mesh_name).filter(|_| !is_unsure);
+                && other
+                    .to
+                    .resource
+                    .keys()
+                    .any(|k| k.kind.descriptor().is_destination());
+            let found = other
+                .to
+                .resource_context(None, Some(kri), self.check.mesh_name)
+                .filter(|_| !is_unsure);
             let part = match port_protocols(&rule.resource, &rule.section).as_slice() {
                 ["grpc"] => "grpc",
                 ["tcp"] => "tcp",
                 _ => "http",
             };
-            all.push(Destination { own: rule.layers(), other: found.map(|rule| rule.layers()).unwrap_or_default(), part });
+            all.push(Destination {
+                own: rule.layers(),
+                other: found.map(|rule| rule.layers()).unwrap_or_default(),
+                part,
+            });
         }
         all
     }
@@ -182,90 +310,217 @@ impl<'a> Search<'_, 'a> {
     /// Warns about the value at `pointer` in the item that has this conf.
     fn tell(&self, conf: &Value, pointer: &str, message: &str) {
         let spec = self.spec;
-        let of_items = [("to", &spec.to), ("from", &spec.from)].map(|(list, items)| Some((list, items.iter().position(|item| *item.conf == *conf)?)));
-        let of_rules = spec.rules.iter().position(|rule| *rule.default == *conf).map(|i| ("rules", i));
+        let of_items = [("to", &spec.to), ("from", &spec.from)]
+            .map(|(list, items)| Some((list, items.iter().position(|item| *item.conf == *conf)?)));
+        let of_rules = spec
+            .rules
+            .iter()
+            .position(|rule| *rule.default == *conf)
+            .map(|i| ("rules", i));
         if let Some((list, i)) = of_items.into_iter().chain([of_rules]).flatten().next() {
-            self.check.tell(&format!("spec.{list}[{i}].default.{}", dotted(pointer)), message);
+            self.check.tell(
+                &format!("spec.{list}[{i}].default.{}", dotted(pointer)),
+                message,
+            );
         }
     }
 
-    /// Warns if the policy's timeout at `pointer` is in force, and a rival has a shorter one. `effect` says what that one does.
-    fn compare(&self, own: Option<Setting<'_>>, pointer: &str, rival: Option<Setting<'_>>, field: &str, effect: &str) {
-        let Some((own, rival)) = own.zip(rival).filter(|(own, rival)| self.is_own(own.policy) && self.is_rival(rival.policy)) else { return };
-        if limit(rival.value).zip(limit(own.value)).is_some_and(|(shorter, longer)| shorter < longer) {
-            let (kind, name, time) = (rival.policy.kind(), rival.policy.display_name(), rival.value.as_str().unwrap_or_default());
-            self.tell(own.conf, pointer, &format!("{kind} {name:?} has {} of {time}, which {effect}", dotted(field)));
+    /// Warns if the policy's timeout at `pointer` is in force, and a rival has a shorter one.
+    /// `effect` says what that one does.
+    fn compare(
+        &self,
+        own: Option<Setting<'_>>,
+        pointer: &str,
+        rival: Option<Setting<'_>>,
+        field: &str,
+        effect: &str,
+    ) {
+        let Some((own, rival)) = own
+            .zip(rival)
+            .filter(|(own, rival)| self.is_own(own.policy) && self.is_rival(rival.policy))
+        else {
+            return;
+        };
+        if limit(rival.value)
+            .zip(limit(own.value))
+            .is_some_and(|(shorter, longer)| shorter < longer)
+        {
+            let (kind, name, time) = (
+                rival.policy.kind(),
+                rival.policy.display_name(),
+                rival.value.as_str().unwrap_or_default(),
+            );
+            self.tell(
+                own.conf,
+                pointer,
+                &format!(
+                    "{kind} {name:?} has {} of {time}, which {effect}",
+                    dotted(field)
+                ),
+            );
         }
     }
 
     fn timeouts(&self) {
         let longest = limits(self.spec, &[REQUEST]).max().unwrap_or_default();
         for proxy in self.proxies_with_shorter(Kind::MeshRetry, &PER_TRY, longest) {
-            for to in self.destinations(&proxy, &self.matched(&proxy, Kind::MeshTimeout), &self.matched(&proxy, Kind::MeshRetry)) {
+            for to in self.destinations(
+                &proxy,
+                &self.matched(&proxy, Kind::MeshTimeout),
+                &self.matched(&proxy, Kind::MeshRetry),
+            ) {
                 let field = format!("/{}/perTryTimeout", to.part);
-                let retries = setting(&to.other, &format!("/{}/numRetries", to.part)).is_none_or(|number| *number.value != 0);
-                let effect = "ends a slower request and may send it again. Raise that too, or set numRetries to 0";
-                self.compare(setting(&to.own, REQUEST), REQUEST, setting(&to.other, &field).filter(|_| retries), &field, effect);
+                let retries = setting(&to.other, &format!("/{}/numRetries", to.part))
+                    .is_none_or(|number| *number.value != 0);
+                let effect = "ends a slower request and may send it again. Raise that too, or set \
+                              numRetries to 0";
+                self.compare(
+                    setting(&to.own, REQUEST),
+                    REQUEST,
+                    setting(&to.other, &field).filter(|_| retries),
+                    &field,
+                    effect,
+                );
             }
         }
-        let of_listeners = self.spec.from.iter().map(|item| &item.conf).chain(self.spec.rules.iter().map(|rule| &rule.default));
-        let longest = of_listeners.filter_map(|conf| limit(conf.pointer(STREAM_IDLE)?)).fold(longest, Duration::max);
+        let of_listeners = self
+            .spec
+            .from
+            .iter()
+            .map(|item| &item.conf)
+            .chain(self.spec.rules.iter().map(|rule| &rule.default));
+        let longest = of_listeners
+            .filter_map(|conf| limit(conf.pointer(STREAM_IDLE)?))
+            .fold(longest, Duration::max);
         for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[STREAM_IDLE], longest) {
             let own = self.matched(&proxy, Kind::MeshTimeout);
-            let place = if proxy.gateway.is_some() { " on gateways" } else { "" };
-            let effect = format!("ends a request{place} that is silent for so long. Set streamIdleTimeout in `to`");
-            for to in self.destinations(&proxy, &own, &TypedMatch::default()).iter().filter(|to| to.part != "tcp") {
-                self.compare(setting(&to.own, REQUEST), REQUEST, setting(&to.own, STREAM_IDLE), STREAM_IDLE, &effect);
+            let place = if proxy.gateway.is_some() {
+                " on gateways"
+            } else {
+                ""
+            };
+            let effect = format!(
+                "ends a request{place} that is silent for so long. Set streamIdleTimeout in `to`"
+            );
+            for to in self
+                .destinations(&proxy, &own, &TypedMatch::default())
+                .iter()
+                .filter(|to| to.part != "tcp")
+            {
+                self.compare(
+                    setting(&to.own, REQUEST),
+                    REQUEST,
+                    setting(&to.own, STREAM_IDLE),
+                    STREAM_IDLE,
+                    &effect,
+                );
             }
             // The timeout of a gateway's route replaces that of its listener.
             for (key, rules) in own.gateway.by_listener.iter().take(DESTINATIONS) {
-                let (listener, route) =
-                    (incoming(own.inbound.get(key).map_or(&[][..], |rules| rules.as_slice())), by_tags(Some(&**rules), &Tags::new()));
-                self.compare(setting(&listener, STREAM_IDLE), STREAM_IDLE, setting(&route, STREAM_IDLE), STREAM_IDLE, &effect);
+                let (listener, route) = (
+                    incoming(
+                        own.inbound
+                            .get(key)
+                            .map_or(&[][..], |rules| rules.as_slice()),
+                    ),
+                    by_tags(Some(&**rules), &Tags::new()),
+                );
+                self.compare(
+                    setting(&listener, STREAM_IDLE),
+                    STREAM_IDLE,
+                    setting(&route, STREAM_IDLE),
+                    STREAM_IDLE,
+                    &effect,
+                );
             }
         }
     }
 
     fn tries(&self) {
-        let Some(longest) = limits(self.spec, &PER_TRY).filter(|limit| *limit != Duration::MAX).max() else { return };
+        let Some(longest) = limits(self.spec, &PER_TRY)
+            .filter(|limit| *limit != Duration::MAX)
+            .max()
+        else {
+            return;
+        };
         for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[REQUEST], longest) {
-            for to in self.destinations(&proxy, &self.matched(&proxy, Kind::MeshRetry), &self.matched(&proxy, Kind::MeshTimeout)) {
+            for to in self.destinations(
+                &proxy,
+                &self.matched(&proxy, Kind::MeshRetry),
+                &self.matched(&proxy, Kind::MeshTimeout),
+            ) {
                 let pointer = format!("/{}/perTryTimeout", to.part);
-                let own = setting(&to.own, &pointer).filter(|own| limit(own.value) != Some(Duration::MAX));
-                self.compare(own, &pointer, setting(&to.other, REQUEST), REQUEST, "ends the whole request before one try has used this time");
+                let own = setting(&to.own, &pointer)
+                    .filter(|own| limit(own.value) != Some(Duration::MAX));
+                self.compare(
+                    own,
+                    &pointer,
+                    setting(&to.other, REQUEST),
+                    REQUEST,
+                    "ends the whole request before one try has used this time",
+                );
             }
         }
     }
 
-    /// Names the values that lose the merge to a default policy. One that loses all of them on sidecars is left to [`crate::effect::idle`].
+    /// Names the values that lose the merge to a default policy. One that loses all of them on
+    /// sidecars is left to [`crate::effect::idle`].
     fn overridden(&self) {
-        let (kind, mut lost, mut is_told) = (self.own.kind(), Vec::<(Arc<Value>, String, String)>::new(), false);
-        let is_own = |source: &Source| matches!(source, Source::Resource(policy) if self.is_own(policy));
+        let (kind, mut lost, mut is_told) = (
+            self.own.kind(),
+            Vec::<(Arc<Value>, String, String)>::new(),
+            false,
+        );
+        let is_own =
+            |source: &Source| matches!(source, Source::Resource(policy) if self.is_own(policy));
         for proxy in self.proxies(kind, |_| true) {
             let own = self.matched(&proxy, kind);
             is_told |= proxy.gateway.is_some();
-            let outgoing = self.destinations(&proxy, &own, &TypedMatch::default()).into_iter().map(|to| to.own);
-            for layers in outgoing.chain(own.inbound.values().take(DESTINATIONS).map(|rules| incoming(rules))) {
+            let outgoing = self
+                .destinations(&proxy, &own, &TypedMatch::default())
+                .into_iter()
+                .map(|to| to.own);
+            for layers in outgoing.chain(
+                own.inbound
+                    .values()
+                    .take(DESTINATIONS)
+                    .map(|rules| incoming(rules)),
+            ) {
                 for value in attribute(&layers) {
                     is_told |= is_own(&value.source);
-                    let Source::Resource(winner) = &value.source else { continue };
-                    if self.is_rival(winner) && value.overridden.iter().any(|(source, _)| is_own(source)) {
-                        let written = layers.iter().rfind(|layer| is_own(&layer.source) && layer.conf.pointer(&value.path).is_some());
+                    let Source::Resource(winner) = &value.source else {
+                        continue;
+                    };
+                    if self.is_rival(winner)
+                        && value.overridden.iter().any(|(source, _)| is_own(source))
+                    {
+                        let written = layers.iter().rfind(|layer| {
+                            is_own(&layer.source) && layer.conf.pointer(&value.path).is_some()
+                        });
                         let message = format!(
-                            "the default policy {:?} overrides it with {}, because it is narrower or its name sorts first. Edit that policy, or narrow this one",
+                            "the default policy {:?} overrides it with {}, because it is narrower \
+                             or its name sorts first. Edit that policy, or narrow this one",
                             winner.display_name(),
                             value.value
                         );
-                        lost.extend(written.map(|layer| (layer.conf.clone(), value.path.clone(), message)));
+                        lost.extend(
+                            written.map(|layer| (layer.conf.clone(), value.path.clone(), message)),
+                        );
                     }
                 }
             }
         }
-        lost.iter().filter(|_| is_told).for_each(|(conf, pointer, message)| self.tell(conf, pointer, message));
+        lost.iter()
+            .filter(|_| is_told)
+            .for_each(|(conf, pointer, message)| self.tell(conf, pointer, message));
     }
 }
 
 /// The confs for all incoming traffic, weakest first.
 fn incoming(rules: &[crate::InboundRule]) -> Vec<Layer> {
-    rules.iter().filter(|rule| rule.r#match.is_none()).map(|rule| Layer::of(&rule.origin.policy, rule.conf.clone())).collect()
+    rules
+        .iter()
+        .filter(|rule| rule.r#match.is_none())
+        .map(|rule| Layer::of(&rule.origin.policy, rule.conf.clone()))
+        .collect()
 }

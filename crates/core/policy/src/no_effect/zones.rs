@@ -11,7 +11,10 @@ use std::collections::BTreeSet;
 
 /// The warning about a ZoneIngress that other zones cannot dial.
 pub(super) fn ingress(resource: &Resource) -> Option<String> {
-    let (_, address, _) = resource.view::<ZoneIngress>()?.advertised().unwrap_or_default();
+    let (_, address, _) = resource
+        .view::<ZoneIngress>()?
+        .advertised()
+        .unwrap_or_default();
     let why = match address.parse::<std::net::IpAddr>() {
         Ok(ip) if ip.is_unspecified() => "other zones cannot dial this address",
         _ if address.is_empty() => "without it and advertisedPort, other zones ignore this ingress",
@@ -22,42 +25,88 @@ pub(super) fn ingress(resource: &Resource) -> Option<String> {
 
 /// Checks the `crossZone` settings of a MeshLoadBalancingStrategy.
 pub(super) fn failover(check: &Check<'_>, spec: &PolicySpec) {
-    for (i, item) in spec.to.iter().enumerate().filter(|(_, item)| field(&item.conf, "localityAwareness.crossZone").is_some()) {
+    for (i, item) in spec
+        .to
+        .iter()
+        .enumerate()
+        .filter(|(_, item)| field(&item.conf, "localityAwareness.crossZone").is_some())
+    {
         if let Some(why) = why_in_one_zone(check, &item.target_ref) {
-            check.warn(&format!("spec.to[{i}].default.localityAwareness.crossZone"), &format!("{why}, so traffic cannot fail over to another zone"));
+            check.warn(
+                &format!("spec.to[{i}].default.localityAwareness.crossZone"),
+                &format!("{why}, so traffic cannot fail over to another zone"),
+            );
         }
     }
 }
 
 fn why_in_one_zone(check: &Check<'_>, target: &TargetRef) -> Option<&'static str> {
     let is_exclusive = check.mesh.mesh_services.mode == MeshServicesMode::Exclusive;
-    let kind = target.kind.resource().filter(|kind| *kind != Kind::Mesh && check.pay_for_lookup(*kind, target));
-    let resolved = kind.map(|_| resolve_target_ref(check.world, check.resource, target)).unwrap_or_default();
+    let kind = target
+        .kind
+        .resource()
+        .filter(|kind| *kind != Kind::Mesh && check.pay_for_lookup(*kind, target));
+    let resolved = kind
+        .map(|_| resolve_target_ref(check.world, check.resource, target))
+        .unwrap_or_default();
     match target.kind {
-        TargetRefKind::MeshExternalService if !resolved.is_empty() => Some("the endpoints of a MeshExternalService are in no zone"),
+        TargetRefKind::MeshExternalService if !resolved.is_empty() => {
+            Some("the endpoints of a MeshExternalService are in no zone")
+        }
         TargetRefKind::MeshMultiZoneService if !resolved.is_empty() => {
-            let mut all = resolved.iter().filter_map(|found| found.resource.view::<MeshMultiZoneService>());
+            let mut all = resolved
+                .iter()
+                .filter_map(|found| found.resource.view::<MeshMultiZoneService>());
             let spans_zones = |spec: &MeshMultiZoneService| {
-                let members = check.all(Kind::MeshService).filter(|service| spec.selector.mesh_service.selects(&service.labels));
-                members.map(|service| service.zone()).collect::<BTreeSet<_>>().len() > 1
+                let members = check
+                    .all(Kind::MeshService)
+                    .filter(|service| spec.selector.mesh_service.selects(&service.labels));
+                members
+                    .map(|service| service.zone())
+                    .collect::<BTreeSet<_>>()
+                    .len()
+                    > 1
             };
-            (!all.any(spans_zones)).then_some("the MeshMultiZoneService selects the MeshServices of at most one zone")
+            (!all.any(spans_zones))
+                .then_some("the MeshMultiZoneService selects the MeshServices of at most one zone")
         }
-        TargetRefKind::MeshService if is_exclusive || target.name.is_empty() => {
-            (!resolved.is_empty()).then_some("a MeshService, unlike a MeshMultiZoneService, has the endpoints of one zone")
-        }
+        TargetRefKind::MeshService if is_exclusive || target.name.is_empty() => (!resolved
+            .is_empty())
+        .then_some("a MeshService, unlike a MeshMultiZoneService, has the endpoints of one zone"),
         TargetRefKind::MeshService => {
-            let ingresses = check.bounded(check.world.list(Kind::ZoneIngress)).filter_map(|r| r.view::<ZoneIngress>());
-            let offering = ingresses.filter(|ingress| ingress.offers(check.mesh_name, &target.name).next().is_some());
+            let ingresses = check
+                .bounded(check.world.list(Kind::ZoneIngress))
+                .filter_map(|r| r.view::<ZoneIngress>());
+            let offering = ingresses.filter(|ingress| {
+                ingress
+                    .offers(check.mesh_name, &target.name)
+                    .next()
+                    .is_some()
+            });
             // An ingress of this zone names no zone.
             let mut zones: BTreeSet<&str> = offering.map(|ingress| ingress.zone.as_str()).collect();
             check.note(Kind::Dataplane);
-            let own = check.world.dataplanes_of_service(check.mesh_name, &target.name).take_while(|r| check.pay_for(r));
-            zones.extend(own.map(|dataplane| if check.mode == Mode::Global { dataplane.zone() } else { "" }));
+            let own = check
+                .world
+                .dataplanes_of_service(check.mesh_name, &target.name)
+                .take_while(|r| check.pay_for(r));
+            zones.extend(own.map(|dataplane| {
+                if check.mode == Mode::Global {
+                    dataplane.zone()
+                } else {
+                    ""
+                }
+            }));
             (zones.len() == 1).then_some("the service is in only one zone")
         }
-        TargetRefKind::Mesh if check.mode == (Mode::Zone { federated: false }) => Some("this zone has no global control plane"),
-        TargetRefKind::Mesh if is_exclusive && check.all(Kind::MeshMultiZoneService).next().is_none() => Some("the mesh has no MeshMultiZoneService"),
+        TargetRefKind::Mesh if check.mode == (Mode::Zone { federated: false }) => {
+            Some("this zone has no global control plane")
+        }
+        TargetRefKind::Mesh
+            if is_exclusive && check.all(Kind::MeshMultiZoneService).next().is_none() =>
+        {
+            Some("the mesh has no MeshMultiZoneService")
+        }
         _ => None,
     }
 }

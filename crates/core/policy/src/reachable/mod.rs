@@ -1,7 +1,9 @@
-//! Derives from the permissions which services a client may reach (`experimental.autoReachableServices`).
+//! Derives from the permissions which services a client may reach
+//! (`experimental.autoReachableServices`).
 //!
-//! A service is left out for a client only if every inbound that a call to it can arrive at is known to deny every such call. Everything else
-//! is kept: inbounds that accept plain text, services whose permissions another zone knows, and conditions that depend on the request.
+//! A service is left out for a client only if every inbound that a call to it can arrive at is
+//! known to deny every such call. Everything else is kept: inbounds that accept plain text,
+//! services whose permissions another zone knows, and conditions that depend on the request.
 //!
 //! - `permission` reads one policy as items about the names in a client's certificate.
 //! - `inbounds` finds the permissions that guard an inbound.
@@ -33,11 +35,17 @@ pub struct Service {
 
 impl Service {
     fn legacy(name: &str) -> Service {
-        Service { kind: None, name: name.into() }
+        Service {
+            kind: None,
+            name: name.into(),
+        }
     }
 
     fn of(resource: &Resource) -> Service {
-        Service { kind: Some(resource.kind()), name: resource.key.name.clone() }
+        Service {
+            kind: Some(resource.kind()),
+            name: resource.key.name.clone(),
+        }
     }
 }
 
@@ -52,7 +60,10 @@ enum Audience {
 impl Audience {
     /// A guard of `None` is an inbound that any client may be able to call.
     fn of(guards: impl IntoIterator<Item = Option<inbounds::Guard>>) -> Audience {
-        guards.into_iter().collect::<Option<_>>().map_or(Audience::Everyone, Audience::Allowed)
+        guards
+            .into_iter()
+            .collect::<Option<_>>()
+            .map_or(Audience::Everyone, Audience::Allowed)
     }
 
     fn guards(&self) -> impl Iterator<Item = &inbounds::Guard> {

@@ -1,4 +1,5 @@
-//! One MeshTrafficPermission or TrafficPermission, as items about the names in a client's certificate.
+//! One MeshTrafficPermission or TrafficPermission, as items about the names in a client's
+//! certificate.
 //!
 //! An allowing item may match more clients than Envoy's filter does, and a denying item fewer.
 
@@ -16,8 +17,15 @@ pub(super) const TAG: &str = "kuma://";
 
 /// The names in the certificate that the mesh's CA issues to a Dataplane.
 pub fn certificate_names(resource: &Resource, dataplane: &Dataplane) -> Vec<String> {
-    let services = dataplane.identities(&resource.labels).into_iter().map(|service| format!("{SPIFFE}{}/{service}", resource.mesh()));
-    let tags = dataplane.tag_set().into_iter().flat_map(|(tag, values)| values.into_iter().map(move |value| format!("{TAG}{tag}/{value}")));
+    let services = dataplane
+        .identities(&resource.labels)
+        .into_iter()
+        .map(|service| format!("{SPIFFE}{}/{service}", resource.mesh()));
+    let tags = dataplane.tag_set().into_iter().flat_map(|(tag, values)| {
+        values
+            .into_iter()
+            .map(move |value| format!("{TAG}{tag}/{value}"))
+    });
     services.chain(tags).collect()
 }
 
@@ -50,13 +58,17 @@ impl Permission {
     pub(super) fn new(source: &Arc<Resource>) -> Permission {
         let (mesh, mut items) = (source.mesh(), Vec::new());
         if source.kind() == Kind::TrafficPermission {
-            items.extend(sources(source).map(|tags| (with_tags(mesh, tags), Effect::From { allows: true })));
+            items.extend(
+                sources(source).map(|tags| (with_tags(mesh, tags), Effect::From { allows: true })),
+            );
         }
         let spec = source.view::<PolicySpec>();
         let has_rules = spec.is_some_and(|spec| !spec.rules.is_empty());
         let mut decides = has_rules;
         for item in spec.into_iter().flat_map(|spec| &spec.from) {
-            let Some(tags) = tags_of(&item.target_ref) else { continue };
+            let Some(tags) = tags_of(&item.target_ref) else {
+                continue;
+            };
             let allows = !denies(&item.conf);
             decides = true;
             if allows || tags.values().all(|value| value != "*") {
@@ -65,22 +77,49 @@ impl Permission {
         }
         for rule in spec.into_iter().flat_map(|spec| &spec.rules) {
             let list = |field: &'static str| rule.default[field].as_array().into_iter().flatten();
-            let allowed = list("allow").chain(list("allowWithShadowDeny")).map(|item| by_id(item).unwrap_or(Clients::Named(Vec::new())));
+            let allowed = list("allow")
+                .chain(list("allowWithShadowDeny"))
+                .map(|item| by_id(item).unwrap_or(Clients::Named(Vec::new())));
             items.extend(allowed.map(|clients| (clients, Effect::Rule { allows: true })));
-            items.extend(list("deny").filter(|item| denies_every_call(item)).filter_map(by_id).map(|c| (c, Effect::Rule { allows: false })));
+            items.extend(
+                list("deny")
+                    .filter(|item| denies_every_call(item))
+                    .filter_map(by_id)
+                    .map(|c| (c, Effect::Rule { allows: false })),
+            );
         }
-        Permission { source: source.clone(), items, has_rules, decides }
+        Permission {
+            source: source.clone(),
+            items,
+            has_rules,
+            decides,
+        }
     }
 }
 
 fn with_tags(mesh: &str, tags: &Tags) -> Clients {
-    let name = |(tag, value): (&String, &String)| if tag == TAG_SERVICE { format!("{SPIFFE}{mesh}/{value}") } else { format!("{TAG}{tag}/{value}") };
-    Clients::Named(tags.iter().filter(|(_, value)| *value != "*").map(name).collect())
+    let name = |(tag, value): (&String, &String)| {
+        if tag == TAG_SERVICE {
+            format!("{SPIFFE}{mesh}/{value}")
+        } else {
+            format!("{TAG}{tag}/{value}")
+        }
+    };
+    Clients::Named(
+        tags.iter()
+            .filter(|(_, value)| *value != "*")
+            .map(name)
+            .collect(),
+    )
 }
 
-/// The clients of an item of `rules`. Envoy joins a certificate's names with commas, so a value that has one is not about a single name.
+/// The clients of an item of `rules`. Envoy joins a certificate's names with commas, so a value
+/// that has one is not about a single name.
 fn by_id(item: &Value) -> Option<Clients> {
-    let value = item["spiffeID"]["value"].as_str().filter(|value| value.starts_with(SPIFFE) && !value.contains(','))?.to_owned();
+    let value = item["spiffeID"]["value"]
+        .as_str()
+        .filter(|value| value.starts_with(SPIFFE) && !value.contains(','))?
+        .to_owned();
     match item["spiffeID"]["type"].as_str()? {
         "Exact" => Some(Clients::Named(vec![value])),
         "Prefix" => Some(Clients::Prefix(value)),
@@ -90,5 +129,9 @@ fn by_id(item: &Value) -> Option<Clients> {
 
 /// A denial with any other condition, such as a path, leaves its client some calls.
 fn denies_every_call(item: &Value) -> bool {
-    item.as_object().is_some_and(|fields| fields.iter().all(|(field, value)| field == "spiffeID" || value.is_null()))
+    item.as_object().is_some_and(|fields| {
+        fields
+            .iter()
+            .all(|(field, value)| field == "spiffeID" || value.is_null())
+    })
 }

@@ -1,4 +1,5 @@
-//! Services by the names of the clients that keep them. A look-up visits only the permissions that name the client or apply to every client.
+//! Services by the names of the clients that keep them. A look-up visits only the permissions that
+//! name the client or apply to every client.
 
 use super::{
     Audience, Service,
@@ -37,19 +38,27 @@ pub struct Table {
 /// The items of one permission or guard that match a client.
 #[derive(Clone, Copy, Default)]
 struct Matches {
-    /// The position of the permission with the last `from` item, and whether that item allows the client.
+    /// The position of the permission with the last `from` item, and whether that item allows the
+    /// client.
     from: Option<(usize, bool)>,
     allowed: bool,
     denied: bool,
 }
 
 impl Table {
-    pub(super) fn new<'a>(services: impl IntoIterator<Item = (&'a Service, &'a Audience)>) -> Table {
-        let (mut table, mut guards, mut permissions) = (Table::default(), HashMap::new(), HashMap::new());
+    pub(super) fn new<'a>(
+        services: impl IntoIterator<Item = (&'a Service, &'a Audience)>,
+    ) -> Table {
+        let (mut table, mut guards, mut permissions) =
+            (Table::default(), HashMap::new(), HashMap::new());
         for (service, audience) in services {
-            table.open.extend((*audience == Audience::Everyone).then(|| service.clone()));
+            table
+                .open
+                .extend((*audience == Audience::Everyone).then(|| service.clone()));
             for guard in audience.guards() {
-                let id = *guards.entry(guard).or_insert_with(|| table.add_guard(guard, &mut permissions));
+                let id = *guards
+                    .entry(guard)
+                    .or_insert_with(|| table.add_guard(guard, &mut permissions));
                 table.guards[id].1.push(service.clone());
             }
         }
@@ -60,7 +69,9 @@ impl Table {
         let guard_id = self.guards.len();
         self.guards.push((guard.by_rules, Vec::new()));
         for (position, permission) in guard.permissions.iter().enumerate() {
-            let id = *known.entry(Arc::as_ptr(permission).addr()).or_insert_with(|| self.add_permission(permission));
+            let id = *known
+                .entry(Arc::as_ptr(permission).addr())
+                .or_insert_with(|| self.add_permission(permission));
             self.permissions[id].1.push((guard_id, position));
         }
         guard_id
@@ -72,7 +83,12 @@ impl Table {
         for (position, (clients, _)) in permission.items.iter().enumerate() {
             let name = match clients {
                 // A service's name is rarer than other tags.
-                Clients::Named(names) => names.iter().find(|name| name.starts_with(SPIFFE)).or(names.first()).cloned().unwrap_or_default(),
+                Clients::Named(names) => names
+                    .iter()
+                    .find(|name| name.starts_with(SPIFFE))
+                    .or(names.first())
+                    .cloned()
+                    .unwrap_or_default(),
                 Clients::Prefix(prefix) => {
                     self.prefix_lengths.insert(prefix.len());
                     prefix.clone()
@@ -88,17 +104,39 @@ impl Table {
         self.kept_by(&self.matching(names))
     }
 
-    /// All that the table needs to know of a client. Clients that are equal in this keep the same services.
+    /// All that the table needs to know of a client. Clients that are equal in this keep the same
+    /// services.
     pub(super) fn matching(&self, names: &[String]) -> Matching {
-        let prefixes = names.iter().flat_map(|name| self.prefix_lengths.iter().filter_map(move |length| name.get(..*length)));
-        let keys: BTreeSet<&str> = names.iter().map(String::as_str).chain(prefixes).chain([""]).collect();
-        let matches = |(permission, item): &ItemId| match &self.permissions[*permission].0.items[*item].0 {
-            Clients::Named(wanted) => wanted.iter().all(|name| names.contains(name)),
-            Clients::Prefix(prefix) => names.iter().any(|name| name.starts_with(prefix)),
-        };
-        let mut items: Vec<ItemId> = keys.into_iter().filter_map(|key| self.items.get(key)).flatten().copied().filter(matches).collect();
+        let prefixes = names.iter().flat_map(|name| {
+            self.prefix_lengths
+                .iter()
+                .filter_map(move |length| name.get(..*length))
+        });
+        let keys: BTreeSet<&str> = names
+            .iter()
+            .map(String::as_str)
+            .chain(prefixes)
+            .chain([""])
+            .collect();
+        let matches =
+            |(permission, item): &ItemId| match &self.permissions[*permission].0.items[*item].0 {
+                Clients::Named(wanted) => wanted.iter().all(|name| names.contains(name)),
+                Clients::Prefix(prefix) => names.iter().any(|name| name.starts_with(prefix)),
+            };
+        let mut items: Vec<ItemId> = keys
+            .into_iter()
+            .filter_map(|key| self.items.get(key))
+            .flatten()
+            .copied()
+            .filter(matches)
+            .collect();
         items.sort_unstable();
-        Matching { items, has_tags: [SPIFFE, TAG].iter().all(|scheme| names.iter().any(|name| name.starts_with(scheme))) }
+        Matching {
+            items,
+            has_tags: [SPIFFE, TAG]
+                .iter()
+                .all(|scheme| names.iter().any(|name| name.starts_with(scheme))),
+        }
     }
 
     pub(super) fn kept_by(&self, client: &Matching) -> Kept<'_> {
@@ -116,16 +154,26 @@ impl Table {
             budget::steps(items.len() + guards.len());
             for (guard, position) in guards {
                 let all = by_guard.entry(*guard).or_default();
-                *all = Matches { from: all.from.max(from.map(|f| (*position, f))), allowed: all.allowed || allowed, denied: all.denied || denied };
+                *all = Matches {
+                    from: all.from.max(from.map(|f| (*position, f))),
+                    allowed: all.allowed || allowed,
+                    denied: all.denied || denied,
+                };
             }
         }
-        let allowed = by_guard.into_iter().filter(|(guard, matches)| match (self.guards[*guard].0, matches.from) {
-            (false, from) => from.is_some_and(|(_, allows)| allows),
-            // Beside `rules`, a denial in `from` applies only to certificates of the mesh's CA.
-            (true, Some((_, false))) if client.has_tags => false,
-            (true, _) => matches.allowed && !matches.denied,
+        let allowed = by_guard.into_iter().filter(|(guard, matches)| {
+            match (self.guards[*guard].0, matches.from) {
+                (false, from) => from.is_some_and(|(_, allows)| allows),
+                // Beside `rules`, a denial in `from` applies only to certificates of the mesh's CA.
+                (true, Some((_, false))) if client.has_tags => false,
+                (true, _) => matches.allowed && !matches.denied,
+            }
         });
-        allowed.flat_map(|(guard, _)| &self.guards[guard].1).chain(&self.open).map(|service| (service.kind, &*service.name)).collect()
+        allowed
+            .flat_map(|(guard, _)| &self.guards[guard].1)
+            .chain(&self.open)
+            .map(|service| (service.kind, &*service.name))
+            .collect()
     }
 }
 

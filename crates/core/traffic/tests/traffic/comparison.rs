@@ -7,25 +7,54 @@ use serde_json::json;
 type Counts = [u64; 3];
 
 fn page([requests, errors, denials]: Counts, epoch: u64) -> ProxyStats {
-    let lines =
-        [("completed", requests), ("5xx", errors), ("403", denials)].map(|(name, count)| format!("cluster.api.upstream_rq_{name}: {count}\n"));
-    ProxyStats::parse(&format!("server.hot_restart_epoch: {epoch}\ncluster.db.upstream_rq_completed: {requests}\n{}", lines.concat()))
+    let lines = [("completed", requests), ("5xx", errors), ("403", denials)]
+        .map(|(name, count)| format!("cluster.api.upstream_rq_{name}: {count}\n"));
+    ProxyStats::parse(&format!(
+        "server.hot_restart_epoch: {epoch}\ncluster.db.upstream_rq_completed: {requests}\n{}",
+        lines.concat()
+    ))
 }
 
-/// A change to the inbound of `api`, and optionally to the outbound that leads there from `web`, which has the index 2.
+/// A change to the inbound of `api`, and optionally to the outbound that leads there from `web`,
+/// which has the index 2.
 fn comparison(predicted: Option<Verdict>, changes_web: bool) -> Comparison {
     let names = ["api", "db", "web"].map(str::to_owned);
     let sidecar = |name: &String| {
         let inbound = json!({"port": 80, "tags": {"kuma.io/service": name}});
-        json!({"type": "Dataplane", "name": name, "networking": {"address": "10.0.0.1", "inbound": [inbound]}})
+        json!({
+            "type": "Dataplane",
+            "name": name,
+            "networking": {"address": "10.0.0.1", "inbound": [inbound]},
+        })
     };
-    let denials = predicted.map(|verdict| (("web".to_owned(), "api".to_owned()), verdict)).into_iter().collect();
+    let denials = predicted
+        .map(|verdict| (("web".to_owned(), "api".to_owned()), verdict))
+        .into_iter()
+        .collect();
     let directory = Directory::of(&world(names.iter().map(sidecar)), "default", Some("east"));
-    let clients = changes_web.then(|| (2, Some(directory.destinations("api").iter().cloned().collect()))).into_iter().collect();
-    Comparison::new(directory, Affected { clients, servers: [0].into(), denials, names: names.into(), zone_proxies: false })
+    let clients = changes_web
+        .then(|| {
+            (
+                2,
+                Some(directory.destinations("api").iter().cloned().collect()),
+            )
+        })
+        .into_iter()
+        .collect();
+    Comparison::new(
+        directory,
+        Affected {
+            clients,
+            servers: [0].into(),
+            denials,
+            names: names.into(),
+            zone_proxies: false,
+        },
+    )
 }
 
-/// The periods are the time since Envoy started, the seconds before the change, and the time after it.
+/// The periods are the time since Envoy started, the seconds before the change, and the time after
+/// it.
 fn verdict(predicted: Option<Verdict>, periods: [Counts; 3]) -> CallVerdict {
     verdict_of(comparison(predicted, true), periods)
 }
@@ -40,7 +69,13 @@ fn verdict_of(mut comparison: Comparison, periods: [Counts; 3]) -> CallVerdict {
         }
     }
     let calls: Vec<_> = comparison.calls("default").collect();
-    assert_eq!(calls.iter().map(|call| call.service.as_str()).collect::<Vec<_>>(), ["api"]);
+    assert_eq!(
+        calls
+            .iter()
+            .map(|call| call.service.as_str())
+            .collect::<Vec<_>>(),
+        ["api"]
+    );
     calls[0].verdict
 }
 
@@ -50,14 +85,46 @@ fn only_a_clear_rise_is_worse() {
     for (what, periods, wanted) in [
         ("all fail", [[0, 0, 0], [20, 0, 0], [6, 6, 0]], Worse),
         ("all are denied", [[0, 0, 0], [20, 0, 0], [6, 0, 6]], Worse),
-        ("a small rise after a long healthy time", [[100_000, 10, 0], [40, 0, 0], [400, 20, 0]], Worse),
-        ("a rise after an earlier outage", [[1000, 900, 0], [100, 0, 0], [100, 50, 0]], Worse),
-        ("a new destination that is broken", [[0, 0, 0], [0, 0, 0], [30, 30, 0]], Worse),
-        ("an outage that began before", [[100_000, 0, 0], [10, 10, 0], [100, 100, 0]], NotWorse),
-        ("the usual errors", [[10_000, 1500, 0], [100, 11, 0], [100, 19, 0]], NotWorse),
-        ("a few errors", [[100_000, 0, 0], [100, 0, 0], [100, 4, 0]], NotWorse),
-        ("few calls", [[1000, 0, 0], [2, 0, 0], [19, 0, 0]], TooLittleTraffic),
-        ("a rise that may be chance", [[0, 0, 0], [10, 0, 0], [30, 9, 0]], TooLittleTraffic),
+        (
+            "a small rise after a long healthy time",
+            [[100_000, 10, 0], [40, 0, 0], [400, 20, 0]],
+            Worse,
+        ),
+        (
+            "a rise after an earlier outage",
+            [[1000, 900, 0], [100, 0, 0], [100, 50, 0]],
+            Worse,
+        ),
+        (
+            "a new destination that is broken",
+            [[0, 0, 0], [0, 0, 0], [30, 30, 0]],
+            Worse,
+        ),
+        (
+            "an outage that began before",
+            [[100_000, 0, 0], [10, 10, 0], [100, 100, 0]],
+            NotWorse,
+        ),
+        (
+            "the usual errors",
+            [[10_000, 1500, 0], [100, 11, 0], [100, 19, 0]],
+            NotWorse,
+        ),
+        (
+            "a few errors",
+            [[100_000, 0, 0], [100, 0, 0], [100, 4, 0]],
+            NotWorse,
+        ),
+        (
+            "few calls",
+            [[1000, 0, 0], [2, 0, 0], [19, 0, 0]],
+            TooLittleTraffic,
+        ),
+        (
+            "a rise that may be chance",
+            [[0, 0, 0], [10, 0, 0], [30, 9, 0]],
+            TooLittleTraffic,
+        ),
     ] {
         assert_eq!(verdict(None, periods), wanted, "{what}");
     }
@@ -65,9 +132,18 @@ fn only_a_clear_rise_is_worse() {
 
 #[test]
 fn predicted_denials_are_no_errors() {
-    assert_eq!(verdict(Some(Verdict::Denied), [[0; 3], [50, 0, 0], [50, 0, 50]]), CallVerdict::DeniedAsPredicted);
-    assert_eq!(verdict(Some(Verdict::Depends), [[0; 3], [50, 0, 0], [50, 0, 25]]), CallVerdict::DeniedAsPredicted);
-    assert_eq!(verdict(Some(Verdict::Depends), [[0; 3], [50, 0, 0], [50, 25, 25]]), CallVerdict::Worse);
+    assert_eq!(
+        verdict(Some(Verdict::Denied), [[0; 3], [50, 0, 0], [50, 0, 50]]),
+        CallVerdict::DeniedAsPredicted
+    );
+    assert_eq!(
+        verdict(Some(Verdict::Depends), [[0; 3], [50, 0, 0], [50, 0, 25]]),
+        CallVerdict::DeniedAsPredicted
+    );
+    assert_eq!(
+        verdict(Some(Verdict::Depends), [[0; 3], [50, 0, 0], [50, 25, 25]]),
+        CallVerdict::Worse
+    );
 }
 
 #[test]
@@ -78,17 +154,29 @@ fn the_counters_of_a_replaced_envoy_are_not_taken_for_new_calls() {
     comparison.mark_change();
     comparison.add(2, &page([1, 0, 0], 1));
     comparison.add(2, &page([1150, 500, 0], 1));
-    assert_eq!((comparison.compares(2), comparison.calls("default").next().unwrap().verdict), (false, CallVerdict::TooLittleTraffic));
+    assert_eq!(
+        (
+            comparison.compares(2),
+            comparison.calls("default").next().unwrap().verdict
+        ),
+        (false, CallVerdict::TooLittleTraffic)
+    );
 }
 
 #[test]
 fn failures_without_a_past_are_not_blamed_on_the_change() {
     // The client begins to call during the watch, and only the server has changed.
-    assert_eq!(verdict_of(comparison(None, false), [[0; 3], [0; 3], [30, 0, 30]]), CallVerdict::TooLittleTraffic);
+    assert_eq!(
+        verdict_of(comparison(None, false), [[0; 3], [0; 3], [30, 0, 30]]),
+        CallVerdict::TooLittleTraffic
+    );
     // The client has always failed, and is first read after the change.
     let mut comparison = comparison(None, true);
     comparison.mark_change();
     comparison.add(2, &page([1000, 1000, 0], 0));
     comparison.add(2, &page([1100, 1100, 0], 0));
-    assert_eq!((comparison.compares(2), comparison.calls("default").count()), (false, 0));
+    assert_eq!(
+        (comparison.compares(2), comparison.calls("default").count()),
+        (false, 0)
+    );
 }

@@ -9,31 +9,73 @@ use serde_json::{Value, json};
 #[test]
 fn only_what_allows_a_whole_trust_domain_of_the_mesh_is_removed() {
     let remainder = |kind: Kind, spec: &Value| {
-        without_allow_all(&Resource::new(Key::new(kind, "m", "p"), Json::from_value(spec)), &["spiffe://m/".to_owned()].into())
+        without_allow_all(
+            &Resource::new(Key::new(kind, "m", "p"), Json::from_value(spec)),
+            &["spiffe://m/".to_owned()].into(),
+        )
     };
     let prefix = |value: &str| json!({"spiffeID": {"type": "Prefix", "value": value}});
     let rules = |conf: Value| json!({"rules": [{"default": conf}]});
-    let from = |target: Value, action: &str| json!({"targetRef": target, "default": {"action": action}});
-    let (all, some) = (json!({"kind": "Mesh"}), json!({"kind": "MeshSubset", "tags": {"team": "a"}}));
+    let from =
+        |target: Value, action: &str| json!({"targetRef": target, "default": {"action": action}});
+    let (all, some) = (
+        json!({"kind": "Mesh"}),
+        json!({"kind": "MeshSubset", "tags": {"team": "a"}}),
+    );
     let mut health = prefix("spiffe://m");
     health["method"] = "GET".into();
     for (spec, wanted) in [
-        (rules(json!({"allow": [prefix("spiffe://m")]})), Remainder::Nothing),
-        (rules(json!({"allowWithShadowDeny": [prefix("spiffe://")]})), Remainder::Nothing),
-        (rules(json!({"allow": [prefix("spiffe://m/ns/shop"), prefix("spiffe://partner"), health]})), Remainder::Unchanged),
-        (rules(json!({"deny": [prefix("spiffe://m")]})), Remainder::Unchanged),
+        (
+            rules(json!({"allow": [prefix("spiffe://m")]})),
+            Remainder::Nothing,
+        ),
+        (
+            rules(json!({"allowWithShadowDeny": [prefix("spiffe://")]})),
+            Remainder::Nothing,
+        ),
+        (
+            rules(json!({
+                "allow": [prefix("spiffe://m/ns/shop"), prefix("spiffe://partner"), health],
+            })),
+            Remainder::Unchanged,
+        ),
+        (
+            rules(json!({"deny": [prefix("spiffe://m")]})),
+            Remainder::Unchanged,
+        ),
         (
             rules(json!({"allow": [prefix("spiffe://m/")], "deny": [prefix("spiffe://m/bad")]})),
             Remainder::Spec(rules(json!({"deny": [prefix("spiffe://m/bad")]}))),
         ),
-        (json!({"from": [from(all.clone(), "Deny"), from(some.clone(), "Allow")]}), Remainder::Unchanged),
-        (json!({"from": [from(all, "Allow"), from(some.clone(), "Deny")]}), Remainder::Spec(json!({"from": [from(some, "Deny")]}))),
+        (
+            json!({"from": [from(all.clone(), "Deny"), from(some.clone(), "Allow")]}),
+            Remainder::Unchanged,
+        ),
+        (
+            json!({"from": [from(all, "Allow"), from(some.clone(), "Deny")]}),
+            Remainder::Spec(json!({"from": [from(some, "Deny")]})),
+        ),
     ] {
-        assert_eq!(remainder(Kind::MeshTrafficPermission, &spec), wanted, "{spec}");
+        assert_eq!(
+            remainder(Kind::MeshTrafficPermission, &spec),
+            wanted,
+            "{spec}"
+        );
     }
-    let legacy = |service: &str| json!({"sources": [{"match": {"kuma.io/service": service}}], "destinations": [{"match": {"kuma.io/service": "*"}}]});
-    assert_eq!(remainder(Kind::TrafficPermission, &legacy("*")), Remainder::Nothing);
-    assert_eq!(remainder(Kind::TrafficPermission, &legacy("web")), Remainder::Unchanged);
+    let legacy = |service: &str| {
+        json!({
+            "sources": [{"match": {"kuma.io/service": service}}],
+            "destinations": [{"match": {"kuma.io/service": "*"}}],
+        })
+    };
+    assert_eq!(
+        remainder(Kind::TrafficPermission, &legacy("*")),
+        Remainder::Nothing
+    );
+    assert_eq!(
+        remainder(Kind::TrafficPermission, &legacy("web")),
+        Remainder::Unchanged
+    );
 }
 
 #[test]
@@ -47,21 +89,42 @@ fn a_selector_uses_a_label_only_if_exactly_the_proxies_of_the_service_have_it() 
         proxy("a", json!({"app": "api"}), tagged("api")),
         proxy("b", json!({"app": "db"}), tagged("db")),
         proxy("c", json!({"app": "db"}), tagged("backup")),
-        proxy("d", json!({"kuma.io/workload": "shop"}), json!([{"port": 80, "name": "http"}, {"port": 81}])),
+        proxy(
+            "d",
+            json!({"kuma.io/workload": "shop"}),
+            json!([{"port": 80, "name": "http"}, {"port": 81}]),
+        ),
     ]);
     let directory = Directory::of(&world, "default", Some("east"));
     let target = |proxy: usize| Selectors::new(&directory).of((proxy, 0)).target;
-    assert_eq!(target(0), json!({"kind": "Dataplane", "labels": {"app": "api"}}));
-    assert_eq!(target(1), json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "db"}}));
-    assert_eq!(target(3), json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "shop"}, "sectionName": "http"}));
+    assert_eq!(
+        target(0),
+        json!({"kind": "Dataplane", "labels": {"app": "api"}})
+    );
+    assert_eq!(
+        target(1),
+        json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "db"}})
+    );
+    assert_eq!(
+        target(3),
+        json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "shop"}, "sectionName": "http"})
+    );
 }
 
 #[test]
 fn any_service_gets_valid_and_distinct_names() {
     for service in ["web", "web_shop_svc_80", "Wéb.", &"x".repeat(300)] {
-        let all: std::collections::BTreeSet<String> = names(&format!("observed-{service}"), &json!({})).take(3).collect();
-        let is_valid =
-            |name: &String| name.len() <= 63 && !name.ends_with('-') && name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        let all: std::collections::BTreeSet<String> =
+            names(&format!("observed-{service}"), &json!({}))
+                .take(3)
+                .collect();
+        let is_valid = |name: &String| {
+            name.len() <= 63
+                && !name.ends_with('-')
+                && name
+                    .bytes()
+                    .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        };
         assert!(all.len() == 3 && all.iter().all(is_valid), "{all:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Who is woken has what a generation of everybody would give: for random worlds and random changes, type by type, name by name, version by version.
+//! Who is woken has what a generation of everybody would give: for random worlds and random
+//! changes, type by type, name by name, version by version.
 
 use crate::{
     legacy::route_all,
@@ -10,13 +11,16 @@ use ikada_world::Op;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
 
-/// Seeds of `make test`, and of `make soak`, which are enough for every kind of policy to change a proxy.
+/// Seeds of `make test`, and of `make soak`, which are enough for every kind of policy to change a
+/// proxy.
 const FEW_SEEDS: u64 = 6;
 const MANY_SEEDS: u64 = 300;
 const STEPS: u64 = 100;
 
 fn number(name: &str) -> Option<u64> {
-    env::var(name).ok().map(|v| v.parse().unwrap_or_else(|e| panic!("{name}={v}: {e}")))
+    env::var(name)
+        .ok()
+        .map(|v| v.parse().unwrap_or_else(|e| panic!("{name}={v}: {e}")))
 }
 
 /// Wakes of one sort of change.
@@ -47,7 +51,10 @@ fn proxy(n: usize) -> ikada_model::ProxyId {
 }
 
 fn policy_kinds() -> impl Iterator<Item = ikada_model::Kind> {
-    ikada_envoy::POLICIES.iter().map(|p| p.kind).chain(ikada_envoy::legacy_kinds())
+    ikada_envoy::POLICIES
+        .iter()
+        .map(|p| p.kind)
+        .chain(ikada_envoy::legacy_kinds())
 }
 
 /// One world and its changes, up to `steps`.
@@ -68,18 +75,29 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
     let has_zones = seed % 2 == 1;
     if has_zones {
         node.apply((0..25).map(|_| Random(&mut rng).zone_operation()).collect());
-        zone_proxies().into_iter().for_each(|id| node.connect(id, Random(&mut rng).metadata()));
+        zone_proxies()
+            .into_iter()
+            .for_each(|id| node.connect(id, Random(&mut rng).metadata()));
     }
     // Every third one has builtin gateways.
     let has_gateways = seed % 3 == 2;
     if has_gateways {
-        node.apply((0..25).map(|_| Random(&mut rng).gateway_operation()).collect());
+        node.apply(
+            (0..25)
+                .map(|_| Random(&mut rng).gateway_operation())
+                .collect(),
+        );
         node.settle();
     }
     // Two of five begin with a TrafficRoute, and get many legacy policies.
     let is_legacy = seed % 5 < 2;
     if is_legacy {
-        node.apply([route_all()].into_iter().chain((0..15).map(|_| Random(&mut rng).legacy_operation())).collect());
+        node.apply(
+            [route_all()]
+                .into_iter()
+                .chain((0..15).map(|_| Random(&mut rng).legacy_operation()))
+                .collect(),
+        );
         node.settle();
     }
     let operation = |mut random: Random<'_>| {
@@ -132,8 +150,13 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
                 node.settle()
             }
             kind => {
-                // Mostly one change at a time; sometimes an atomic batch, sometimes several entries before they are looked at.
-                let (batch, entries) = if kind < 36 { (rng.random_range(1..4), rng.random_range(1..4)) } else { (1, 1) };
+                // Mostly one change at a time; sometimes an atomic batch, sometimes several entries
+                // before they are looked at.
+                let (batch, entries) = if kind < 36 {
+                    (rng.random_range(1..4), rng.random_range(1..4))
+                } else {
+                    (1, 1)
+                };
                 let mut all = Vec::new();
                 for _ in 0..entries {
                     let ops: Vec<Op> = (0..batch).map(|_| operation(Random(&mut rng))).collect();
@@ -152,16 +175,32 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
         p.changes += 1;
         p.wakes += woken.len() as u64;
         p.proxies[0] += node.proxies.len() as u64;
-        p.proxies[1] += node.proxies.values().filter(|(_, s)| matches!(s, Some(Ok(_)))).count() as u64;
+        p.proxies[1] += node
+            .proxies
+            .values()
+            .filter(|(_, s)| matches!(s, Some(Ok(_))))
+            .count() as u64;
         for (id, _) in woken.iter().filter(|(_, changed)| !changed) {
-            let configured = node.proxies.get(id).is_some_and(|(_, s)| matches!(s, Some(Ok(_))));
-            *(if configured { &mut p.in_vain } else { &mut p.failing }) += 1;
+            let configured = node
+                .proxies
+                .get(id)
+                .is_some_and(|(_, s)| matches!(s, Some(Ok(_))));
+            *(if configured {
+                &mut p.in_vain
+            } else {
+                &mut p.failing
+            }) += 1;
         }
         if let Some(difference) = node.difference() {
-            let test = if is_automatic { "automatic_services_equal" } else { "equals_full" };
+            let test = if is_automatic {
+                "automatic_services_equal"
+            } else {
+                "equals_full"
+            };
             panic!(
-                "a proxy that should have been woken was not, after step {step} of seed {seed}:\n{difference}\n\
-                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-xds-planner {test}"
+                "a proxy that should have been woken was not, after step {step} of seed \
+                 {seed}:\n{difference}\nagain, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} \
+                 IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-xds-planner {test}"
             );
         }
     }
@@ -170,13 +209,19 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
 #[test]
 fn incremental_equals_full() {
     let first = number("IKADA_SEED").unwrap_or(0);
-    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS), false);
+    compare(
+        first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS),
+        false,
+    );
 }
 
 #[test]
 fn automatic_services_equal_a_full_generation() {
     let first = number("IKADA_SEED").unwrap_or(0);
-    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 2), true);
+    compare(
+        first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 2),
+        true,
+    );
 }
 
 #[test]
@@ -198,17 +243,46 @@ fn compare(seeds: std::ops::Range<u64>, is_automatic: bool) {
     for seed in seeds {
         run(seed, steps, is_automatic, &mut precision);
     }
-    let row = |what: &str, c: [u64; 5]| println!("{what:<24} {:>8} {:>8} {:>8} {:>8} {:>10}", c[0], c[1], c[2], c[3], c[4]);
-    println!("{:<24} {:>8} {:>8} {:>8} {:>8} {:>10}", "change", "changes", "wakes", "in vain", "failing", "endpoints");
+    let row = |what: &str, c: [u64; 5]| {
+        println!(
+            "{what:<24} {:>8} {:>8} {:>8} {:>8} {:>10}",
+            c[0], c[1], c[2], c[3], c[4]
+        )
+    };
+    println!(
+        "{:<24} {:>8} {:>8} {:>8} {:>8} {:>10}",
+        "change", "changes", "wakes", "in vain", "failing", "endpoints"
+    );
     for (what, p) in &precision {
         row(what, [p.changes, p.wakes, p.in_vain, p.failing, p.renewed]);
     }
     let sum = |f: fn(&Precision) -> u64| precision.values().map(f).sum::<u64>();
-    row("all", [sum(|p| p.changes), sum(|p| p.wakes), sum(|p| p.in_vain), sum(|p| p.failing), sum(|p| p.renewed)]);
+    row(
+        "all",
+        [
+            sum(|p| p.changes),
+            sum(|p| p.wakes),
+            sum(|p| p.in_vain),
+            sum(|p| p.failing),
+            sum(|p| p.renewed),
+        ],
+    );
     // Else one way of two was not looked at.
-    assert!(!many || sum(|p| p.renewed) > 0, "nobody's endpoints were made alone");
+    assert!(
+        !many || sum(|p| p.renewed) > 0,
+        "nobody's endpoints were made alone"
+    );
     for kind in policy_kinds().filter(|_| many) {
-        assert!(precision.get(kind.name()).is_some_and(|p| p.wakes > p.in_vain + p.failing), "no {kind} changed a proxy");
+        assert!(
+            precision
+                .get(kind.name())
+                .is_some_and(|p| p.wakes > p.in_vain + p.failing),
+            "no {kind} changed a proxy"
+        );
     }
-    println!("{} of {} proxies were configured", sum(|p| p.proxies[1]), sum(|p| p.proxies[0]));
+    println!(
+        "{} of {} proxies were configured",
+        sum(|p| p.proxies[1]),
+        sum(|p| p.proxies[0])
+    );
 }

@@ -10,8 +10,15 @@ use ikada_world::Op;
 use serde_json::{Value, json};
 use std::{sync::LazyLock, time::SystemTime};
 
-static BUNDLES: LazyLock<[String; 2]> =
-    LazyLock::new(|| ["a", "b"].map(|host| STANDARD.encode(ikada_pki::self_signed_server(&[host.into()], &[], SystemTime::now()).unwrap().bundle())));
+static BUNDLES: LazyLock<[String; 2]> = LazyLock::new(|| {
+    ["a", "b"].map(|host| {
+        STANDARD.encode(
+            ikada_pki::self_signed_server(&[host.into()], &[], SystemTime::now())
+                .unwrap()
+                .bundle(),
+        )
+    })
+});
 
 impl Random<'_> {
     /// The number of a proxy, and the mesh that it stays in.
@@ -27,15 +34,34 @@ impl Random<'_> {
             Kind::Dataplane,
             mesh,
             &name,
-            json!({"networking": {"address": address, "gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}}),
+            json!({
+                "networking": {
+                    "address": address,
+                    "gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}},
+                },
+            }),
         )
     }
 
     fn cross_mesh_client(&mut self) -> Op {
         let (name, mesh) = self.place();
-        let outbound = |r: &mut Self| json!({"port": 10_000 + r.number(9), "tags": {"kuma.io/service": "edge", "kuma.io/mesh": r.one(&MESHES)}});
-        let networking = json!({"address": "10.2.1.1", "inbound": [{"port": 8080, "tags": self.tags()}], "outbound": self.several(2, outbound)});
-        put(Kind::Dataplane, mesh, &name, json!({ "networking": networking }))
+        let outbound = |r: &mut Self| {
+            json!({
+                "port": 10_000 + r.number(9),
+                "tags": {"kuma.io/service": "edge", "kuma.io/mesh": r.one(&MESHES)},
+            })
+        };
+        let networking = json!({
+            "address": "10.2.1.1",
+            "inbound": [{"port": 8080, "tags": self.tags()}],
+            "outbound": self.several(2, outbound),
+        });
+        put(
+            Kind::Dataplane,
+            mesh,
+            &name,
+            json!({ "networking": networking }),
+        )
     }
 
     fn listeners(&mut self, mesh: &str) -> Op {
@@ -43,37 +69,95 @@ impl Random<'_> {
             let n = r.number(4);
             let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "listener"}]});
             let protocol = ["HTTP", "TCP", "HTTPS", "HTTP"][n];
-            json!({"port": 80 + n, "protocol": protocol, "crossMesh": n == 3, "tls": (n == 2).then_some(tls),
-                "hostname": r.one(&["", "a.example", "*.example"]), "tags": {"version": r.one(&["v1", "v2"])}})
+            json!({
+                "port": 80 + n,
+                "protocol": protocol,
+                "crossMesh": n == 3,
+                "tls": (n == 2).then_some(tls),
+                "hostname": r.one(&["", "a.example", "*.example"]),
+                "tags": {"version": r.one(&["v1", "v2"])},
+            })
         };
         let listeners = [listener(self), listener(self), listener(self)];
-        put(Kind::MeshGateway, mesh, "edge", json!({"selectors": [{"match": {"kuma.io/service": "edge"}}], "conf": {"listeners": listeners}}))
+        put(
+            Kind::MeshGateway,
+            mesh,
+            "edge",
+            json!({
+                "selectors": [{"match": {"kuma.io/service": "edge"}}],
+                "conf": {"listeners": listeners},
+            }),
+        )
     }
 
     fn gateway_route(&mut self, mesh: &str) -> Op {
-        let backends = self.several(2, |r| json!({"weight": r.number(3), "destination": r.tags()}));
-        let rule = json!({"matches": [{"path": {"match": "PREFIX", "value": self.one(&["/", "/a"])}}], "backends": backends});
+        let backends = self.several(
+            2,
+            |r| json!({"weight": r.number(3), "destination": r.tags()}),
+        );
+        let rule = json!({
+            "matches": [{"path": {"match": "PREFIX", "value": self.one(&["/", "/a"])}}],
+            "backends": backends,
+        });
         let hostnames = self.several(1, |r| r.one(&["a.example", "*.example"]).into());
-        let conf = if self.chance(70) { json!({"http": {"hostnames": hostnames, "rules": [rule]}}) } else { json!({"tcp": {"rules": [rule]}}) };
-        let selector = json!({"match": {"kuma.io/service": "edge", "version": self.one(&["v1", "*"])}});
-        put(Kind::MeshGatewayRoute, mesh, self.one(&["g0", "g1"]), json!({"selectors": [selector], "conf": conf}))
+        let conf = if self.chance(70) {
+            json!({"http": {"hostnames": hostnames, "rules": [rule]}})
+        } else {
+            json!({"tcp": {"rules": [rule]}})
+        };
+        let selector =
+            json!({"match": {"kuma.io/service": "edge", "version": self.one(&["v1", "*"])}});
+        put(
+            Kind::MeshGatewayRoute,
+            mesh,
+            self.one(&["g0", "g1"]),
+            json!({"selectors": [selector], "conf": conf}),
+        )
     }
 
     fn mesh_route(&mut self, mesh: &str) -> Op {
-        let (kind, name) = if self.chance(70) { (Kind::MeshHTTPRoute, "r0") } else { (Kind::MeshTCPRoute, "p0") };
+        let (kind, name) = if self.chance(70) {
+            (Kind::MeshHTTPRoute, "r0")
+        } else {
+            (Kind::MeshTCPRoute, "p0")
+        };
         if self.chance(30) {
             return delete(kind, mesh, name);
         }
-        let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": self.several(3, Self::backend)}});
-        put(kind, mesh, name, json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [{"targetRef": {"kind": "Mesh"}, "rules": [rule]}]}))
+        let rule = json!({
+            "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
+            "default": {"backendRefs": self.several(3, Self::backend)},
+        });
+        put(
+            kind,
+            mesh,
+            name,
+            json!({
+                "targetRef": {"kind": "MeshGateway", "name": "edge"},
+                "to": [{"targetRef": {"kind": "Mesh"}, "rules": [rule]}],
+            }),
+        )
     }
 
     fn remote_gateway(&mut self, mesh: &str) -> Op {
-        let offer =
-            json!({"tags": {"kuma.io/service": "edge", "kuma.io/mesh": mesh, "kuma.io/zone": "far"}, "instances": self.number(3), "mesh": mesh});
+        let offer = json!({
+            "tags": {"kuma.io/service": "edge", "kuma.io/mesh": mesh, "kuma.io/zone": "far"},
+            "instances": self.number(3),
+            "mesh": mesh,
+        });
         let offers: Vec<Value> = self.chance(70).then_some(offer).into_iter().collect();
-        let networking = json!({"address": "10.3.0.1", "port": 1, "advertisedAddress": self.one(&["10.3.0.1", HOSTS[1]]), "advertisedPort": 1});
-        put(Kind::ZoneIngress, "", "far", json!({"zone": "far", "networking": networking, "availableServices": offers}))
+        let networking = json!({
+            "address": "10.3.0.1",
+            "port": 1,
+            "advertisedAddress": self.one(&["10.3.0.1", HOSTS[1]]),
+            "advertisedPort": 1,
+        });
+        put(
+            Kind::ZoneIngress,
+            "",
+            "far",
+            json!({"zone": "far", "networking": networking, "availableServices": offers}),
+        )
     }
 
     /// One operation on something that concerns gateways.
@@ -88,7 +172,12 @@ impl Random<'_> {
             14..17 => self.mesh_route(mesh),
             17 => self.remote_gateway(mesh),
             _ if self.chance(10) => delete(Kind::Secret, mesh, "listener"),
-            _ => put(Kind::Secret, mesh, "listener", json!({"data": BUNDLES[self.number(2)]})),
+            _ => put(
+                Kind::Secret,
+                mesh,
+                "listener",
+                json!({"data": BUNDLES[self.number(2)]}),
+            ),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Whom a change wakes: exactly, for single changes, and never too few, for thousands of random ones.
+//! Whom a change wakes: exactly, for single changes, and never too few, for thousands of random
+//! ones.
 
 mod authorities;
 mod cases;

@@ -1,4 +1,5 @@
-//! With automatic reachable services, a change regenerates only the proxies that gain or lose a service, and those that it would anyway.
+//! With automatic reachable services, a change regenerates only the proxies that gain or lose a
+//! service, and those that it would anyway.
 
 use crate::{
     node::{Node, delete, id, labelled, put},
@@ -18,29 +19,74 @@ fn transparent() -> Value {
 
 fn instance(name: &str, service: &str, app: &str, host: usize) -> Op {
     let inbound = json!({"port": 8080, "tags": {"kuma.io/service": service}});
-    let networking = json!({"address": format!("10.0.0.{host}"), "inbound": [inbound], "transparentProxying": transparent()});
-    labelled(Kind::Dataplane, MESH, name, &[("app", app)], json!({ "networking": networking }))
+    let networking = json!({
+        "address": format!("10.0.0.{host}"),
+        "inbound": [inbound],
+        "transparentProxying": transparent(),
+    });
+    labelled(
+        Kind::Dataplane,
+        MESH,
+        name,
+        &[("app", app)],
+        json!({ "networking": networking }),
+    )
 }
 
 fn allow(app: &str, clients: &[&str]) -> Op {
-    let from: Vec<Value> =
-        clients.iter().map(|name| json!({"targetRef": {"kind": "MeshService", "name": name}, "default": {"action": "Allow"}})).collect();
-    put(Kind::MeshTrafficPermission, MESH, app, json!({"targetRef": {"kind": "Dataplane", "labels": {"app": app}}, "from": from}))
+    let from: Vec<Value> = clients
+        .iter()
+        .map(|name| {
+            json!({
+                "targetRef": {"kind": "MeshService", "name": name},
+                "default": {"action": "Allow"},
+            })
+        })
+        .collect();
+    put(
+        Kind::MeshTrafficPermission,
+        MESH,
+        app,
+        json!({"targetRef": {"kind": "Dataplane", "labels": {"app": app}}, "from": from}),
+    )
 }
 
 fn addresses(services: &[&str]) -> Op {
-    let entry = |(at, service): (usize, &&str)| (format!("0:{service}"), json!({"address": format!("240.0.0.{at}")}));
+    let entry = |(at, service): (usize, &&str)| {
+        (
+            format!("0:{service}"),
+            json!({"address": format!("240.0.0.{at}")}),
+        )
+    };
     let entries: Value = services.iter().enumerate().map(entry).collect();
-    put(Kind::Config, "", "kuma-default-dns-vips", json!({"config": entries.to_string()}))
+    put(
+        Kind::Config,
+        "",
+        "kuma-default-dns-vips",
+        json!({"config": entries.to_string()}),
+    )
 }
 
 fn strict_mesh(mode: &str) -> Op {
     let backends = json!([{"name": "ca-1", "type": "builtin"}]);
-    put(Kind::Mesh, "", MESH, json!({"meshServices": {"mode": mode}, "mtls": {"enabledBackend": "ca-1", "backends": backends}}))
+    put(
+        Kind::Mesh,
+        "",
+        MESH,
+        json!({
+            "meshServices": {"mode": mode},
+            "mtls": {"enabledBackend": "ca-1", "backends": backends},
+        }),
+    )
 }
 
 fn ca() -> Op {
-    put(Kind::Secret, MESH, "default.ca-builtin-cert-ca-1", json!({"data": "ca"}))
+    put(
+        Kind::Secret,
+        MESH,
+        "default.ca-builtin-cert-ca-1",
+        json!({"data": "ca"}),
+    )
 }
 
 #[test]
@@ -48,8 +94,16 @@ fn only_the_clients_that_gain_or_lose_a_service_are_regenerated() {
     let mut node = Node::new();
     node.settings.auto_reachable_services = true;
     node.apply(vec![strict_mesh("Disabled"), ca(), addresses(&SERVICES)]);
-    node.apply(SERVICES.iter().enumerate().map(|(at, service)| instance(service, service, service, at)).collect());
-    SERVICES.iter().for_each(|name| node.connect(id(MESH, name), ProxyMetadata::default()));
+    node.apply(
+        SERVICES
+            .iter()
+            .enumerate()
+            .map(|(at, service)| instance(service, service, service, at))
+            .collect(),
+    );
+    SERVICES
+        .iter()
+        .for_each(|name| node.connect(id(MESH, name), ProxyMetadata::default()));
     let steps = [
         (allow("a", &["b"]), "a b"),
         (allow("a", &["b", "c"]), "a c"),
@@ -68,17 +122,35 @@ fn only_the_clients_that_gain_or_lose_a_service_are_regenerated() {
     for (step, (change, expected)) in steps.into_iter().enumerate() {
         node.apply(vec![change]);
         let woken = node.settle();
-        assert_eq!(woken.iter().map(|(id, _)| &*id.name).collect::<Vec<_>>().join(" "), expected, "step {step}");
-        assert!(woken.iter().all(|(_, has_changed)| *has_changed), "step {step}: {woken:?}");
+        assert_eq!(
+            woken
+                .iter()
+                .map(|(id, _)| &*id.name)
+                .collect::<Vec<_>>()
+                .join(" "),
+            expected,
+            "step {step}"
+        );
+        assert!(
+            woken.iter().all(|(_, has_changed)| *has_changed),
+            "step {step}: {woken:?}"
+        );
         assert_eq!(node.difference(), None, "step {step}");
     }
 }
 
 impl Random<'_> {
-    /// A change in a mesh in which permissions decide much: it has strict mTLS, and most of its proxies are transparent without lists.
+    /// A change in a mesh in which permissions decide much: it has strict mTLS, and most of its
+    /// proxies are transparent without lists.
     pub fn permitted_operation(&mut self) -> Op {
         match self.number(20) {
-            0 => strict_mesh(self.one(&["Disabled", "Everywhere", "Everywhere", "ReachableBackends", "Exclusive"])),
+            0 => strict_mesh(self.one(&[
+                "Disabled",
+                "Everywhere",
+                "Everywhere",
+                "ReachableBackends",
+                "Exclusive",
+            ])),
             1..6 => {
                 let n = self.number(PROXIES - 2);
                 self.transparent_dataplane(n)
@@ -95,11 +167,16 @@ impl Random<'_> {
     }
 
     pub fn permitted_beginning(&mut self) -> Vec<Op> {
-        (0..PROXIES - 2).map(|n| self.transparent_dataplane(n)).chain([strict_mesh("Everywhere"), ca()]).collect()
+        (0..PROXIES - 2)
+            .map(|n| self.transparent_dataplane(n))
+            .chain([strict_mesh("Everywhere"), ca()])
+            .collect()
     }
 
     fn transparent_dataplane(&mut self, n: usize) -> Op {
-        let Op::Put(mut put) = self.dataplane(MESH, n) else { unreachable!() };
+        let Op::Put(mut put) = self.dataplane(MESH, n) else {
+            unreachable!()
+        };
         let mut spec = put.spec.parsed();
         spec["networking"]["transparentProxying"] = transparent();
         put.spec = Json::from_value(&spec);

@@ -12,12 +12,20 @@ use serde_json::{Value, json};
 
 /// Those that are connected.
 pub fn zone_proxies() -> [ProxyId; 2] {
-    [ProxyKind::Ingress, ProxyKind::Egress].map(|kind| ProxyId { kind, mesh: "".into(), name: "own".into() })
+    [ProxyKind::Ingress, ProxyKind::Egress].map(|kind| ProxyId {
+        kind,
+        mesh: "".into(),
+        name: "own".into(),
+    })
 }
 
 impl Random<'_> {
     fn gate_address(&mut self) -> &'static str {
-        if self.chance(70) { "10.1.0.1" } else { self.one(&["10.1.0.2", HOSTS[1], ""]) }
+        if self.chance(70) {
+            "10.1.0.1"
+        } else {
+            self.one(&["10.1.0.2", HOSTS[1], ""])
+        }
     }
 
     fn ingress(&mut self) -> Op {
@@ -26,10 +34,29 @@ impl Random<'_> {
         let offer = |r: &mut Self| {
             let mut tags = r.tags();
             tags.insert("kuma.io/zone".into(), zone.into());
-            json!({"tags": tags, "instances": r.number(3), "mesh": r.mesh_name(), "externalService": r.chance(10)})
+            json!({
+                "tags": tags,
+                "instances": r.number(3),
+                "mesh": r.mesh_name(),
+                "externalService": r.chance(10),
+            })
         };
-        let networking = json!({"address": self.gate_address(), "port": 1, "advertisedAddress": self.gate_address(), "advertisedPort": n + 1});
-        put(Kind::ZoneIngress, "", name, json!({"zone": zone, "networking": networking, "availableServices": self.several(4, offer)}))
+        let networking = json!({
+            "address": self.gate_address(),
+            "port": 1,
+            "advertisedAddress": self.gate_address(),
+            "advertisedPort": n + 1,
+        });
+        put(
+            Kind::ZoneIngress,
+            "",
+            name,
+            json!({
+                "zone": zone,
+                "networking": networking,
+                "availableServices": self.several(4, offer),
+            }),
+        )
     }
 
     /// A client of destinations of all kinds.
@@ -42,8 +69,17 @@ impl Random<'_> {
             };
             json!({"port": 10_000 + r.number(40), "backendRef": reference})
         };
-        let networking = json!({"address": "10.0.9.1", "inbound": [{"port": 8080, "tags": self.tags()}], "outbound": self.several(5, outbound)});
-        put(Kind::Dataplane, "default", &format!("d{}", self.number(PROXIES - 2)), json!({ "networking": networking }))
+        let networking = json!({
+            "address": "10.0.9.1",
+            "inbound": [{"port": 8080, "tags": self.tags()}],
+            "outbound": self.several(5, outbound),
+        });
+        put(
+            Kind::Dataplane,
+            "default",
+            &format!("d{}", self.number(PROXIES - 2)),
+            json!({ "networking": networking }),
+        )
     }
 
     /// A Dataplane that is a zone proxy, the address of one in another zone, or what they need.
@@ -51,48 +87,115 @@ impl Random<'_> {
         match self.number(6) {
             0 | 1 => {
                 let zone = self.one(&["east", "west"]);
-                labelled(Kind::MeshZoneAddress, "default", zone, &[("kuma.io/zone", zone)], json!({"address": self.gate_address(), "port": 9}))
+                labelled(
+                    Kind::MeshZoneAddress,
+                    "default",
+                    zone,
+                    &[("kuma.io/zone", zone)],
+                    json!({"address": self.gate_address(), "port": 9}),
+                )
             }
             2 => {
                 let names = json!({"trustDomain": "t", "path": self.one(&["/a", "/b"])});
-                let terms = json!({"selector": {"dataplane": {}}, "spiffeID": names, "provider": {"type": "Bundled"}, "ca": "CA"});
+                let terms = json!({
+                    "selector": {"dataplane": {}},
+                    "spiffeID": names,
+                    "provider": {"type": "Bundled"},
+                    "ca": "CA",
+                });
                 let status = Some(Json::from_value(&json!({ "inUse": terms })));
-                Op::Put(Put { status, ..Put::new(Key::new(Kind::MeshIdentity, "default", "gates"), Default::default(), Json::from_value(&terms)) })
+                Op::Put(Put {
+                    status,
+                    ..Put::new(
+                        Key::new(Kind::MeshIdentity, "default", "gates"),
+                        Default::default(),
+                        Json::from_value(&terms),
+                    )
+                })
             }
             _ => {
-                let listeners = json!([{"type": "ZoneIngress", "port": 1}, {"type": "ZoneEgress", "port": 2, "state": self.one(&["Ready", "Ready", "NotReady"])}]);
-                let spec = json!({"networking": {"address": self.gate_address(), "listeners": listeners}});
-                labelled(Kind::Dataplane, "default", &format!("d{}", self.number(2)), &[("kuma.io/listener-zoneegress", "enabled")], spec)
+                let listeners = json!([
+                    {"type": "ZoneIngress", "port": 1},
+                    {
+                        "type": "ZoneEgress",
+                        "port": 2,
+                        "state": self.one(&["Ready", "Ready", "NotReady"]),
+                    },
+                ]);
+                let spec =
+                    json!({"networking": {"address": self.gate_address(), "listeners": listeners}});
+                labelled(
+                    Kind::Dataplane,
+                    "default",
+                    &format!("d{}", self.number(2)),
+                    &[("kuma.io/listener-zoneegress", "enabled")],
+                    spec,
+                )
             }
         }
     }
 
     fn outside(&mut self, mesh: &str, name: &str, app: (&str, &str)) -> Op {
         let (ca, enabled) = (json!({"secret": "outside"}), self.chance(50));
-        let selector = |r: &mut Self| json!([{"match": {"kuma.io/service": r.one(&["*", "web", "db"])}}]);
+        let selector =
+            |r: &mut Self| json!([{"match": {"kuma.io/service": r.one(&["*", "web", "db"])}}]);
         match self.number(6) {
-            0 => put(Kind::Secret, mesh, "outside", json!({"data": STANDARD.encode(self.one(&[CAS[0], CAS[1], "-----BEGIN A"]))})),
-            1 => put(Kind::TrafficPermission, mesh, name, json!({"sources": selector(self), "destinations": selector(self)})),
+            0 => put(
+                Kind::Secret,
+                mesh,
+                "outside",
+                json!({"data": STANDARD.encode(self.one(&[CAS[0], CAS[1], "-----BEGIN A"]))}),
+            ),
+            1 => put(
+                Kind::TrafficPermission,
+                mesh,
+                name,
+                json!({"sources": selector(self), "destinations": selector(self)}),
+            ),
             2 | 3 => {
-                let networking = json!({"address": "a.example:80", "tls": {"enabled": enabled, "caCert": ca}});
-                put(Kind::ExternalService, mesh, name, json!({"tags": self.tags(), "networking": networking}))
+                let networking =
+                    json!({"address": "a.example:80", "tls": {"enabled": enabled, "caCert": ca}});
+                put(
+                    Kind::ExternalService,
+                    mesh,
+                    name,
+                    json!({"tags": self.tags(), "networking": networking}),
+                )
             }
             _ => {
-                let spec = json!({"match": {"port": 80, "protocol": self.one(&["http", "tcp"])}, "endpoints": [{"address": "a.example", "port": 80}],
-                    "tls": {"enabled": enabled, "verification": {"caCert": ca}}});
+                let spec = json!({
+                    "match": {"port": 80, "protocol": self.one(&["http", "tcp"])},
+                    "endpoints": [{"address": "a.example", "port": 80}],
+                    "tls": {"enabled": enabled, "verification": {"caCert": ca}},
+                });
                 if self.chance(50) {
                     return labelled(Kind::MeshExternalService, mesh, name, &[app], spec);
                 }
                 // The global binds it to this zone, to another one, or to none.
                 let zone = ("kuma.io/zone", self.one(&["default", "east", ""]));
-                let labels = [app, zone, ("kuma.io/origin", "global"), ("kuma.io/display-name", name)];
-                labelled(Kind::MeshExternalService, mesh, &format!("{name}-hashed"), &labels, spec)
+                let labels = [
+                    app,
+                    zone,
+                    ("kuma.io/origin", "global"),
+                    ("kuma.io/display-name", name),
+                ];
+                labelled(
+                    Kind::MeshExternalService,
+                    mesh,
+                    &format!("{name}-hashed"),
+                    &labels,
+                    spec,
+                )
             }
         }
     }
 
     pub fn zone_operation(&mut self) -> Op {
-        let (mesh, name, app) = (self.mesh_name(), self.one(&["web", "db"]), ("app", self.one(&["a", "b"])));
+        let (mesh, name, app) = (
+            self.mesh_name(),
+            self.one(&["web", "db"]),
+            ("app", self.one(&["a", "b"])),
+        );
         let ports: Value = json!([{"port": 80, "appProtocol": "http"}]);
         let op = match self.number(25) {
             20.. => self.mesh_gate(),
@@ -105,17 +208,34 @@ impl Random<'_> {
             ),
             7..10 => {
                 let zone = self.one(&["east", "west"]);
-                let labels = [app, ("kuma.io/origin", "global"), ("kuma.io/zone", zone), ("kuma.io/display-name", name)];
-                let spec =
-                    json!({"ports": ports, "state": self.one(&["Available", "Unavailable"]), "identities": [{"type": "ServiceTag", "value": name}]});
-                labelled(Kind::MeshService, mesh, &format!("{name}-{zone}"), &labels, spec)
+                let labels = [
+                    app,
+                    ("kuma.io/origin", "global"),
+                    ("kuma.io/zone", zone),
+                    ("kuma.io/display-name", name),
+                ];
+                let spec = json!({
+                    "ports": ports,
+                    "state": self.one(&["Available", "Unavailable"]),
+                    "identities": [{"type": "ServiceTag", "value": name}],
+                });
+                labelled(
+                    Kind::MeshService,
+                    mesh,
+                    &format!("{name}-{zone}"),
+                    &labels,
+                    spec,
+                )
             }
             10 | 11 => labelled(
                 Kind::MeshMultiZoneService,
                 mesh,
                 name,
                 &[app],
-                json!({"selector": {"meshService": {"matchLabels": self.selector()}}, "ports": ports}),
+                json!({
+                    "selector": {"meshService": {"matchLabels": self.selector()}},
+                    "ports": ports,
+                }),
             ),
             12 | 13 => {
                 let vip = json!({"ip": format!("242.0.0.{}", self.number(4))});
@@ -124,7 +244,10 @@ impl Random<'_> {
                 } else {
                     (Kind::MeshMultiZoneService, json!({"vips": [vip]}))
                 };
-                Op::Status { key: Key::new(kind, mesh, name), status: Json::from_value(&status) }
+                Op::Status {
+                    key: Key::new(kind, mesh, name),
+                    status: Json::from_value(&status),
+                }
             }
             14 | 15 => self.caller(),
             _ => self.outside(mesh, name, app),

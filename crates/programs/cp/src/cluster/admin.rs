@@ -37,10 +37,21 @@ pub(super) fn error(e: ikada_cluster::ClusterError) -> ClusterError {
 impl ClusterAdmin for Admin {
     async fn status(&self) -> Result<ClusterStatus, ClusterError> {
         self.1.refresh();
-        self.0.status_with(self.1.differences()).await.map_err(error)
+        self.0
+            .status_with(self.1.differences())
+            .await
+            .map_err(error)
     }
-    async fn create_join_token(&self, valid_for: Duration, voter: bool, uses: u32) -> Result<NewToken, ClusterError> {
-        self.0.create_join_token(valid_for, voter, uses).await.map_err(error)
+    async fn create_join_token(
+        &self,
+        valid_for: Duration,
+        voter: bool,
+        uses: u32,
+    ) -> Result<NewToken, ClusterError> {
+        self.0
+            .create_join_token(valid_for, voter, uses)
+            .await
+            .map_err(error)
     }
     async fn join_tokens(&self) -> Result<Vec<TokenInfo>, ClusterError> {
         self.0.join_tokens().await.map_err(error)
@@ -63,7 +74,9 @@ impl ClusterAdmin for Admin {
     async fn local_snapshot(&self) -> Result<Snapshot, ClusterError> {
         let archive = self.0.store().local_archive();
         if archive.index() == 0 {
-            return Err(ClusterError::Unavailable("this node has no state yet: take the backup from another node".to_owned()));
+            return Err(ClusterError::Unavailable(
+                "this node has no state yet: take the backup from another node".to_owned(),
+            ));
         }
         Ok(stream(archive))
     }
@@ -74,10 +87,12 @@ impl ClusterAdmin for Admin {
         self.0.untune().await.map_err(error)
     }
     async fn adopt_ca(&self) -> Result<String, ClusterError> {
-        crate::tls::adopt(&*self.0.store()).await.map_err(|e| match e {
-            ProposeError::Unknown => ClusterError::Unknown(e.to_string()),
-            e => ClusterError::Unavailable(e.to_string()),
-        })
+        crate::tls::adopt(&*self.0.store())
+            .await
+            .map_err(|e| match e {
+                ProposeError::Unknown => ClusterError::Unknown(e.to_string()),
+                e => ClusterError::Unavailable(e.to_string()),
+            })
     }
 }
 
@@ -90,7 +105,9 @@ struct Parts {
 impl Parts {
     fn send(&mut self) -> io::Result<()> {
         let part = std::mem::replace(&mut self.part, Vec::with_capacity(PART));
-        self.to.blocking_send(Ok(part.into())).map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client left"))
+        self.to
+            .blocking_send(Ok(part.into()))
+            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client left"))
     }
 }
 
@@ -104,23 +121,44 @@ impl Write for Parts {
         Ok(some.len())
     }
     fn flush(&mut self) -> io::Result<()> {
-        if self.part.is_empty() { Ok(()) } else { self.send() }
+        if self.part.is_empty() {
+            Ok(())
+        } else {
+            self.send()
+        }
     }
 }
 
 /// An archive on its way to a client, as fast as the client takes it.
 async fn archive(store: Arc<RaftStore>) -> Result<Snapshot, ClusterError> {
-    let hint = "without a quorum, `ikadactl --read stale cluster snapshot save FILE` saves this node's state";
-    store.archive().await.map(stream).map_err(|e| ClusterError::Unavailable(format!("cannot create a backup: {e}; {hint}")))
+    let hint = "without a quorum, `ikadactl --read stale cluster snapshot save FILE` saves this \
+                node's state";
+    store
+        .archive()
+        .await
+        .map(stream)
+        .map_err(|e| ClusterError::Unavailable(format!("cannot create a backup: {e}; {hint}")))
 }
 
 fn stream(archive: ikada_raft::Archive) -> Snapshot {
     let (to, bytes) = mpsc::channel(QUEUE);
     let index = archive.index();
     tokio::task::spawn_blocking(move || {
-        let mut parts = Parts { to, part: Vec::with_capacity(PART) };
-        match archive.write(&mut parts).map_err(|e| e.to_string()).and_then(|saved| parts.flush().map(|()| saved).map_err(|e| e.to_string())) {
-            Ok(saved) => tracing::info!(index = saved.index, resources = saved.resources, bytes = saved.bytes, "a backup was downloaded"),
+        let mut parts = Parts {
+            to,
+            part: Vec::with_capacity(PART),
+        };
+        match archive
+            .write(&mut parts)
+            .map_err(|e| e.to_string())
+            .and_then(|saved| parts.flush().map(|()| saved).map_err(|e| e.to_string()))
+        {
+            Ok(saved) => tracing::info!(
+                index = saved.index,
+                resources = saved.resources,
+                bytes = saved.bytes,
+                "a backup was downloaded"
+            ),
             Err(error) => {
                 tracing::warn!(error, "a backup download did not complete");
                 // The client sees the end of the connection; what it has is not whole, and says so.
@@ -128,7 +166,11 @@ fn stream(archive: ikada_raft::Archive) -> Snapshot {
             }
         }
     });
-    Snapshot { index, size: None, bytes }
+    Snapshot {
+        index,
+        size: None,
+        bytes,
+    }
 }
 
 #[cfg(test)]
@@ -141,11 +183,23 @@ mod tests {
     #[tokio::test]
     async fn an_archive_arrives_whole_and_a_client_that_leaves_ends_it() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
+        let store = RaftStore::open(Options::new(dir.path().join("data")))
+            .await
+            .unwrap();
         let spec = Json::from_value(&serde_json::json!({"note": "x".repeat(100_000)}));
         for n in 0..20 {
-            let put = Put::new(Key::new(Kind::MeshService, "m", &format!("s{n}")), Labels::new(), spec.clone());
-            store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await.unwrap();
+            let put = Put::new(
+                Key::new(Kind::MeshService, "m", &format!("s{n}")),
+                Labels::new(),
+                spec.clone(),
+            );
+            store
+                .propose(Command {
+                    id: store.new_id(),
+                    ops: vec![Op::Put(put)],
+                })
+                .await
+                .unwrap();
         }
         let mut got = archive(store.clone()).await.unwrap();
         let mut whole = Vec::new();

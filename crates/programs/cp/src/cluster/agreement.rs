@@ -1,7 +1,8 @@
 //! Keeps a node in line with the settings of the other members.
 //!
-//! Each node publishes its shared settings in its instance record. A member's record counts until the member is removed, also while it is down: a
-//! restart of the strictest node must not open the others. Nodes of earlier versions publish nothing and apply nothing.
+//! Each node publishes its shared settings in its instance record. A member's record counts until
+//! the member is removed, also while it is down: a restart of the strictest node must not open the
+//! others. Nodes of earlier versions publish nothing and apply nothing.
 
 use super::{
     identity::Identity,
@@ -60,24 +61,41 @@ pub struct Agreement {
     state: Mutex<State>,
 }
 
-/// Takes each part of the access to the global from the first member that has it. A token goes only to addresses for which it was configured.
+/// Takes each part of the access to the global from the first member that has it. A token goes only
+/// to addresses for which it was configured.
 fn inherited(own: &[String], others: &[&Record]) -> GlobalAccess {
     let mut found = GlobalAccess::default();
     for other in others.iter().map(|record| &record.global_access) {
-        let dialled = if own.is_empty() { &found.addresses } else { own };
-        if !dialled.is_empty() && !other.addresses.is_empty() && !other.addresses.iter().any(|address| dialled.contains(address)) {
+        let dialled = if own.is_empty() {
+            &found.addresses
+        } else {
+            own
+        };
+        if !dialled.is_empty()
+            && !other.addresses.is_empty()
+            && !other
+                .addresses
+                .iter()
+                .any(|address| dialled.contains(address))
+        {
             continue;
         }
         if dialled.is_empty() {
             found.addresses.clone_from(&other.addresses);
         }
-        for (part, theirs) in [(&mut found.ca_pem, &other.ca_pem), (&mut found.token, &other.token)] {
+        for (part, theirs) in [
+            (&mut found.ca_pem, &other.ca_pem),
+            (&mut found.token, &other.token),
+        ] {
             if part.is_empty() {
                 part.clone_from(theirs);
             }
         }
     }
-    let mut dialling = others.iter().map(|record| &record.global_access).filter(|other| !other.addresses.is_empty());
+    let mut dialling = others
+        .iter()
+        .map(|record| &record.global_access)
+        .filter(|other| !other.addresses.is_empty());
     found.skip_verify = !found.addresses.is_empty() && dialling.all(|other| other.skip_verify);
     found
 }
@@ -85,25 +103,50 @@ fn inherited(own: &[String], others: &[&Record]) -> GlobalAccess {
 /// One line for each setting in which the members differ.
 fn differences(members: &[Member]) -> Vec<String> {
     let mut by_key: BTreeMap<&str, BTreeMap<String, Vec<&str>>> = BTreeMap::new();
-    for (member, record) in members.iter().filter_map(|member| Some((member, member.record.as_ref()?))) {
-        let mut add = |key, value: String| by_key.entry(key).or_default().entry(value).or_default().push(&member.label);
+    for (member, record) in members
+        .iter()
+        .filter_map(|member| Some((member, member.record.as_ref()?)))
+    {
+        let mut add = |key, value: String| {
+            by_key
+                .entry(key)
+                .or_default()
+                .entry(value)
+                .or_default()
+                .push(&member.label)
+        };
         add("mode", format!("{:?}", record.identity.mode_name()));
         if let Identity::Zone { name } = &record.identity {
             add("multizone.zone.name", format!("{name:?}"));
         }
-        record.settings.iter().for_each(|(key, value)| add(key, value.to_string()));
+        record
+            .settings
+            .iter()
+            .for_each(|(key, value)| add(key, value.to_string()));
     }
     let line = |(key, values): (&str, BTreeMap<String, Vec<&str>>)| {
         let effect = match key {
-            "mode" | "multizone.zone.name" => "a node with a new value does not serve until all members have it",
+            "mode" | "multizone.zone.name" => {
+                "a node with a new value does not serve until all members have it"
+            }
             GLOBAL_ADDRESS => "a node without an address uses that of the others",
             _ if shared::is_enforced(key) => "the stricter value applies on all nodes",
             _ => "each node uses its own value",
         };
-        let values: Vec<String> = values.iter().map(|(value, nodes)| format!("{value} on {}", nodes.join(", "))).collect();
-        format!("the setting {key} differs between nodes: {}; {effect}", values.join(" and "))
+        let values: Vec<String> = values
+            .iter()
+            .map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")))
+            .collect();
+        format!(
+            "the setting {key} differs between nodes: {}; {effect}",
+            values.join(" and ")
+        )
     };
-    by_key.into_iter().filter(|(_, values)| values.len() > 1).map(line).collect()
+    by_key
+        .into_iter()
+        .filter(|(_, values)| values.len() > 1)
+        .map(line)
+        .collect()
 }
 
 impl Agreement {
@@ -111,8 +154,21 @@ impl Agreement {
     pub fn new(store: Arc<RaftStore>, own: Arc<Config>, instance: String) -> Arc<Agreement> {
         let (cluster, identity) = (store.cluster_id().to_string(), Identity::of(&own));
         let client_url = super::enrollment::client_url(&own);
-        let record = Record { instance, cluster, identity, settings: own.shared_values(), global_access: GlobalAccess::default(), client_url };
-        Arc::new(Agreement { store, current: ArcSwap::new(own.clone()), own, record, state: Mutex::default() })
+        let record = Record {
+            instance,
+            cluster,
+            identity,
+            settings: own.shared_values(),
+            global_access: GlobalAccess::default(),
+            client_url,
+        };
+        Arc::new(Agreement {
+            store,
+            current: ArcSwap::new(own.clone()),
+            own,
+            record,
+            state: Mutex::default(),
+        })
     }
 
     /// The id of this process.
@@ -146,28 +202,53 @@ impl Agreement {
     pub fn members(&self, world: &World) -> Vec<Member> {
         let member = |member: ikada_raft::Member| {
             // A backup brings the records of another cluster, whose node ids are used again.
-            let record = Record::read(world, member.id).filter(|record| record.cluster == self.record.cluster);
-            let label = if member.name.is_empty() { format!("node {}", member.id) } else { format!("node {} ({})", member.id, member.name) };
-            Member { id: member.id, label, record }
+            let record = Record::read(world, member.id)
+                .filter(|record| record.cluster == self.record.cluster);
+            let label = if member.name.is_empty() {
+                format!("node {}", member.id)
+            } else {
+                format!("node {} ({})", member.id, member.name)
+            };
+            Member {
+                id: member.id,
+                label,
+                record,
+            }
         };
-        self.store.status().members.into_iter().map(|status| member(status.member)).collect()
+        self.store
+            .status()
+            .members
+            .into_iter()
+            .map(|status| member(status.member))
+            .collect()
     }
 
-    /// The URLs at which proxies or zones reach the members. Members of earlier versions are missing.
+    /// The URLs at which proxies or zones reach the members. Members of earlier versions are
+    /// missing.
     pub fn client_urls(&self) -> Vec<String> {
-        let published = self.members(&self.store.world()).into_iter().filter_map(|member| member.record?.client_url);
-        published.chain(self.record.client_url.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+        let published = self
+            .members(&self.store.world())
+            .into_iter()
+            .filter_map(|member| member.record?.client_url);
+        published
+            .chain(self.record.client_url.clone())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
     /// Whether this is the id of the latest process of a member.
     pub fn is_current_instance(&self, instance: &str) -> bool {
         let world = self.store.world();
-        self.members(&world).iter().any(|member| super::instances::instance(&world, member.id).as_deref() == Some(instance))
+        self.members(&world).iter().any(|member| {
+            super::instances::instance(&world, member.id).as_deref() == Some(instance)
+        })
     }
 
     /// Whether the cluster has the record of this process.
     pub fn is_published(&self) -> bool {
-        Record::read(&self.store.world(), self.store.node_id()).is_some_and(|record| record.instance == self.record.instance)
+        Record::read(&self.store.world(), self.store.node_id())
+            .is_some_and(|record| record.instance == self.record.instance)
     }
 
     /// Applies what the members have published by now.
@@ -175,18 +256,38 @@ impl Agreement {
         let mut state = self.state.lock();
         let (world, node) = (self.store.world(), self.store.node_id());
         let mut members = self.members(&world);
-        members.iter_mut().filter(|member| member.id == node).for_each(|member| member.record = Some(self.record.clone()));
+        members
+            .iter_mut()
+            .filter(|member| member.id == node)
+            .for_each(|member| member.record = Some(self.record.clone()));
         let is_joining = self.own.raft.join.is_some() && !instances::has_run(&world, node);
-        let inputs = (members, Identity::of_cluster(&world, &self.record.identity, node), is_joining);
+        let inputs = (
+            members,
+            Identity::of_cluster(&world, &self.record.identity, node),
+            is_joining,
+        );
         if state.inputs.as_ref() == Some(&inputs) {
             return;
         }
         let (members, identity, _) = &inputs;
-        let others: Vec<&Record> = members.iter().filter(|member| member.id != node).filter_map(|member| member.record.as_ref()).collect();
+        let others: Vec<&Record> = members
+            .iter()
+            .filter(|member| member.id != node)
+            .filter_map(|member| member.record.as_ref())
+            .collect();
         // A node that does not belong to this zone or global does not serve, and has no say.
-        let others: Vec<&Record> = others.into_iter().filter(|record| record.identity == *identity).collect();
-        let mut config = self.own.strictest(&others.iter().map(|record| &record.settings).collect::<Vec<&SharedValues>>());
-        // Until such a node serves, its API must not write under another name or mode than the cluster has.
+        let others: Vec<&Record> = others
+            .into_iter()
+            .filter(|record| record.identity == *identity)
+            .collect();
+        let mut config = self.own.strictest(
+            &others
+                .iter()
+                .map(|record| &record.settings)
+                .collect::<Vec<&SharedValues>>(),
+        );
+        // Until such a node serves, its API must not write under another name or mode than the
+        // cluster has.
         match identity {
             Identity::Global => config.mode = Mode::Global,
             Identity::Zone { name } => {
@@ -203,16 +304,25 @@ impl Agreement {
         }
         let config = Arc::new(config);
         self.current.store(config.clone());
-        state.listeners.iter().for_each(|listener| listener(&config));
+        state
+            .listeners
+            .iter()
+            .for_each(|listener| listener(&config));
         let found = differences(members);
         let known: BTreeSet<&String> = state.differences.iter().collect();
-        found.iter().filter(|line| !known.contains(line)).for_each(|line| tracing::warn!("{line}"));
+        found
+            .iter()
+            .filter(|line| !known.contains(line))
+            .for_each(|line| tracing::warn!("{line}"));
         (state.differences, state.inputs) = (found, Some(inputs));
     }
 
     /// Follows the records of the members until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let (mut changes, mut tick) = (self.store.subscribe(), std::pin::pin!(crate::ticks::next(REFRESH)));
+        let (mut changes, mut tick) = (
+            self.store.subscribe(),
+            std::pin::pin!(crate::ticks::next(REFRESH)),
+        );
         self.refresh();
         loop {
             tokio::select! {
@@ -230,22 +340,40 @@ impl Agreement {
         self.state.lock().listeners.clear();
     }
 
-    /// Keeps this node's record up to date until `stop`. Call it when the node has caught up. The token of a zone can be renewed without a restart.
+    /// Keeps this node's record up to date until `stop`. Call it when the node has caught up. The
+    /// token of a zone can be renewed without a restart.
     pub async fn publish(self: Arc<Self>, stop: CancellationToken) {
         let (node, mut record) = (self.store.node_id(), self.record.clone());
         let publishing = async {
             loop {
-                // A file that cannot be read is reported by the KDS client. The others keep what they have.
+                // A file that cannot be read is reported by the KDS client. The others keep what
+                // they have.
                 match self.own.multizone.dialing.configured() {
                     _ if self.own.mode == Mode::Global => {}
                     Ok(access) => record.global_access = access,
-                    Err(_) => record.global_access.addresses.clone_from(&self.own.multizone.dialing.addresses),
+                    Err(_) => record
+                        .global_access
+                        .addresses
+                        .clone_from(&self.own.multizone.dialing.addresses),
                 }
                 let world = self.store.world();
                 if Record::read(&world, node).as_ref() != Some(&record) {
-                    let ops = [record.write(node)].into_iter().chain(Identity::record_if_missing(&world, &record.identity, node)).collect();
-                    if let Err(error) = self.store.propose(Command { id: self.store.new_id(), ops }).await {
-                        tracing::debug!(%error, "this control plane instance is not registered yet");
+                    let ops = [record.write(node)]
+                        .into_iter()
+                        .chain(Identity::record_if_missing(&world, &record.identity, node))
+                        .collect();
+                    if let Err(error) = self
+                        .store
+                        .propose(Command {
+                            id: self.store.new_id(),
+                            ops,
+                        })
+                        .await
+                    {
+                        tracing::debug!(
+                            %error,
+                            "this control plane instance is not registered yet"
+                        );
                     }
                 }
                 crate::ticks::next(REFRESH).await;
@@ -261,11 +389,16 @@ mod tests {
     use serde_json::json;
 
     fn record(settings: &[(&str, serde_json::Value)], global_access: GlobalAccess) -> Record {
-        let settings = settings.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect();
+        let settings = settings
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), value.clone()))
+            .collect();
         Record {
             instance: String::new(),
             cluster: String::new(),
-            identity: Identity::Zone { name: "west".to_owned() },
+            identity: Identity::Zone {
+                name: "west".to_owned(),
+            },
             settings,
             global_access,
             client_url: None,
@@ -275,12 +408,29 @@ mod tests {
     #[test]
     fn a_difference_names_the_setting_the_nodes_and_what_applies() {
         let member = |id, auth: &str, cidr: &str| {
-            let settings = [("dpServer.authn.dpProxy.type", json!(auth)), ("dnsServer.CIDR", json!(cidr)), ("dnsServer.domain", json!("mesh"))];
-            Member { id, label: format!("node {id}"), record: Some(record(&settings, GlobalAccess::default())) }
+            let settings = [
+                ("dpServer.authn.dpProxy.type", json!(auth)),
+                ("dnsServer.CIDR", json!(cidr)),
+                ("dnsServer.domain", json!("mesh")),
+            ];
+            Member {
+                id,
+                label: format!("node {id}"),
+                record: Some(record(&settings, GlobalAccess::default())),
+            }
         };
-        let earlier_version = Member { id: 4, label: "node 4".to_owned(), record: None };
+        let earlier_version = Member {
+            id: 4,
+            label: "node 4".to_owned(),
+            record: None,
+        };
         assert_eq!(
-            differences(&[member(1, "dpToken", "a"), member(2, "none", "a"), member(3, "dpToken", "b"), earlier_version]),
+            differences(&[
+                member(1, "dpToken", "a"),
+                member(2, "none", "a"),
+                member(3, "dpToken", "b"),
+                earlier_version
+            ]),
             [
                 r#"the setting dnsServer.CIDR differs between nodes: "a" on node 1, node 2 and "b" on node 3; each node uses its own value"#,
                 r#"the setting dpServer.authn.dpProxy.type differs between nodes: "dpToken" on node 1, node 3 and "none" on node 2; the stricter value applies on all nodes"#,
@@ -291,11 +441,22 @@ mod tests {
     #[test]
     fn a_token_is_inherited_only_for_the_global_that_it_was_configured_for() {
         let access = |address: &str, skip_verify| {
-            record(&[], GlobalAccess { addresses: vec![address.to_owned()], ca_pem: String::new(), token: format!("of {address}"), skip_verify })
+            record(
+                &[],
+                GlobalAccess {
+                    addresses: vec![address.to_owned()],
+                    ca_pem: String::new(),
+                    token: format!("of {address}"),
+                    skip_verify,
+                },
+            )
         };
         let (a, b) = (access("a", true), access("b", false));
         let all = inherited(&[], &[&a, &b]);
-        assert_eq!((all.addresses, all.token, all.skip_verify), (vec!["a".to_owned()], "of a".to_owned(), false));
+        assert_eq!(
+            (all.addresses, all.token, all.skip_verify),
+            (vec!["a".to_owned()], "of a".to_owned(), false)
+        );
         assert!(inherited(&[], &[&a]).skip_verify);
         assert_eq!(inherited(&["b".to_owned()], &[&a, &b]).token, "of b");
         assert!(inherited(&["c".to_owned()], &[&a, &b]) == GlobalAccess::default());

@@ -7,7 +7,10 @@ use ikada_api::{ApprovedEnrollment, Credential, Enroller, cluster::ClusterError}
 use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
 use ikada_cluster::ClusterNode;
 use ikada_config::Config;
-use ikada_enroll::{ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, Workload, ZoneInvitation, fingerprint};
+use ikada_enroll::{
+    ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, Workload,
+    ZoneInvitation, fingerprint,
+};
 use ikada_model::{Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
@@ -19,18 +22,30 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The URL at which proxies reach this node, or zones if it is a global's. Its certificate has that host.
+/// The URL at which proxies reach this node, or zones if it is a global's. Its certificate has that
+/// host.
 pub(super) fn client_url(config: &Config) -> Option<String> {
     let advertised = config.raft.advertise.rsplit_once(':')?.0;
     if let Some(server) = &config.multizone.server {
-        return Some(format!("{}://{advertised}:{}", if server.tls_rules.is_some() { "grpcs" } else { "grpc" }, server.address.port()));
+        return Some(format!(
+            "{}://{advertised}:{}",
+            if server.tls_rules.is_some() {
+                "grpcs"
+            } else {
+                "grpc"
+            },
+            server.address.port()
+        ));
     }
     let host = match config.bootstrap.xds_host.as_str() {
         "" => advertised.to_owned(),
         ipv6 if ipv6.contains(':') => format!("[{ipv6}]"),
         other => other.to_owned(),
     };
-    config.dp.as_ref().map(|_| format!("https://{host}:{}", config.bootstrap.xds_port))
+    config
+        .dp
+        .as_ref()
+        .map(|_| format!("https://{host}:{}", config.bootstrap.xds_port))
 }
 
 pub struct Enrollments {
@@ -46,32 +61,79 @@ fn unavailable(cause: impl ToString) -> ClusterError {
 }
 
 fn id_of(token: &str) -> String {
-    unverified_claims(token).unwrap_or_default()["jti"].as_str().unwrap_or_default().to_owned()
+    unverified_claims(token).unwrap_or_default()["jti"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn role(request: &EnrollmentRequest) -> ProxyRole {
     let mesh = request.mesh.clone().unwrap_or_else(|| "default".to_owned());
-    let labels = request.labels.clone().into_iter().filter(|(_, value)| value != "*").collect();
-    let workload = Workload { mesh, service: request.name.clone(), tags: request.tags.clone(), labels };
+    let labels = request
+        .labels
+        .clone()
+        .into_iter()
+        .filter(|(_, value)| value != "*")
+        .collect();
+    let workload = Workload {
+        mesh,
+        service: request.name.clone(),
+        tags: request.tags.clone(),
+        labels,
+    };
     match request.enrollee {
         Enrollee::Gateway => ProxyRole::Gateway { workload },
-        Enrollee::Ingress => ProxyRole::Ingress { port: request.port.unwrap_or(10001) },
-        Enrollee::Egress => ProxyRole::Egress { port: request.port.unwrap_or(10002) },
-        _ => ProxyRole::Sidecar { workload, port: request.port.unwrap_or_default(), protocol: request.protocol.clone().unwrap_or("http".into()) },
+        Enrollee::Ingress => ProxyRole::Ingress {
+            port: request.port.unwrap_or(10001),
+        },
+        Enrollee::Egress => ProxyRole::Egress {
+            port: request.port.unwrap_or(10002),
+        },
+        _ => ProxyRole::Sidecar {
+            workload,
+            port: request.port.unwrap_or_default(),
+            protocol: request.protocol.clone().unwrap_or("http".into()),
+        },
     }
 }
 
 impl Enrollments {
     /// The addresses for an invitation, and the CA.
     fn servers(&self, request: &EnrollmentRequest) -> Result<(Vec<String>, String), ClusterError> {
-        let addresses = if request.addresses.is_empty() { self.agreement.client_urls() } else { request.addresses.clone() };
-        let certificate = self.identity.as_ref().and_then(Identity::current).filter(|_| !addresses.is_empty());
-        let certificate = certificate.ok_or_else(|| unavailable("this node does not serve proxies or zones over TLS, or not yet"))?;
-        Ok((addresses.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(), certificate.anchor_pem.clone()))
+        let addresses = if request.addresses.is_empty() {
+            self.agreement.client_urls()
+        } else {
+            request.addresses.clone()
+        };
+        let certificate = self
+            .identity
+            .as_ref()
+            .and_then(Identity::current)
+            .filter(|_| !addresses.is_empty());
+        let certificate = certificate.ok_or_else(|| {
+            unavailable("this node does not serve proxies or zones over TLS, or not yet")
+        })?;
+        Ok((
+            addresses
+                .iter()
+                .map(|url| url.trim_end_matches('/').to_owned())
+                .collect(),
+            certificate.anchor_pem.clone(),
+        ))
     }
 
-    async fn node(&self, valid_for: Duration, uses: u32) -> Result<(Invitation, String), ClusterError> {
-        let (made, config) = (self.cluster.create_join_token(valid_for, true, uses).await.map_err(admin::error)?, self.agreement.current());
+    async fn node(
+        &self,
+        valid_for: Duration,
+        uses: u32,
+    ) -> Result<(Invitation, String), ClusterError> {
+        let (made, config) = (
+            self.cluster
+                .create_join_token(valid_for, true, uses)
+                .await
+                .map_err(admin::error)?,
+            self.agreement.current(),
+        );
         let is_global = config.mode == Mode::Global;
         let settings = ClusterSettings {
             is_global,
@@ -84,34 +146,107 @@ impl Enrollments {
             certificates: config.shared_certificates().map_err(unavailable)?,
         };
         let cluster = self.cluster.store().cluster_id().to_string();
-        Ok((Invitation::Node(NodeInvitation { cluster, peers: made.addresses, join_token: made.token, settings }), made.info.id))
+        Ok((
+            Invitation::Node(NodeInvitation {
+                cluster,
+                peers: made.addresses,
+                join_token: made.token,
+                settings,
+            }),
+            made.info.id,
+        ))
     }
 
-    async fn zone(&self, approved: &ApprovedEnrollment, claims: &ZoneClaims) -> Result<(Invitation, String), ClusterError> {
+    async fn zone(
+        &self,
+        approved: &ApprovedEnrollment,
+        claims: &ZoneClaims,
+    ) -> Result<(Invitation, String), ClusterError> {
         if !self.agreement.current().multizone.zone_token_issuer {
-            return Err(ClusterError::Invalid("this global does not issue zone tokens (enableIssuer)".to_owned()));
+            return Err(ClusterError::Invalid(
+                "this global does not issue zone tokens (enableIssuer)".to_owned(),
+            ));
         }
         let (addresses, ca_pem) = self.servers(&approved.request)?;
-        let world = self.cluster.store().linearizable().await.map_err(unavailable)?;
-        let stored: Vec<_> = world.list(Kind::GlobalSecret).filter_map(|secret| Some((secret.name(), secrets::data(secret)?))).collect();
-        let key = SigningKey::latest(&KeyScope::Zone, stored.iter().map(|(name, data)| (*name, data.as_slice()))).map_err(unavailable)?;
-        let key = key.ok_or_else(|| unavailable("there is no signing key for zone tokens"))?;
-        let renew_for = if approved.request.renew_for.is_some() { approved.renew_for } else { approved.valid_for };
-        let token = issue(&ZoneClaims { renew_for: Some(renew_for.as_secs()), ..claims.clone() }, &key, approved.valid_for, SystemTime::now())
+        let world = self
+            .cluster
+            .store()
+            .linearizable()
+            .await
             .map_err(unavailable)?;
-        let global_id = world.find(Kind::Config, "", CLUSTER_ID).and_then(|r| r.spec.value().get("config")?.as_str().map(str::to_owned));
-        let (id, global_id) = (id_of(&token), global_id.ok_or_else(|| unavailable("the global has no id yet"))?);
-        Ok((Invitation::Zone(ZoneInvitation { zone: claims.zone.clone(), global_id, addresses, ca_pem, token }), id))
+        let stored: Vec<_> = world
+            .list(Kind::GlobalSecret)
+            .filter_map(|secret| Some((secret.name(), secrets::data(secret)?)))
+            .collect();
+        let key = SigningKey::latest(
+            &KeyScope::Zone,
+            stored.iter().map(|(name, data)| (*name, data.as_slice())),
+        )
+        .map_err(unavailable)?;
+        let key = key.ok_or_else(|| unavailable("there is no signing key for zone tokens"))?;
+        let renew_for = if approved.request.renew_for.is_some() {
+            approved.renew_for
+        } else {
+            approved.valid_for
+        };
+        let token = issue(
+            &ZoneClaims {
+                renew_for: Some(renew_for.as_secs()),
+                ..claims.clone()
+            },
+            &key,
+            approved.valid_for,
+            SystemTime::now(),
+        )
+        .map_err(unavailable)?;
+        let global_id = world
+            .find(Kind::Config, "", CLUSTER_ID)
+            .and_then(|r| r.spec.value().get("config")?.as_str().map(str::to_owned));
+        let (id, global_id) = (
+            id_of(&token),
+            global_id.ok_or_else(|| unavailable("the global has no id yet"))?,
+        );
+        Ok((
+            Invitation::Zone(ZoneInvitation {
+                zone: claims.zone.clone(),
+                global_id,
+                addresses,
+                ca_pem,
+                token,
+            }),
+            id,
+        ))
     }
 
-    async fn proxy(&self, approved: &ApprovedEnrollment, claims: serde_json::Value) -> Result<(Invitation, String), ClusterError> {
+    async fn proxy(
+        &self,
+        approved: &ApprovedEnrollment,
+        claims: serde_json::Value,
+    ) -> Result<(Invitation, String), ClusterError> {
         let (addresses, ca_pem) = self.servers(&approved.request)?;
-        let token = self.proxies.enroll(claims, approved.valid_for, approved.renew_for).await.map_err(|e| match e {
-            EnrollmentError::Store(_) => unavailable(e),
-            _ => ClusterError::Invalid(e.to_string()),
-        })?;
-        let (id, follows_nodes, role) = (id_of(&token), approved.request.addresses.is_empty(), role(&approved.request));
-        Ok((Invitation::Proxy(ProxyInvitation { addresses, follows_nodes, ca_hash: fingerprint(&ca_pem), token, role }), id))
+        let token = self
+            .proxies
+            .enroll(claims, approved.valid_for, approved.renew_for)
+            .await
+            .map_err(|e| match e {
+                EnrollmentError::Store(_) => unavailable(e),
+                _ => ClusterError::Invalid(e.to_string()),
+            })?;
+        let (id, follows_nodes, role) = (
+            id_of(&token),
+            approved.request.addresses.is_empty(),
+            role(&approved.request),
+        );
+        Ok((
+            Invitation::Proxy(ProxyInvitation {
+                addresses,
+                follows_nodes,
+                ca_hash: fingerprint(&ca_pem),
+                token,
+                role,
+            }),
+            id,
+        ))
     }
 }
 
@@ -122,19 +257,36 @@ impl Enroller for Enrollments {
     }
 
     async fn delete_old_keys(&self) -> Result<Vec<String>, ClusterError> {
-        self.proxies.delete_old_enrollment_keys().await.map_err(unavailable)
+        self.proxies
+            .delete_old_enrollment_keys()
+            .await
+            .map_err(unavailable)
     }
 
     async fn enroll(&self, approved: ApprovedEnrollment) -> Result<Enrollment, ClusterError> {
         let request = &approved.request;
         let (invitation, id) = match &approved.credential {
-            Credential::Node => self.node(approved.valid_for, request.uses.unwrap_or(1)).await?,
-            Credential::Zone(claims) if request.enrollee == Enrollee::Zone => self.zone(&approved, claims).await?,
+            Credential::Node => {
+                self.node(approved.valid_for, request.uses.unwrap_or(1))
+                    .await?
+            }
+            Credential::Zone(claims) if request.enrollee == Enrollee::Zone => {
+                self.zone(&approved, claims).await?
+            }
             Credential::Zone(claims) => self.proxy(&approved, json!(claims)).await?,
             Credential::Dataplane(claims) => self.proxy(&approved, json!(claims)).await?,
         };
-        tracing::info!(id, kind = ?request.enrollee, name = request.name, "created an enrollment token");
+        tracing::info!(
+            id,
+            kind = ?request.enrollee,
+            name = request.name,
+            "created an enrollment token"
+        );
         let valid_for = request.valid_for.clone().unwrap_or_default();
-        Ok(Enrollment { token: invitation.encode().map_err(unavailable)?, id, valid_for })
+        Ok(Enrollment {
+            token: invitation.encode().map_err(unavailable)?,
+            id,
+            valid_for,
+        })
     }
 }

@@ -1,8 +1,8 @@
-//! Which processes of the cluster live: insights name the process that serves a proxy, and only those of processes that are gone may be closed
-//! by somebody else.
+//! Which processes of the cluster live: insights name the process that serves a proxy, and only
+//! those of processes that are gone may be closed by somebody else.
 //!
-//! Every node keeps the id of its process in the replicated state, in a resource of the internal kind `Config`. The leader knows which nodes
-//! answer.
+//! Every node keeps the id of its process in the replicated state, in a resource of the internal
+//! kind `Config`. The leader knows which nodes answer.
 
 use super::identity::Identity;
 use ikada_config::shared::SharedValues;
@@ -42,7 +42,11 @@ impl Record {
 
     /// Replaces the record of this node.
     pub fn write(&self, node: u64) -> Op {
-        Op::Put(Put::new(key(node), Labels::new(), Json::from_value(&serde_json::to_value(self).unwrap_or_default())))
+        Op::Put(Put::new(
+            key(node),
+            Labels::new(),
+            Json::from_value(&serde_json::to_value(self).unwrap_or_default()),
+        ))
     }
 }
 
@@ -58,7 +62,10 @@ pub fn has_run(world: &World, node: u64) -> bool {
 
 /// A precondition that the node's record is still as in this world.
 pub fn require_unchanged(world: &World, node: u64) -> Option<Op> {
-    world.get(&key(node)).map(|r| Op::Require { key: key(node), expect: Expect::Version(r.version) })
+    world.get(&key(node)).map(|r| Op::Require {
+        key: key(node),
+        expect: Expect::Version(r.version),
+    })
 }
 
 fn key(node: u64) -> Key {
@@ -66,24 +73,41 @@ fn key(node: u64) -> Key {
 }
 
 pub(super) fn instance(world: &World, node: u64) -> Option<String> {
-    Some(world.get(&key(node))?.spec.value().get("instance")?.as_str()?.to_owned())
+    Some(
+        world
+            .get(&key(node))?
+            .spec
+            .value()
+            .get("instance")?
+            .as_str()?
+            .to_owned(),
+    )
 }
 
 /// Tells which processes live.
 pub struct Instances(pub Arc<RaftStore>);
 
 impl Instances {
-    /// Ids of the processes that serve proxies, as far as this node can tell: the current one of every member that answered the leader within
-    /// `timeout`. On a node that does not lead everybody lives.
+    /// Ids of the processes that serve proxies, as far as this node can tell: the current one of
+    /// every member that answered the leader within `timeout`. On a node that does not lead
+    /// everybody lives.
     pub fn living(&self, world: &World, timeout: Duration) -> BTreeSet<String> {
         living(world, &self.0.status(), timeout)
     }
 }
 
 fn living(world: &World, status: &RaftStatus, timeout: Duration) -> BTreeSet<String> {
-    let answers =
-        |m: &&ikada_raft::MemberStatus| m.member.id == status.node || m.progress.is_none_or(|p| p.last_ack.is_some_and(|ago| ago <= timeout));
-    status.members.iter().filter(answers).filter_map(|m| instance(world, m.member.id)).collect()
+    let answers = |m: &&ikada_raft::MemberStatus| {
+        m.member.id == status.node
+            || m.progress
+                .is_none_or(|p| p.last_ack.is_some_and(|ago| ago <= timeout))
+    };
+    status
+        .members
+        .iter()
+        .filter(answers)
+        .filter_map(|m| instance(world, m.member.id))
+        .collect()
 }
 
 #[cfg(test)]
@@ -96,20 +120,53 @@ mod tests {
     #[tokio::test]
     async fn the_process_of_a_member_that_answers_lives() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
-        for (node, id) in [(store.node_id(), "first-1"), (store.node_id(), "first-2"), (7, "second"), (8, "third"), (9, "removed")] {
-            let put = Put::new(key(node), Labels::new(), Json::from_value(&json!({"instance": id})));
-            store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await.unwrap();
+        let store = RaftStore::open(Options::new(dir.path().join("data")))
+            .await
+            .unwrap();
+        for (node, id) in [
+            (store.node_id(), "first-1"),
+            (store.node_id(), "first-2"),
+            (7, "second"),
+            (8, "third"),
+            (9, "removed"),
+        ] {
+            let put = Put::new(
+                key(node),
+                Labels::new(),
+                Json::from_value(&json!({"instance": id})),
+            );
+            store
+                .propose(Command {
+                    id: store.new_id(),
+                    ops: vec![Op::Put(put)],
+                })
+                .await
+                .unwrap();
         }
         let world = store.world();
         let mut status = store.status();
         let member = |id, seconds: Option<u64>| MemberStatus {
-            member: Member { id, address: String::new(), name: String::new(), wants_vote: true, format: 2 },
+            member: Member {
+                id,
+                address: String::new(),
+                name: String::new(),
+                wants_vote: true,
+                format: 2,
+            },
             voter: true,
-            progress: Some(Progress { matched: Some(1), last_ack: seconds.map(Duration::from_secs) }),
+            progress: Some(Progress {
+                matched: Some(1),
+                last_ack: seconds.map(Duration::from_secs),
+            }),
         };
-        status.members.extend([member(7, Some(2)), member(8, Some(400))]);
-        let living_within = |s| living(&world, &status, Duration::from_secs(s)).into_iter().collect::<Vec<_>>();
+        status
+            .members
+            .extend([member(7, Some(2)), member(8, Some(400))]);
+        let living_within = |s| {
+            living(&world, &status, Duration::from_secs(s))
+                .into_iter()
+                .collect::<Vec<_>>()
+        };
         assert_eq!(living_within(300), ["first-2", "second"]);
         assert_eq!(living_within(500), ["first-2", "second", "third"]);
         // A follower does not know who answers.

@@ -1,4 +1,5 @@
-//! The node's part in its cluster: how it is started, when it serves, what operators see and may do.
+//! The node's part in its cluster: how it is started, when it serves, what operators see and may
+//! do.
 
 mod admin;
 mod agreement;
@@ -32,10 +33,12 @@ use std::{sync::Arc, time::Duration};
 
 /// Longest time that a stop waits for another node to take over the leadership.
 const HANDOVER: Duration = Duration::from_secs(3);
-/// systemd is asked for so much more time, and again before it is over, while a node waits for its cluster.
+/// systemd is asked for so much more time, and again before it is over, while a node waits for its
+/// cluster.
 const MORE_TIME: Duration = Duration::from_secs(60);
 
-/// How the node is started. Errors: a token file that cannot be read, only where the node has to join.
+/// How the node is started. Errors: a token file that cannot be read, only where the node has to
+/// join.
 fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
     let r = &c.raft;
     let mut raft = ikada_raft::Options::new(&c.data_dir);
@@ -50,8 +53,19 @@ fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
     env!("CARGO_PKG_VERSION").clone_into(&mut o.version);
     if let Some(join) = &r.join {
         // Only a new directory joins; later the token is spent, and its file may be gone.
-        let token = if is_new(c) { join.token.as_ref().map_err(|why| anyhow!("{why}"))?.read()? } else { String::new() };
-        o.join = Some(ikada_cluster::Join { addresses: join.addresses.clone(), token, learner: r.learner });
+        let token = if is_new(c) {
+            join.token
+                .as_ref()
+                .map_err(|why| anyhow!("{why}"))?
+                .read()?
+        } else {
+            String::new()
+        };
+        o.join = Some(ikada_cluster::Join {
+            addresses: join.addresses.clone(),
+            token,
+            learner: r.learner,
+        });
     }
     Ok(o)
 }
@@ -61,10 +75,15 @@ fn is_new(c: &Config) -> bool {
     !c.data_dir.join("IDENTITY").exists()
 }
 
-/// Starts the node: makes a cluster, joins one, or goes on. Tells systemd that it lives while that takes.
+/// Starts the node: makes a cluster, joins one, or goes on. Tells systemd that it lives while that
+/// takes.
 pub async fn start(c: &Config, hostname: &str) -> Result<Arc<ClusterNode>> {
     // Before anything is made. The store binds it again.
-    drop(listen::bind(c.raft.listen, "peers of the cluster", "IKADA_RAFT_LISTEN")?);
+    drop(listen::bind(
+        c.raft.listen,
+        "peers of the cluster",
+        "IKADA_RAFT_LISTEN",
+    )?);
     let mut options = options(c, hostname)?;
     if is_new(c) && options.join.is_none() {
         options.join = formation::wait(c, &options.name).await?;
@@ -78,13 +97,24 @@ pub async fn start(c: &Config, hostname: &str) -> Result<Arc<ClusterNode>> {
         None => "starting the store".to_owned(),
     };
     let node = waiting(&activity, ikada_cluster::start(options)).await?;
-    tracing::info!(profile = c.raft.profile, "replication: {}", node.settings().derived());
+    tracing::info!(
+        profile = c.raft.profile,
+        "replication: {}",
+        node.settings().derived()
+    );
     let store = node.store();
-    tracing::info!(cluster = %store.cluster_id(), node = store.node_id(), peers = %c.raft.listen, advertise = c.raft.advertise, "member of the cluster");
+    tracing::info!(
+        cluster = %store.cluster_id(),
+        node = store.node_id(),
+        peers = %c.raft.listen,
+        advertise = c.raft.advertise,
+        "member of the cluster"
+    );
     Ok(node)
 }
 
-/// Waits for something that may take as long as a cluster takes: systemd gets to know what for, and that the process lives.
+/// Waits for something that may take as long as a cluster takes: systemd gets to know what for, and
+/// that the process lives.
 pub async fn waiting<T>(what: &str, done: impl Future<Output = T>) -> T {
     let micros = u32::try_from(MORE_TIME.as_micros()).unwrap_or(u32::MAX);
     let mut done = std::pin::pin!(done);
@@ -102,14 +132,26 @@ pub async fn waiting<T>(what: &str, done: impl Future<Output = T>) -> T {
 /// Before a stop: another node takes over, so that nobody waits for an election.
 pub async fn hand_over(node: &ClusterNode) {
     let store = node.store();
-    let others = store.status().members.iter().filter(|m| m.voter && m.member.id != store.node_id()).count();
+    let others = store
+        .status()
+        .members
+        .iter()
+        .filter(|m| m.voter && m.member.id != store.node_id())
+        .count();
     if others == 0 || !*ikada_world::Replicator::leadership(&*store).borrow() {
         return;
     }
     match tokio::time::timeout(HANDOVER, node.transfer_leader(None)).await {
         Ok(Ok(leader)) => tracing::info!(leader, "transferred leadership"),
-        Ok(Err(error)) => tracing::warn!(%error, "the leadership transfer failed; the other nodes will elect a leader"),
-        Err(_) => tracing::warn!("the leadership transfer timed out; the other nodes will elect a leader"),
+        Ok(Err(error)) => {
+            tracing::warn!(
+                %error,
+                "the leadership transfer failed; the other nodes will elect a leader"
+            )
+        }
+        Err(_) => {
+            tracing::warn!("the leadership transfer timed out; the other nodes will elect a leader")
+        }
     }
 }
 
@@ -122,14 +164,33 @@ mod tests {
     fn who_has_data_needs_no_token_and_a_new_node_that_is_told_of_members_does() {
         let dir = tempfile::tempdir().unwrap();
         let load = |env: &[(&str, &str)], join: &[&str]| {
-            let flags = Flags { data_dir: Some(dir.path().into()), join: join.iter().map(|a| (*a).to_owned()).collect(), ..Flags::default() };
-            Config::load(None, env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())), &flags).unwrap().0
+            let flags = Flags {
+                data_dir: Some(dir.path().into()),
+                join: join.iter().map(|a| (*a).to_owned()).collect(),
+                ..Flags::default()
+            };
+            Config::load(
+                None,
+                env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())),
+                &flags,
+            )
+            .unwrap()
+            .0
         };
         let stale = [
             load(&[], &["old:5690"]),
             load(&[("IKADA_RAFT_JOIN_ADDRESSES", "old:5690,older:5690")], &[]),
-            load(&[("IKADA_RAFT_JOIN_TOKEN_FILE", "/nonexistent")], &["old:5690"]),
-            load(&[("IKADA_RAFT_JOIN_TOKEN", "spent"), ("IKADA_RAFT_JOIN_TOKEN_FILE", "/nonexistent")], &["old:5690"]),
+            load(
+                &[("IKADA_RAFT_JOIN_TOKEN_FILE", "/nonexistent")],
+                &["old:5690"],
+            ),
+            load(
+                &[
+                    ("IKADA_RAFT_JOIN_TOKEN", "spent"),
+                    ("IKADA_RAFT_JOIN_TOKEN_FILE", "/nonexistent"),
+                ],
+                &["old:5690"],
+            ),
             load(&[("IKADA_RAFT_JOIN_TOKEN", "spent")], &[]),
         ];
         for config in &stale {
@@ -137,7 +198,12 @@ mod tests {
         }
         std::fs::write(dir.path().join("IDENTITY"), "").unwrap();
         for config in &stale {
-            assert!(options(config, "a").is_ok_and(|o| o.join.is_some_and(|join| join.token.is_empty())), "{:?}", config.raft.join);
+            assert!(
+                options(config, "a")
+                    .is_ok_and(|o| o.join.is_some_and(|join| join.token.is_empty())),
+                "{:?}",
+                config.raft.join
+            );
         }
     }
 }

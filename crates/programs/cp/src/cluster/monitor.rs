@@ -1,4 +1,5 @@
-//! Gathers what `ikada-health` needs on this node, and shares the result between the checks, the API, the metrics and `/ready`.
+//! Gathers what `ikada-health` needs on this node, and shares the result between the checks, the
+//! API, the metrics and `/ready`.
 //!
 //! Only a request causes work, so an idle node does none.
 
@@ -18,18 +19,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The question for a [`LeaderView`]. It is not valid protobuf, so the other users of the relay ignore it. Earlier releases do not answer it.
+/// The question for a [`LeaderView`]. It is not valid protobuf, so the other users of the relay
+/// ignore it. Earlier releases do not answer it.
 const LEADER_VIEW: &[u8] = b"\0leader-view";
-/// The time between two such questions, the time for an answer, and the time for which that is used.
+/// The time between two such questions, the time for an answer, and the time for which that is
+/// used.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_LIFE: Duration = Duration::from_secs(10);
-/// A survey is reused for this many times as long as it took, so surveys never take more than a twentieth of a core.
+/// A survey is reused for this many times as long as it took, so surveys never take more than a
+/// twentieth of a core.
 const REUSE: u32 = 20;
-/// The proxies of a member count as offline when it has not answered the leader for a failover, and for at least this long.
+/// The proxies of a member count as offline when it has not answered the leader for a failover, and
+/// for at least this long.
 const MIN_SILENCE: Duration = Duration::from_secs(10);
 
-/// What only the leader knows. Its followers still hear it after it has lost its quorum, and do not talk to each other.
+/// What only the leader knows. Its followers still hear it after it has lost its quorum, and do not
+/// talk to each other.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LeaderView {
@@ -56,10 +62,27 @@ pub struct Monitor {
 
 impl Monitor {
     /// Starts to answer the other members.
-    pub fn start(cluster: Arc<ClusterNode>, agreement: Arc<Agreement>, metrics: Arc<Metrics>) -> Arc<Monitor> {
-        let (rejections, asked) = (Rejections::new(metrics.clone()), tokio::sync::Mutex::default());
-        let monitor = Arc::new(Monitor { cluster, agreement, metrics, rejections, asked, answer: Mutex::default(), latest: Mutex::default() });
-        monitor.cluster.answer_with(Arc::<Monitor>::downgrade(&monitor));
+    pub fn start(
+        cluster: Arc<ClusterNode>,
+        agreement: Arc<Agreement>,
+        metrics: Arc<Metrics>,
+    ) -> Arc<Monitor> {
+        let (rejections, asked) = (
+            Rejections::new(metrics.clone()),
+            tokio::sync::Mutex::default(),
+        );
+        let monitor = Arc::new(Monitor {
+            cluster,
+            agreement,
+            metrics,
+            rejections,
+            asked,
+            answer: Mutex::default(),
+            latest: Mutex::default(),
+        });
+        monitor
+            .cluster
+            .answer_with(Arc::<Monitor>::downgrade(&monitor));
         monitor
     }
 
@@ -69,30 +92,57 @@ impl Monitor {
 
     /// This node's view, if it is the leader.
     fn own_view(&self) -> Option<LeaderView> {
-        let status = Some(self.cluster.store().status()).filter(|status| status.role == Role::Leader)?;
-        let (has_quorum, silence) = (self.leader().is_some(), self.cluster.settings().derived().silence.max(MIN_SILENCE));
-        // A member that has not answered this leader yet is silent only if it cannot be connected to.
-        let is_silent = |m: &&MemberStatus| match m.progress.and_then(|progress| progress.last_ack) {
+        let status =
+            Some(self.cluster.store().status()).filter(|status| status.role == Role::Leader)?;
+        let (has_quorum, silence) = (
+            self.leader().is_some(),
+            self.cluster.settings().derived().silence.max(MIN_SILENCE),
+        );
+        // A member that has not answered this leader yet is silent only if it cannot be connected
+        // to.
+        let is_silent = |m: &&MemberStatus| match m.progress.and_then(|progress| progress.last_ack)
+        {
             Some(ago) => ago > silence,
             None => self.cluster.store().is_unreachable(m.member.id),
         };
-        let silent = status.members.iter().filter(is_silent).map(|m| m.member.id).collect();
-        Some(LeaderView { leader: status.node, has_quorum, is_writable: has_quorum && status.unwritable.is_none(), silent })
+        let silent = status
+            .members
+            .iter()
+            .filter(is_silent)
+            .map(|m| m.member.id)
+            .collect();
+        Some(LeaderView {
+            leader: status.node,
+            has_quorum,
+            is_writable: has_quorum && status.unwritable.is_none(),
+            silent,
+        })
     }
 
     fn leader_view(&self) -> Option<LeaderView> {
-        let answer = || self.answer.lock().clone().filter(|(at, view)| at.elapsed() < ANSWER_LIFE && Some(view.leader) == self.leader());
+        let answer = || {
+            self.answer.lock().clone().filter(|(at, view)| {
+                at.elapsed() < ANSWER_LIFE && Some(view.leader) == self.leader()
+            })
+        };
         self.own_view().or_else(|| answer().map(|(_, view)| view))
     }
 
-    /// On a follower, renews what the leader knows. Without that, the proxies of a dead member count as connected until the leader closes their streams.
+    /// On a follower, renews what the leader knows. Without that, the proxies of a dead member
+    /// count as connected until the leader closes their streams.
     pub async fn ask_leader(&self) {
         let mut asked = self.asked.lock().await;
-        if asked.is_some_and(|at| at.elapsed() < ASK_EVERY) || self.leader().is_none_or(|leader| leader == self.cluster.store().node_id()) {
+        if asked.is_some_and(|at| at.elapsed() < ASK_EVERY)
+            || self
+                .leader()
+                .is_none_or(|leader| leader == self.cluster.store().node_id())
+        {
             return;
         }
         let answer = self.cluster.ask_others(LEADER_VIEW, ASK_TIMEOUT).await;
-        if let Some(view) = answer.and_then(|answer| serde_json::from_slice::<LeaderView>(&answer).ok()) {
+        if let Some(view) =
+            answer.and_then(|answer| serde_json::from_slice::<LeaderView>(&answer).ok())
+        {
             *self.answer.lock() = Some((Instant::now(), view));
         }
         *asked = Some(Instant::now());
@@ -101,10 +151,21 @@ impl Monitor {
     fn vantage(&self, world: &World) -> Vantage {
         let (config, view) = (self.agreement.current(), self.leader_view());
         let zone = (config.mode != Mode::Global).then(|| config.zone.clone());
-        let members = self.cluster.store().status().members.into_iter().map(|m| m.member.id);
-        let running = members.filter(|id| view.as_ref().is_none_or(|view| !view.silent.contains(id)));
+        let members = self
+            .cluster
+            .store()
+            .status()
+            .members
+            .into_iter()
+            .map(|m| m.member.id);
+        let running =
+            members.filter(|id| view.as_ref().is_none_or(|view| !view.silent.contains(id)));
         Vantage {
-            instances: zone.is_some().then(|| running.filter_map(|id| instances::instance(world, id)).collect()),
+            instances: zone.is_some().then(|| {
+                running
+                    .filter_map(|id| instances::instance(world, id))
+                    .collect()
+            }),
             zone,
             is_current: self.leader().is_some() && view.as_ref().is_none_or(|view| view.has_quorum),
             has_insights: config.insights.subscription_limit > 0,
@@ -117,7 +178,12 @@ impl Monitor {
         let (world, began) = (self.cluster.store().world(), Instant::now());
         let vantage = self.vantage(&world);
         match &*latest {
-            Some((survey, until)) if survey.vantage == vantage && (survey.index == world.index() || began < *until) => survey.clone(),
+            Some((survey, until))
+                if survey.vantage == vantage
+                    && (survey.index == world.index() || began < *until) =>
+            {
+                survey.clone()
+            }
             _ => {
                 let survey = Arc::new(Survey::of(&world, vantage));
                 *latest = Some((survey.clone(), began + began.elapsed() * REUSE));
@@ -129,26 +195,56 @@ impl Monitor {
     /// Sets the metrics. It blocks.
     pub fn observe(&self) {
         let (survey, health) = (self.survey(), &self.metrics.health);
-        let problems = ikada_checks::of_controllers(&self.cluster.store().world(), self.agreement.current().mode, now());
-        health.observe(&survey, problems.iter().map(|(mesh, finding)| (mesh.as_str(), finding.id.as_str())), Instant::now());
-        health.other_nodes.set(number(self.cluster.abandoned().len()));
-        health.writable.set((survey.vantage.is_current && self.leader_view().is_none_or(|view| view.is_writable)).into());
+        let problems = ikada_checks::of_controllers(
+            &self.cluster.store().world(),
+            self.agreement.current().mode,
+            now(),
+        );
+        health.observe(
+            &survey,
+            problems
+                .iter()
+                .map(|(mesh, finding)| (mesh.as_str(), finding.id.as_str())),
+            Instant::now(),
+        );
+        health
+            .other_nodes
+            .set(number(self.cluster.abandoned().len()));
+        health.writable.set(
+            (survey.vantage.is_current && self.leader_view().is_none_or(|view| view.is_writable))
+                .into(),
+        );
     }
 
-    /// What `/ready` reports beside the store's alarms. The node still serves, so it stays in its load balancer. The port has no authentication, so
-    /// the lines name no address.
+    /// What `/ready` reports beside the store's alarms. The node still serves, so it stays in its
+    /// load balancer. The port has no authentication, so the lines name no address.
     pub fn alarms(&self) -> Vec<String> {
         let alarms = [
-            (ikada_checks::of_rejections(&self.rejections.recent()).is_some(), "proxies do not trust the certificate of the DP server"),
-            (!self.cluster.abandoned().is_empty(), "nodes of a replaced cluster still run"),
+            (
+                ikada_checks::of_rejections(&self.rejections.recent()).is_some(),
+                "proxies do not trust the certificate of the DP server",
+            ),
+            (
+                !self.cluster.abandoned().is_empty(),
+                "nodes of a replaced cluster still run",
+            ),
         ];
-        alarms.into_iter().filter(|(is_raised, _)| *is_raised).map(|(_, text)| format!("{text}; run `ikadactl check`")).collect()
+        alarms
+            .into_iter()
+            .filter(|(is_raised, _)| *is_raised)
+            .map(|(_, text)| format!("{text}; run `ikadactl check`"))
+            .collect()
     }
 }
 
 #[async_trait]
 impl Relay for Monitor {
     async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        serde_json::to_vec(&(question == LEADER_VIEW).then(|| self.own_view()).flatten()?).ok()
+        serde_json::to_vec(
+            &(question == LEADER_VIEW)
+                .then(|| self.own_view())
+                .flatten()?,
+        )
+        .ok()
     }
 }

@@ -1,7 +1,8 @@
 //! Spreads the proxies evenly over the nodes that are ready, learners included.
 //!
-//! A proxy stays with its node for as long as that runs, so the node that was restarted last has none. Each node therefore asks the others for their
-//! numbers, and closes the connections of a few proxies while it has more than its share. Nothing is written to the store.
+//! A proxy stays with its node for as long as that runs, so the node that was restarted last has
+//! none. Each node therefore asks the others for their numbers, and closes the connections of a few
+//! proxies while it has more than its share. Nothing is written to the store.
 
 use super::Readiness;
 use crate::listen::ConnectionLimiter;
@@ -18,7 +19,8 @@ const QUESTION: &[u8] = b"\0proxies";
 const ANSWER: Duration = Duration::from_secs(2);
 /// A node with fewer proxies keeps them, and asks nobody.
 const FEW: usize = 4;
-/// The same processes must answer in this many rounds before a proxy is released. This lets the next step of a rolling restart go first.
+/// The same processes must answer in this many rounds before a proxy is released. This lets the
+/// next step of a rolling restart go first.
 const STABLE_ROUNDS: u32 = 3;
 /// The most proxies that are released in one round.
 const MOST: usize = 500;
@@ -42,17 +44,24 @@ fn mean(own: usize, others: &[usize]) -> usize {
     total(own, others).div_ceil(others.len() + 1)
 }
 
-/// How many proxies a node releases in one round: at most a tenth, and none while it is within 2 % of the mean.
+/// How many proxies a node releases in one round: at most a tenth, and none while it is within 2 %
+/// of the mean.
 fn surplus(own: usize, others: &[usize]) -> usize {
     let mean = mean(own, others);
     let above = own.saturating_sub(mean);
-    if own < FEW || above < (mean / 50).max(2) { 0 } else { above.min((own / 10).clamp(2, MOST)) }
+    if own < FEW || above < (mean / 50).max(2) {
+        0
+    } else {
+        above.min((own / 10).clamp(2, MOST))
+    }
 }
 
 /// How many proxies the other nodes lack to reach the mean.
 fn deficit(own: usize, others: &[usize]) -> usize {
     let mean = mean(own, others);
-    others.iter().fold(0, |sum, n| sum.saturating_add(mean.saturating_sub(*n)))
+    others
+        .iter()
+        .fold(0, |sum, n| sum.saturating_add(mean.saturating_sub(*n)))
 }
 
 /// Decides in which rounds proxies may be released.
@@ -64,7 +73,8 @@ struct Pace {
     backoff: u32,
     /// The deficit at the start of the current trial, and the rounds since.
     trial: Option<(usize, u32)>,
-    /// How many proxies all nodes have once half of those of the last round are back, and the rounds in which they had fewer.
+    /// How many proxies all nodes have once half of those of the last round are back, and the
+    /// rounds in which they had fewer.
     awaited: Option<(usize, u32)>,
 }
 
@@ -73,18 +83,28 @@ impl Pace {
     fn observe(&mut self, processes: BTreeSet<String>) -> bool {
         let changed = processes != self.processes;
         if changed {
-            *self = Pace { processes, wait: STABLE_ROUNDS, ..Pace::default() };
+            *self = Pace {
+                processes,
+                wait: STABLE_ROUNDS,
+                ..Pace::default()
+            };
         }
         changed
     }
 
-    /// How many proxies to release in this round. It backs off when the emptier nodes gain nothing, because the proxies cannot reach them.
-    /// It stops while released proxies reach no node at all, because their Dataplanes are then deleted.
+    /// How many proxies to release in this round. It backs off when the emptier nodes gain nothing,
+    /// because the proxies cannot reach them. It stops while released proxies reach no node at all,
+    /// because their Dataplanes are then deleted.
     fn round(&mut self, own: usize, others: &[usize]) -> usize {
         let total = total(own, others);
         if let Some((least, rounds)) = self.awaited.take().filter(|(least, _)| total < *least) {
             if rounds == TRIAL_ROUNDS {
-                tracing::warn!(connected = own, ?others, "released proxies have not reconnected to any node; rebalancing stops until they do");
+                tracing::warn!(
+                    connected = own,
+                    ?others,
+                    "released proxies have not reconnected to any node; rebalancing stops until \
+                     they do"
+                );
             }
             self.awaited = Some((least, rounds.saturating_add(1)));
             return 0;
@@ -108,7 +128,8 @@ impl Pace {
                 tracing::warn!(
                     connected = own,
                     ?others,
-                    "released proxies do not arrive at the nodes that have fewer; check that they know every node"
+                    "released proxies do not arrive at the nodes that have fewer; check that they \
+                     know every node"
                 );
                 None
             }
@@ -136,18 +157,23 @@ impl Rebalancer {
         self.readiness.borrow().waits_for.is_none()
     }
 
-    /// The shares of the other nodes. Nodes of earlier versions give none, and are left out of the mean.
+    /// The shares of the other nodes. Nodes of earlier versions give none, and are left out of the
+    /// mean.
     async fn others(&self) -> Vec<Share> {
         if self.proxies.count() < FEW || !self.is_ready() {
             return Vec::new();
         }
         let answers = self.cluster.ask_each(QUESTION, ANSWER).await;
-        answers.values().filter_map(|answer| serde_json::from_slice(&answer.content).ok()).collect()
+        answers
+            .values()
+            .filter_map(|answer| serde_json::from_slice(&answer.content).ok())
+            .collect()
     }
 
     /// Runs until it is dropped. With an interval of zero it only answers the other nodes.
     pub async fn run(self: Arc<Self>, interval: Duration) {
-        self.cluster.answer_with(Arc::<Rebalancer>::downgrade(&self));
+        self.cluster
+            .answer_with(Arc::<Rebalancer>::downgrade(&self));
         if interval.is_zero() {
             return std::future::pending().await;
         }
@@ -157,7 +183,10 @@ impl Rebalancer {
             if pace.observe(others.iter().map(|share| share.instance.clone()).collect()) {
                 self.proxies.forget_releases();
             }
-            let (own, others) = (self.proxies.count(), others.iter().map(|share| share.proxies).collect::<Vec<_>>());
+            let (own, others) = (
+                self.proxies.count(),
+                others.iter().map(|share| share.proxies).collect::<Vec<_>>(),
+            );
             let wanted = pace.round(own, &others);
             if wanted == 0 {
                 sleep(interval).await;
@@ -165,9 +194,15 @@ impl Rebalancer {
             }
             let released = self.proxies.release(wanted);
             if !released.is_empty() {
-                tracing::info!(proxies = released.len(), connected = own, ?others, "this node has more than its share of proxies, and releases some");
+                tracing::info!(
+                    proxies = released.len(),
+                    connected = own,
+                    ?others,
+                    "this node has more than its share of proxies, and releases some"
+                );
             }
-            // They leave one by one in the first half of the round, and have the second half to arrive.
+            // They leave one by one in the first half of the round, and have the second half to
+            // arrive.
             let pause = interval.div_f64(2.0 * released.len().max(1) as f64);
             for client in released {
                 self.connections.close(client);
@@ -185,7 +220,11 @@ impl Relay for Rebalancer {
         if question != QUESTION || !self.is_ready() {
             return None;
         }
-        serde_json::to_vec(&Share { instance: self.instance.clone(), proxies: self.proxies.count() }).ok()
+        serde_json::to_vec(&Share {
+            instance: self.instance.clone(),
+            proxies: self.proxies.count(),
+        })
+        .ok()
     }
 }
 
@@ -193,7 +232,8 @@ impl Relay for Rebalancer {
 mod tests {
     use super::*;
 
-    /// Runs rounds in which a released proxy goes to the next of the first `known` nodes, as with `ikada-dp`. Returns the moves of each round.
+    /// Runs rounds in which a released proxy goes to the next of the first `known` nodes, as with
+    /// `ikada-dp`. Returns the moves of each round.
     fn simulate(nodes: &mut [usize], known: usize, rounds: usize) -> Vec<usize> {
         let mut paces: Vec<Pace> = nodes.iter().map(|_| Pace::default()).collect();
         let round = |_| {
@@ -213,11 +253,22 @@ mod tests {
 
     #[test]
     fn proxies_spread_and_then_stay() {
-        for (mut nodes, most_rounds) in [(vec![6, 0, 0], 3), (vec![200, 100, 0], 30), (vec![0, 0, 0, 0, 5000], 80), (vec![33_000, 66_000, 0], 150)] {
+        for (mut nodes, most_rounds) in [
+            (vec![6, 0, 0], 3),
+            (vec![200, 100, 0], 30),
+            (vec![0, 0, 0, 0, 5000], 80),
+            (vec![33_000, 66_000, 0], 150),
+        ] {
             let (known, mean) = (nodes.len(), nodes.iter().sum::<usize>() / nodes.len());
             let moves = simulate(&mut nodes, known, 1000);
-            assert!(moves[most_rounds..].iter().all(|n| *n == 0), "{nodes:?} after {moves:?}");
-            assert!(nodes.iter().all(|n| n.abs_diff(mean) <= mean / 10), "{nodes:?}");
+            assert!(
+                moves[most_rounds..].iter().all(|n| *n == 0),
+                "{nodes:?} after {moves:?}"
+            );
+            assert!(
+                nodes.iter().all(|n| n.abs_diff(mean) <= mean / 10),
+                "{nodes:?}"
+            );
         }
     }
 
@@ -225,7 +276,10 @@ mod tests {
     fn proxies_that_cannot_reach_a_node_are_rarely_moved() {
         for (mut nodes, known) in [(vec![900, 0, 0], 1), (vec![450, 450, 0], 2)] {
             let moves = simulate(&mut nodes, known, 4000);
-            assert!(moves[1000..].iter().filter(|n| **n > 0).count() <= 40, "{moves:?}");
+            assert!(
+                moves[1000..].iter().filter(|n| **n > 0).count() <= 40,
+                "{moves:?}"
+            );
         }
     }
 
@@ -255,6 +309,9 @@ mod tests {
             pace.observe(BTreeSet::from([other.to_owned()]));
             pace.round(100, &[0])
         };
-        assert_eq!(["a", "a", "a", "a", "b", "b", "b", "b"].map(&mut round), [0, 0, 0, 10, 0, 0, 0, 10]);
+        assert_eq!(
+            ["a", "a", "a", "a", "b", "b", "b", "b"].map(&mut round),
+            [0, 0, 0, 10, 0, 0, 0, 10]
+        );
     }
 }

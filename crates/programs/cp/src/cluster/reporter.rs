@@ -1,4 +1,5 @@
-//! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members. `ikada-checks` computes the findings.
+//! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members.
+//! `ikada-checks` computes the findings.
 
 use super::{agreement::Agreement, monitor::Monitor, rate_limits};
 use crate::tls::Identity;
@@ -11,7 +12,10 @@ use ikada_api_types::{
     storage::{NodeBackups, NodeStorage},
 };
 use ikada_backup::{Backups, disk_space};
-use ikada_checks::{BackupFacts, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts, NodeReport, OpenPort, Purpose, Validity};
+use ikada_checks::{
+    BackupFacts, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts, NodeReport,
+    OpenPort, Purpose, Validity,
+};
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::Survey;
 use ikada_metrics::{CaState, Expiry};
@@ -27,7 +31,8 @@ use std::{
     time::Duration,
 };
 
-/// What a node asks the others. Neither is valid protobuf, so the other users of the relay ignore them.
+/// What a node asks the others. Neither is valid protobuf, so the other users of the relay ignore
+/// them.
 const CHECK: &[u8] = b"\0check";
 /// Older versions do not answer this question.
 const STORAGE: &[u8] = b"\0storage";
@@ -46,7 +51,8 @@ pub struct Reporter {
     servers: Mutex<Vec<(&'static str, Identity)>>,
     /// The credentials in the replicated state, and the revision from which they were read.
     stored: Mutex<(u64, Vec<Credential>)>,
-    /// One check runs at a time, because it reads every policy and every insight. It leaves its readings of rate limits to the next.
+    /// One check runs at a time, because it reads every policy and every insight. It leaves its
+    /// readings of rate limits to the next.
     running: tokio::sync::Mutex<rate_limits::Readings>,
     /// The way to the proxies' statistics. The API sets it before it serves.
     pub envoys: OnceLock<Arc<dyn Envoys>>,
@@ -80,7 +86,9 @@ impl Reporter {
             envoys: OnceLock::new(),
             kubernetes: OnceLock::new(),
         });
-        reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
+        reporter
+            .cluster
+            .answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
     }
 
@@ -101,53 +109,123 @@ impl Reporter {
 
     async fn own_report(&self) -> NodeReport {
         let kubernetes = match self.kubernetes.get().cloned() {
-            Some(facts) => Some(ikada_checks::of_kubernetes(tokio::task::spawn_blocking(move || facts()).await.unwrap_or_default())),
+            Some(facts) => Some(ikada_checks::of_kubernetes(
+                tokio::task::spawn_blocking(move || facts())
+                    .await
+                    .unwrap_or_default(),
+            )),
             None => None,
         };
-        let (config, fsync) = (self.agreement.current(), self.cluster.store().timings().fsync);
+        let (config, fsync) = (
+            self.agreement.current(),
+            self.cluster.store().timings().fsync,
+        );
         let backups = self.backups.as_ref().map(|backups| {
             let (settings, status) = (&backups.settings, backups.status());
             let (directory, overdue) = (settings.directory.clone(), status.due.elapsed());
-            BackupFacts { directory, interval: settings.interval, newest: status.newest, error: status.error, overdue }
+            BackupFacts {
+                directory,
+                interval: settings.interval,
+                newest: status.newest,
+                error: status.error,
+                overdue,
+            }
         });
-        let for_proxies = self.servers.lock().iter().find(|(server, _)| *server == Self::DP_SERVER).and_then(|(_, identity)| identity.current());
-        let failing = |ca: ExternalCaState| Some(FailingCa { owner: ca.owner, name: ca.name, reason: ca.failure?, deadline: ca.deadline });
+        let for_proxies = self
+            .servers
+            .lock()
+            .iter()
+            .find(|(server, _)| *server == Self::DP_SERVER)
+            .and_then(|(_, identity)| identity.current());
+        let failing = |ca: ExternalCaState| {
+            Some(FailingCa {
+                owner: ca.owner,
+                name: ca.name,
+                reason: ca.failure?,
+                deadline: ca.deadline,
+            })
+        };
         let facts = NodeFacts {
             data_dir: config.data_dir.clone(),
             disk_space: disk_space(&config.data_dir).ok(),
             syncs: fsync.count,
             median_sync: fsync.p50,
             backups,
-            open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
+            open_ports: config
+                .open_ports()
+                .into_iter()
+                .map(|port| OpenPort {
+                    exposure: port.exposure,
+                    fix: port.fix,
+                })
+                .collect(),
             credentials: self.own_credentials(),
-            failing_cas: self.proxies.external_cas().into_iter().filter_map(failing).collect(),
+            failing_cas: self
+                .proxies
+                .external_cas()
+                .into_iter()
+                .filter_map(failing)
+                .collect(),
             failing_cloud_tasks: self.cloud_failures.current(),
             trust_anchor: for_proxies.map(|certificate| certificate.anchor_pem.clone()),
             rejected_by: self.monitor.rejections.recent(),
         };
-        NodeReport { kubernetes, ..facts.report(now()) }
+        NodeReport {
+            kubernetes,
+            ..facts.report(now())
+        }
     }
 
-    /// What only this node knows. A certificate that it has issued itself depends on the CA in its anchor too.
+    /// What only this node knows. A certificate that it has issued itself depends on the CA in its
+    /// anchor too.
     fn own_credentials(&self) -> Vec<Credential> {
         let of_server = |(server, identity): &(&'static str, Identity)| {
             let current = identity.current()?;
-            let chain = current.info.iter().map(Validity::of_certificate).chain(ikada_checks::of_chain(&current.anchor_pem));
-            Some(Credential { purpose: Purpose::Server(server), owner: None, validity: chain.min_by_key(|validity| validity.until)? })
+            let chain = current
+                .info
+                .iter()
+                .map(Validity::of_certificate)
+                .chain(ikada_checks::of_chain(&current.anchor_pem));
+            Some(Credential {
+                purpose: Purpose::Server(server),
+                owner: None,
+                validity: chain.min_by_key(|validity| validity.until)?,
+            })
         };
         let mut all: Vec<Credential> = self.servers.lock().iter().filter_map(of_server).collect();
-        // A renewable token counts too, because it nears its end when the global refuses to renew it.
-        let claims = self.zone_token().and_then(|token| unverified_claims(&ikada_kds::current_token(token, &self.cluster.store().world())));
-        let of_zone = claims.and_then(|claims| Some(Validity { from: claims["iat"].as_i64().unwrap_or(0), until: claims["exp"].as_i64()? }));
-        all.extend(of_zone.map(|validity| Credential { purpose: Purpose::ZoneToken, owner: None, validity }));
-        all.extend(of_proxies(Purpose::ProxyToken, self.proxies.token_validities()));
+        // A renewable token counts too, because it nears its end when the global refuses to renew
+        // it.
+        let claims = self.zone_token().and_then(|token| {
+            unverified_claims(&ikada_kds::current_token(
+                token,
+                &self.cluster.store().world(),
+            ))
+        });
+        let of_zone = claims.and_then(|claims| {
+            Some(Validity {
+                from: claims["iat"].as_i64().unwrap_or(0),
+                until: claims["exp"].as_i64()?,
+            })
+        });
+        all.extend(of_zone.map(|validity| Credential {
+            purpose: Purpose::ZoneToken,
+            owner: None,
+            validity,
+        }));
+        all.extend(of_proxies(
+            Purpose::ProxyToken,
+            self.proxies.token_validities(),
+        ));
         all
     }
 
     /// When each certificate and token expires, for the metrics.
     pub fn expiries(&self) -> Vec<Expiry> {
         let (world, mut all) = (self.cluster.store().world(), self.own_credentials());
-        all.extend(of_proxies(Purpose::ProxyCertificate, self.proxies.certificate_validities()));
+        all.extend(of_proxies(
+            Purpose::ProxyCertificate,
+            self.proxies.certificate_validities(),
+        ));
         let mut stored = self.stored.lock();
         if stored.0 != world.revision() {
             *stored = (world.revision(), ikada_checks::stored_credentials(&world));
@@ -181,8 +259,15 @@ impl Reporter {
     fn zone_token(&self) -> Option<String> {
         let store = self.cluster.store();
         let world = store.world();
-        let own = self.agreement.members(&world).into_iter().find(|member| member.id == store.node_id());
-        let configured = own.and_then(|member| member.record).map(|record| record.global_access.token).filter(|token| !token.is_empty());
+        let own = self
+            .agreement
+            .members(&world)
+            .into_iter()
+            .find(|member| member.id == store.node_id());
+        let configured = own
+            .and_then(|member| member.record)
+            .map(|record| record.global_access.token)
+            .filter(|token| !token.is_empty());
         match zones::membership(&world) {
             Some(Membership::Left) => None,
             Some(Membership::Joined(access)) => configured.or(Some(access.token)),
@@ -217,11 +302,20 @@ impl Reporter {
 }
 
 fn of_proxies(purpose: Purpose, all: Vec<(Key, (i64, i64))>) -> impl Iterator<Item = Credential> {
-    all.into_iter().map(move |(proxy, (from, until))| Credential { purpose, owner: Some(proxy), validity: Validity { from, until } })
+    all.into_iter()
+        .map(move |(proxy, (from, until))| Credential {
+            purpose,
+            owner: Some(proxy),
+            validity: Validity { from, until },
+        })
 }
 
 fn member_report(answer: &RelayedAnswer) -> Option<MemberReport> {
-    Some(MemberReport { report: serde_json::from_slice(&answer.content).ok()?, asked: answer.asked, answered: answer.answered })
+    Some(MemberReport {
+        report: serde_json::from_slice(&answer.content).ok()?,
+        asked: answer.asked,
+        answered: answer.answered,
+    })
 }
 
 #[async_trait]
@@ -239,44 +333,96 @@ impl Relay for Reporter {
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
         let mut readings = self.running.lock().await;
-        let (status, answers, survey) = tokio::join!(self.cluster.status(), self.cluster.ask_each(CHECK, self.answer_timeout()), self.survey());
+        let (status, answers, survey) = tokio::join!(
+            self.cluster.status(),
+            self.cluster.ask_each(CHECK, self.answer_timeout()),
+            self.survey()
+        );
         let mut findings = match status {
             Ok(status) => {
-                let others = answers.iter().filter_map(|(id, answer)| Some((*id, member_report(answer)?))).collect();
-                ikada_checks::of_cluster(ClusterFacts { status, max_lag: MAX_PROMOTION_LAG, own: self.own_report().await, others }, now())
+                let others = answers
+                    .iter()
+                    .filter_map(|(id, answer)| Some((*id, member_report(answer)?)))
+                    .collect();
+                ikada_checks::of_cluster(
+                    ClusterFacts {
+                        status,
+                        max_lag: MAX_PROMOTION_LAG,
+                        own: self.own_report().await,
+                        others,
+                    },
+                    now(),
+                )
             }
             Err(e) => vec![
-                Cause::NodeUnknown.finding(Severity::Warning, "cluster", format!("no member was checked: {e}"), "Run the check again."),
+                Cause::NodeUnknown.finding(
+                    Severity::Warning,
+                    "cluster",
+                    format!("no member was checked: {e}"),
+                    "Run the check again.",
+                ),
                 ikada_checks::unknown_kubernetes(),
             ],
         };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
 
         let (world, config) = (self.cluster.store().world(), self.agreement.current());
-        let is_stale = survey.as_ref().is_some_and(|survey| !survey.vantage.is_current);
+        let is_stale = survey
+            .as_ref()
+            .is_some_and(|survey| !survey.vantage.is_current);
         if let Some((envoys, survey)) = self.envoys.get().zip(survey.clone()) {
             let world = world.clone();
-            let limited = tokio::task::spawn_blocking(move || ikada_checks::limited_proxies(&world, &survey)).await;
-            findings.extend(rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await);
+            let limited =
+                tokio::task::spawn_blocking(move || ikada_checks::limited_proxies(&world, &survey))
+                    .await;
+            findings.extend(
+                rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await,
+            );
         }
-        let of_state = move || survey.map(|survey| ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, &survey, now()));
+        let of_state = move || {
+            survey.map(|survey| {
+                ikada_checks::of_state(
+                    &world,
+                    zones::mode(config.mode, &world),
+                    &config.zone,
+                    &survey,
+                    now(),
+                )
+            })
+        };
         let failed = || {
             let message = "checking certificates, zones, proxies and policies has failed";
-            vec![Cause::PoliciesUnknown.finding(Severity::Critical, "cluster", message, "Report this with the node's log.")]
+            vec![Cause::PoliciesUnknown.finding(
+                Severity::Critical,
+                "cluster",
+                message,
+                "Report this with the node's log.",
+            )]
         };
-        findings.extend(tokio::task::spawn_blocking(of_state).await.ok().flatten().unwrap_or_else(failed));
+        findings.extend(
+            tokio::task::spawn_blocking(of_state)
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_else(failed),
+        );
         ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
     }
 
     async fn survey(&self) -> Option<Arc<Survey>> {
         self.monitor.ask_leader().await;
         let monitor = self.monitor.clone();
-        tokio::task::spawn_blocking(move || monitor.survey()).await.ok()
+        tokio::task::spawn_blocking(move || monitor.survey())
+            .await
+            .ok()
     }
 
     async fn storage(&self) -> Vec<NodeStorage> {
         let answers = self.cluster.ask_each(STORAGE, self.answer_timeout()).await;
-        let mut all: Vec<NodeStorage> = answers.values().filter_map(|answer| serde_json::from_slice(&answer.content).ok()).collect();
+        let mut all: Vec<NodeStorage> = answers
+            .values()
+            .filter_map(|answer| serde_json::from_slice(&answer.content).ok())
+            .collect();
         all.push(self.own_storage());
         all.sort_by_key(|node| node.id);
         all

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Mutex;
 
-/// Begins a question to the other nodes. It is no valid protobuf, so the other users of the relay ignore it.
+/// Begins a question to the other nodes. It is no valid protobuf, so the other users of the relay
+/// ignore it.
 const PREFIX: &[u8] = b"\0rollout";
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -36,8 +37,14 @@ pub struct Rollouts {
 
 impl Rollouts {
     pub fn start(cluster: Arc<ClusterNode>, proxies: Arc<Proxies>) -> Arc<Rollouts> {
-        let rollouts = Arc::new(Rollouts { cluster, proxies, turn: Mutex::default() });
-        rollouts.cluster.answer_with(Arc::<Rollouts>::downgrade(&rollouts));
+        let rollouts = Arc::new(Rollouts {
+            cluster,
+            proxies,
+            turn: Mutex::default(),
+        });
+        rollouts
+            .cluster
+            .answer_with(Arc::<Rollouts>::downgrade(&rollouts));
         rollouts
     }
 
@@ -48,38 +55,61 @@ impl Rollouts {
 
     fn here(&self, question: &Question) -> Rollout {
         let status = self.cluster.store().status();
-        let node = status.members.iter().find(|m| m.member.id == status.node).map(|m| name_of(&m.member)).unwrap_or_default();
-        self.proxies.rollout(question.revision, &question.meshes, &node)
+        let node = status
+            .members
+            .iter()
+            .find(|m| m.member.id == status.node)
+            .map(|m| name_of(&m.member))
+            .unwrap_or_default();
+        self.proxies
+            .rollout(question.revision, &question.meshes, &node)
     }
 }
 
 fn name_of(member: &Member) -> String {
-    if member.name.is_empty() { format!("node {}", member.id) } else { member.name.clone() }
+    if member.name.is_empty() {
+        format!("node {}", member.id)
+    } else {
+        member.name.clone()
+    }
 }
 
-/// The proxies whose insights say that they are connected to a member. Those that have moved to another node no longer count, so a node that
-/// is down holds up a rollout only until its proxies have reconnected.
+/// The proxies whose insights say that they are connected to a member. Those that have moved to
+/// another node no longer count, so a node that is down holds up a rollout only until its proxies
+/// have reconnected.
 fn connected_to(world: &World, member: &Member, meshes: &[String]) -> Vec<PendingProxy> {
-    let Some(instance) = instance(world, member.id) else { return Vec::new() };
+    let Some(instance) = instance(world, member.id) else {
+        return Vec::new();
+    };
     let is_connected = |insight: &Resource| {
         let spec = insight.spec.parsed();
         let last = spec["subscriptions"].as_array().and_then(|all| all.last());
-        last.is_some_and(|last| last["controlPlaneInstanceId"] == instance.as_str() && last["disconnectTime"].is_null())
-    };
-    [Kind::DataplaneInsight, Kind::ZoneIngressInsight, Kind::ZoneEgressInsight]
-        .into_iter()
-        .flat_map(|kind| world.list(kind))
-        .filter(|insight| meshes.is_empty() || insight.mesh().is_empty() || meshes.iter().any(|mesh| mesh == insight.mesh()))
-        .filter(|insight| insight.spec.text().contains(&instance) && is_connected(insight))
-        .map(|insight| PendingProxy {
-            state: ProxyState::Unreachable,
-            mesh: insight.mesh().to_owned(),
-            name: insight.name().to_owned(),
-            node: name_of(member),
-            zone: String::new(),
-            reason: None,
+        last.is_some_and(|last| {
+            last["controlPlaneInstanceId"] == instance.as_str() && last["disconnectTime"].is_null()
         })
-        .collect()
+    };
+    [
+        Kind::DataplaneInsight,
+        Kind::ZoneIngressInsight,
+        Kind::ZoneEgressInsight,
+    ]
+    .into_iter()
+    .flat_map(|kind| world.list(kind))
+    .filter(|insight| {
+        meshes.is_empty()
+            || insight.mesh().is_empty()
+            || meshes.iter().any(|mesh| mesh == insight.mesh())
+    })
+    .filter(|insight| insight.spec.text().contains(&instance) && is_connected(insight))
+    .map(|insight| PendingProxy {
+        state: ProxyState::Unreachable,
+        mesh: insight.mesh().to_owned(),
+        name: insight.name().to_owned(),
+        node: name_of(member),
+        zone: String::new(),
+        reason: None,
+    })
+    .collect()
 }
 
 #[async_trait]
@@ -99,9 +129,21 @@ impl ikada_api::RolloutSource for Rollouts {
         let answers = self.cluster.ask_each(&encoded, ANSWER).await;
         let store = self.cluster.store();
         let mut rollout = self.here(&question);
-        for member in store.status().members.iter().map(|m| &m.member).filter(|m| m.id != store.node_id()) {
-            let answer = answers.get(&member.id).and_then(|answer| serde_json::from_slice::<Rollout>(&answer.content).ok());
-            rollout.merge(answer.unwrap_or_else(|| connected_to(&store.world(), member, &question.meshes).into()));
+        for member in store
+            .status()
+            .members
+            .iter()
+            .map(|m| &m.member)
+            .filter(|m| m.id != store.node_id())
+        {
+            let answer = answers
+                .get(&member.id)
+                .and_then(|answer| serde_json::from_slice::<Rollout>(&answer.content).ok());
+            rollout.merge(
+                answer.unwrap_or_else(|| {
+                    connected_to(&store.world(), member, &question.meshes).into()
+                }),
+            );
         }
         rollout
     }
@@ -116,18 +158,75 @@ mod tests {
 
     #[test]
     fn a_silent_node_counts_only_for_the_proxies_that_are_still_connected_to_it() {
-        let put = |kind, mesh: &str, name: &str, spec: Value| Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(&spec)));
-        let insight = |mesh, name, subscriptions: Value| put(Kind::DataplaneInsight, mesh, name, json!({"subscriptions": subscriptions}));
+        let put = |kind, mesh: &str, name: &str, spec: Value| {
+            Op::Put(Put::new(
+                Key::new(kind, mesh, name),
+                Labels::new(),
+                Json::from_value(&spec),
+            ))
+        };
+        let insight = |mesh, name, subscriptions: Value| {
+            put(
+                Kind::DataplaneInsight,
+                mesh,
+                name,
+                json!({"subscriptions": subscriptions}),
+            )
+        };
         let ops = vec![
-            put(Kind::Config, "", "ikada-cluster-instance-7", json!({"instance": "cp-7"})),
-            insight("shop", "stayed", json!([{"controlPlaneInstanceId": "cp-7"}])),
-            insight("shop", "moved", json!([{"controlPlaneInstanceId": "cp-7"}, {"controlPlaneInstanceId": "cp-1"}])),
-            insight("shop", "gone", json!([{"controlPlaneInstanceId": "cp-7", "disconnectTime": "2026-01-01T00:00:00Z"}])),
-            insight("other", "elsewhere", json!([{"controlPlaneInstanceId": "cp-7"}])),
+            put(
+                Kind::Config,
+                "",
+                "ikada-cluster-instance-7",
+                json!({"instance": "cp-7"}),
+            ),
+            insight(
+                "shop",
+                "stayed",
+                json!([{"controlPlaneInstanceId": "cp-7"}]),
+            ),
+            insight(
+                "shop",
+                "moved",
+                json!([{"controlPlaneInstanceId": "cp-7"}, {"controlPlaneInstanceId": "cp-1"}]),
+            ),
+            insight(
+                "shop",
+                "gone",
+                json!([{
+                    "controlPlaneInstanceId": "cp-7",
+                    "disconnectTime": "2026-01-01T00:00:00Z",
+                }]),
+            ),
+            insight(
+                "other",
+                "elsewhere",
+                json!([{"controlPlaneInstanceId": "cp-7"}]),
+            ),
         ];
-        let world = World::empty().apply(EntryMeta { index: 1, time: Default::default() }, &Command { id: [1; 16], ops }).0;
-        let member = Member { id: 7, address: String::new(), name: String::new(), wants_vote: true, format: 3 };
+        let world = World::empty()
+            .apply(
+                EntryMeta {
+                    index: 1,
+                    time: Default::default(),
+                },
+                &Command { id: [1; 16], ops },
+            )
+            .0;
+        let member = Member {
+            id: 7,
+            address: String::new(),
+            name: String::new(),
+            wants_vote: true,
+            format: 3,
+        };
         let found = connected_to(&world, &member, &["shop".to_owned()]);
-        assert_eq!(found.iter().map(|p| (p.name.as_str(), p.node.as_str())).collect::<Vec<_>>(), [("stayed", "node 7")]);
+        assert_eq!(
+            found
+                .iter()
+                .map(|p| (p.name.as_str(), p.node.as_str()))
+                .collect::<Vec<_>>(),
+            [("stayed", "node 7")]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The global's end of the admin streams. A node that does not have the stream of a zone asks the others.
+//! The global's end of the admin streams. A node that does not have the stream of a zone asks the
+//! others.
 
 use super::{
     error::AdminError,
@@ -33,7 +34,8 @@ pub struct RemoteEnvoys {
     streams: Mutex<HashMap<(String, String), mpsc::Sender<Call>>>,
 }
 
-/// Pairs requests and responses until the stream ends or is replaced. A response that nobody waits for is dropped.
+/// Pairs requests and responses until the stream ends or is replaced. A response that nobody waits
+/// for is dropped.
 async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
     let mut waiting: HashMap<String, oneshot::Sender<AdminResponse>> = HashMap::new();
     loop {
@@ -60,10 +62,15 @@ async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
 
 /// What a proxy is called in its zone. `subscription` is the zone's last.
 fn name_in_zone(proxy: &Resource, subscription: &Value) -> String {
-    let config: Value = serde_json::from_str(subscription["config"].as_str().unwrap_or("")).unwrap_or_default();
-    let prefixed = proxy.name().strip_prefix(proxy.zone()).is_some_and(|rest| rest.starts_with('.'));
+    let config: Value =
+        serde_json::from_str(subscription["config"].as_str().unwrap_or("")).unwrap_or_default();
+    let prefixed = proxy
+        .name()
+        .strip_prefix(proxy.zone())
+        .is_some_and(|rest| rest.starts_with('.'));
     // A zone of Ikada's has its store in Raft, also on Kubernetes.
-    let is_on_kubernetes = config["store"]["type"] == "kubernetes" || config["environment"] == "kubernetes";
+    let is_on_kubernetes =
+        config["store"]["type"] == "kubernetes" || config["environment"] == "kubernetes";
     if is_on_kubernetes && !prefixed && !proxy.namespace().is_empty() {
         return format!("{}.{}", proxy.display_name(), proxy.namespace());
     }
@@ -79,8 +86,13 @@ fn unreachable(operation: &str, subscription: &Value) -> String {
 
 impl RemoteEnvoys {
     pub fn new(cluster: Arc<ClusterNode>) -> Arc<RemoteEnvoys> {
-        let envoys = Arc::new(RemoteEnvoys { cluster, streams: Mutex::default() });
-        envoys.cluster.answer_with(Arc::<RemoteEnvoys>::downgrade(&envoys));
+        let envoys = Arc::new(RemoteEnvoys {
+            cluster,
+            streams: Mutex::default(),
+        });
+        envoys
+            .cluster
+            .answer_with(Arc::<RemoteEnvoys>::downgrade(&envoys));
         envoys
     }
 
@@ -88,7 +100,9 @@ impl RemoteEnvoys {
     pub(super) async fn serve(&self, zone: &str, operation: &str, pipe: Pipe) {
         let (caller, calls) = mpsc::channel(1);
         self.streams.lock().retain(|_, calls| !calls.is_closed());
-        self.streams.lock().insert((zone.to_owned(), operation.to_owned()), caller);
+        self.streams
+            .lock()
+            .insert((zone.to_owned(), operation.to_owned()), caller);
         carry(calls, pipe).await;
     }
 
@@ -97,14 +111,23 @@ impl RemoteEnvoys {
         if let Some(response) = self.ask_here(asked).await {
             return Some(response.result());
         }
-        let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_TIMEOUT).await?;
-        let response = AdminResponse::decode(answer.as_slice()).map_err(AdminError::UnreadableRelay);
+        let answer = self
+            .cluster
+            .ask_others(&asked.encode_to_vec(), FORWARDED_TIMEOUT)
+            .await?;
+        let response =
+            AdminResponse::decode(answer.as_slice()).map_err(AdminError::UnreadableRelay);
         Some(response.and_then(AdminResponse::result))
     }
 
     /// `None`: this node does not have the stream.
     async fn ask_here(&self, asked: &Forwarded) -> Option<AdminResponse> {
-        let calls = self.streams.lock().get(&(asked.zone.clone(), asked.operation.clone())).filter(|calls| !calls.is_closed())?.clone();
+        let calls = self
+            .streams
+            .lock()
+            .get(&(asked.zone.clone(), asked.operation.clone()))
+            .filter(|calls| !calls.is_closed())?
+            .clone();
         let (caller, answer) = oneshot::channel();
         let answer = async {
             calls.send((asked.request.clone(), caller)).await.ok();
@@ -113,7 +136,10 @@ impl RemoteEnvoys {
         let why = match tokio::time::timeout(ZONE_TIMEOUT, answer).await {
             Ok(Ok(response)) => return Some(response),
             Ok(Err(_)) => AdminError::StreamEnded(asked.zone.clone()),
-            Err(_) => AdminError::Timeout { zone: asked.zone.clone(), timeout: ZONE_TIMEOUT },
+            Err(_) => AdminError::Timeout {
+                zone: asked.zone.clone(),
+                timeout: ZONE_TIMEOUT,
+            },
         };
         Some(AdminResponse::of(asked.request.id.clone(), Err(why)))
     }
@@ -122,18 +148,44 @@ impl RemoteEnvoys {
 #[async_trait]
 impl Relay for RemoteEnvoys {
     async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        Some(self.ask_here(&Forwarded::decode(question).ok()?).await?.encode_to_vec())
+        Some(
+            self.ask_here(&Forwarded::decode(question).ok()?)
+                .await?
+                .encode_to_vec(),
+        )
     }
 }
 
 #[async_trait]
 impl Envoys for RemoteEnvoys {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
-        let insight = self.cluster.store().world().find(Kind::ZoneInsight, "", proxy.zone()).map(|i| i.spec.parsed()).unwrap_or_default();
-        let subscription = insight["subscriptions"].as_array().and_then(|all| all.last()).unwrap_or(&Value::Null);
-        let (kind, name, mesh) = (proxy.kind().to_string(), name_in_zone(proxy, subscription), proxy.mesh().to_owned());
-        let request = AdminRequest { kind, name, mesh, ..AdminRequest::of(question) };
-        let asked = Forwarded { zone: proxy.zone().to_owned(), operation: operation(question.page).to_owned(), request };
+        let insight = self
+            .cluster
+            .store()
+            .world()
+            .find(Kind::ZoneInsight, "", proxy.zone())
+            .map(|i| i.spec.parsed())
+            .unwrap_or_default();
+        let subscription = insight["subscriptions"]
+            .as_array()
+            .and_then(|all| all.last())
+            .unwrap_or(&Value::Null);
+        let (kind, name, mesh) = (
+            proxy.kind().to_string(),
+            name_in_zone(proxy, subscription),
+            proxy.mesh().to_owned(),
+        );
+        let request = AdminRequest {
+            kind,
+            name,
+            mesh,
+            ..AdminRequest::of(question)
+        };
+        let asked = Forwarded {
+            zone: proxy.zone().to_owned(),
+            operation: operation(question.page).to_owned(),
+            request,
+        };
         self.call(&asked)
             .await
             .ok_or_else(|| EnvoyError::Zone(unreachable(&asked.operation, subscription)))?
@@ -149,11 +201,27 @@ mod tests {
 
     #[test]
     fn a_kubernetes_zone_knows_its_proxies_with_their_namespace() {
-        let all = [(labels::ZONE, "west"), (labels::DISPLAY_NAME, "web"), (labels::NAMESPACE, "shop")].map(|(k, v)| (k.to_owned(), v.to_owned()));
+        let all = [
+            (labels::ZONE, "west"),
+            (labels::DISPLAY_NAME, "web"),
+            (labels::NAMESPACE, "shop"),
+        ]
+        .map(|(k, v)| (k.to_owned(), v.to_owned()));
         let named = |name: &str, store: &str| {
-            let proxy = Resource::new(Key::new(Kind::Dataplane, "default", name), Json::default()).with_labels(all.clone().into());
-            name_in_zone(&proxy, &json!({"config": json!({"store": {"type": store}}).to_string()}))
+            let proxy = Resource::new(Key::new(Kind::Dataplane, "default", name), Json::default())
+                .with_labels(all.clone().into());
+            name_in_zone(
+                &proxy,
+                &json!({"config": json!({"store": {"type": store}}).to_string()}),
+            )
         };
-        assert_eq!([named("web-4x", "kubernetes"), named("web-4x", "postgres"), named("west.web", "kubernetes")], ["web.shop", "web", "web"]);
+        assert_eq!(
+            [
+                named("web-4x", "kubernetes"),
+                named("web-4x", "postgres"),
+                named("west.web", "kubernetes")
+            ],
+            ["web.shop", "web", "web"]
+        );
     }
 }

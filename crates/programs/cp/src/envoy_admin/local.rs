@@ -45,9 +45,14 @@ pub struct LocalEnvoys {
     calls: Arc<Semaphore>,
 }
 
-/// The page with only the statistics of traffic. For a proxy that can reach 1,000 services, the whole page has megabytes.
-static TRAFFIC_PAGE: LazyLock<String> =
-    LazyLock::new(|| format!("/stats?usedonly=&filter={}", utf8_percent_encode(ikada_traffic::FILTER, NON_ALPHANUMERIC)));
+/// The page with only the statistics of traffic. For a proxy that can reach 1,000 services, the
+/// whole page has megabytes.
+static TRAFFIC_PAGE: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "/stats?usedonly=&filter={}",
+        utf8_percent_encode(ikada_traffic::FILTER, NON_ALPHANUMERIC)
+    )
+});
 
 fn target(question: EnvoyQuestion) -> &'static str {
     match (question.page, question.json, question.used_only) {
@@ -65,12 +70,31 @@ fn target(question: EnvoyQuestion) -> &'static str {
 
 async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str, limit: usize) -> Result<Bytes> {
     sender.ready().await?;
-    let response = sender.send_request(http::Request::get(target).header("host", "envoy").body(Empty::new())?).await?;
-    // Whoever writes a Dataplane chooses the port: what another program on this machine shows there is not passed on.
-    ensure!(response.headers().get("server").is_some_and(|server| server == "envoy"), "the server at that address is not Envoy");
-    ensure!(response.status() == 200, "envoy response [{}]", response.status());
+    let response = sender
+        .send_request(
+            http::Request::get(target)
+                .header("host", "envoy")
+                .body(Empty::new())?,
+        )
+        .await?;
+    // Whoever writes a Dataplane chooses the port: what another program on this machine shows there
+    // is not passed on.
+    ensure!(
+        response
+            .headers()
+            .get("server")
+            .is_some_and(|server| server == "envoy"),
+        "the server at that address is not Envoy"
+    );
+    ensure!(
+        response.status() == 200,
+        "envoy response [{}]",
+        response.status()
+    );
     let page = Limited::new(response.into_body(), limit).collect().await;
-    Ok(page.map_err(|e| anyhow!("cannot read its answer, which may have {limit} bytes: {e}"))?.to_bytes())
+    Ok(page
+        .map_err(|e| anyhow!("cannot read its answer, which may have {limit} bytes: {e}"))?
+        .to_bytes())
 }
 
 /// The part of `/server_info` that names the proxy.
@@ -85,19 +109,36 @@ struct Node {
     id: String,
 }
 
-/// Reads a page if the Envoy at the other end is this proxy. Whoever writes a Dataplane chooses its address, so that proves nothing.
+/// Reads a page if the Envoy at the other end is this proxy. Whoever writes a Dataplane chooses its
+/// address, so that proves nothing.
 ///
-/// `identities` are the URIs of its certificate. An Envoy without one, which has no TLS or a certificate of an earlier release, is asked for its id.
-async fn get_of(proxy: &Resource, identities: &[String], io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, target: &str) -> Result<Bytes> {
+/// `identities` are the URIs of its certificate. An Envoy without one, which has no TLS or a
+/// certificate of an earlier release, is asked for its id.
+async fn get_of(
+    proxy: &Resource,
+    identities: &[String],
+    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    target: &str,
+) -> Result<Bytes> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let is_proxy = if identities.is_empty() {
         let info = get(&mut sender, "/server_info", MAX_SERVER_INFO).await?;
-        let id = serde_json::from_slice::<ServerInfo>(&info).context("the server at that address does not say which proxy it is")?.node.id;
-        let mesh = id.strip_suffix(proxy.name()).and_then(|rest| rest.strip_suffix('.'));
+        let id = serde_json::from_slice::<ServerInfo>(&info)
+            .context("the server at that address does not say which proxy it is")?
+            .node
+            .id;
+        let mesh = id
+            .strip_suffix(proxy.name())
+            .and_then(|rest| rest.strip_suffix('.'));
         mesh.is_some_and(|mesh| mesh == proxy.mesh() || proxy.kind() != Kind::Dataplane)
     } else {
-        identities == [Ca::admin_identity(proxy.kind().name(), proxy.mesh(), proxy.name())]
+        identities
+            == [Ca::admin_identity(
+                proxy.kind().name(),
+                proxy.mesh(),
+                proxy.name(),
+            )]
     };
     ensure!(is_proxy, "the Envoy at that address is another proxy");
     get(&mut sender, target, MAX_PAGE).await
@@ -105,53 +146,107 @@ async fn get_of(proxy: &Resource, identities: &[String], io: impl AsyncRead + As
 
 /// Whether the proxy said that its admin is on a Unix socket.
 fn has_admin_socket(world: &World, proxy: &Resource) -> bool {
-    let insight = Kind::by_name(&format!("{}Insight", proxy.kind())).and_then(|kind| world.find(kind, proxy.mesh(), proxy.name()));
-    insight.is_some_and(|i| !ikada_envoy::ProxyMetadata::from_json(&i.spec.parsed()["metadata"]).admin_socket_path.is_empty())
+    let insight = Kind::by_name(&format!("{}Insight", proxy.kind()))
+        .and_then(|kind| world.find(kind, proxy.mesh(), proxy.name()));
+    insight.is_some_and(|i| {
+        !ikada_envoy::ProxyMetadata::from_json(&i.spec.parsed()["metadata"])
+            .admin_socket_path
+            .is_empty()
+    })
 }
 
 impl LocalEnvoys {
     pub fn new(store: Arc<dyn Replicator>, default_port: u32) -> Arc<LocalEnvoys> {
-        Arc::new(LocalEnvoys { store, default_port, tls: Mutex::default(), calls: Arc::new(Semaphore::new(CALLS)) })
+        Arc::new(LocalEnvoys {
+            store,
+            default_port,
+            tls: Mutex::default(),
+            calls: Arc::new(Semaphore::new(CALLS)),
+        })
     }
 
     fn connector(&self, world: &World) -> Result<TlsConnector> {
-        let secret = world.find(Kind::GlobalSecret, "", "envoy-admin-ca").context("GlobalSecret \"envoy-admin-ca\" is missing")?;
+        let secret = world
+            .find(Kind::GlobalSecret, "", "envoy-admin-ca")
+            .context("GlobalSecret \"envoy-admin-ca\" is missing")?;
         let mut kept = self.tls.lock();
-        if let Some((_, connector)) = kept.as_ref().filter(|(version, _)| *version == secret.version) {
+        if let Some((_, connector)) = kept
+            .as_ref()
+            .filter(|(version, _)| *version == secret.version)
+        {
             return Ok(connector.clone());
         }
-        let ca = PemPair::from_bundle(&String::from_utf8_lossy(&secrets::data(secret).unwrap_or_default()))?;
+        let ca = PemPair::from_bundle(&String::from_utf8_lossy(
+            &secrets::data(secret).unwrap_or_default(),
+        ))?;
         let own = Ca::from_pair(&ca)?.admin_client_certificate(SystemTime::now())?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates_der(&ca.cert_pem)?);
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(certificates_der(&own.cert_pem)?, private_key_der(&own.key_pem)?)?;
-        Ok(kept.insert((secret.version, Arc::new(config).into())).1.clone())
+        let config = ClientConfig::builder_with_provider(Arc::new(
+            rustls::crypto::aws_lc_rs::default_provider(),
+        ))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(
+            certificates_der(&own.cert_pem)?,
+            private_key_der(&own.key_pem)?,
+        )?;
+        Ok(kept
+            .insert((secret.version, Arc::new(config).into()))
+            .1
+            .clone())
     }
 
-    /// Host and port of a proxy's admin. The advertised address of an ingress is for other zones, often that of a load balancer.
+    /// Host and port of a proxy's admin. The advertised address of an ingress is for other zones,
+    /// often that of a load balancer.
     fn address(&self, proxy: &Resource) -> Result<(String, u16)> {
         let networking = &proxy.spec.parsed()["networking"];
         let text = |field: &str| networking[field].as_str().filter(|text| !text.is_empty());
-        let host = text("advertisedAddress").filter(|_| proxy.kind() == Kind::Dataplane).or(text("address")).context("the proxy has no address")?;
-        let port = networking["admin"]["port"].as_u64().filter(|port| *port != 0).unwrap_or(self.default_port.into());
-        Ok((host.to_owned(), u16::try_from(port).ok().filter(|port| *port != 0).context("the proxy has no admin port")?))
+        let host = text("advertisedAddress")
+            .filter(|_| proxy.kind() == Kind::Dataplane)
+            .or(text("address"))
+            .context("the proxy has no address")?;
+        let port = networking["admin"]["port"]
+            .as_u64()
+            .filter(|port| *port != 0)
+            .unwrap_or(self.default_port.into());
+        Ok((
+            host.to_owned(),
+            u16::try_from(port)
+                .ok()
+                .filter(|port| *port != 0)
+                .context("the proxy has no admin port")?,
+        ))
     }
 
-    async fn fetch(&self, proxy: &Resource, (host, port): (&str, u16), target: &str) -> Result<Bytes> {
+    async fn fetch(
+        &self,
+        proxy: &Resource,
+        (host, port): (&str, u16),
+        target: &str,
+    ) -> Result<Bytes> {
         if host != "127.0.0.1" {
-            let (connector, name) = (self.connector(&self.store.world())?, ServerName::try_from(host.to_owned())?);
-            let tls = connector.connect(name, TcpStream::connect((host, port)).await?).await?;
-            let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).context("it has no certificate")?;
+            let (connector, name) = (
+                self.connector(&self.store.world())?,
+                ServerName::try_from(host.to_owned())?,
+            );
+            let tls = connector
+                .connect(name, TcpStream::connect((host, port)).await?)
+                .await?;
+            let certificate = tls
+                .get_ref()
+                .1
+                .peer_certificates()
+                .and_then(<[_]>::first)
+                .context("it has no certificate")?;
             let identities = parse_certificate(certificate)?.uris;
             return get_of(proxy, &identities, tls, target).await;
         }
         if has_admin_socket(&self.store.world(), proxy) {
             bail!(
-                "a proxy at this address has its admin on a Unix socket only: give it another address, such as 127.0.0.2, or set \
-                 bootstrapServer.params.envoyAdminUnixSocket to false"
+                "a proxy at this address has its admin on a Unix socket only: give it another \
+                 address, such as 127.0.0.2, or set bootstrapServer.params.envoyAdminUnixSocket \
+                 to false"
             );
         }
         get_of(proxy, &[], TcpStream::connect((host, port)).await?, target).await
@@ -162,9 +257,18 @@ impl LocalEnvoys {
         let turn = tokio::time::timeout(ENVOY_TIMEOUT, self.calls.clone().acquire_owned())
             .await
             .context("too many Envoy admin requests are in progress; try again")??;
-        let page = tokio::time::timeout(ENVOY_TIMEOUT, self.fetch(proxy, (&host, port), target(question))).await;
+        let page = tokio::time::timeout(
+            ENVOY_TIMEOUT,
+            self.fetch(proxy, (&host, port), target(question)),
+        )
+        .await;
         let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {ENVOY_TIMEOUT:?}")));
-        let page = page.with_context(|| format!("cannot ask the Envoy of {:?} at {host}, port {port}", proxy.name()))?;
+        let page = page.with_context(|| {
+            format!(
+                "cannot ask the Envoy of {:?} at {host}, port {port}",
+                proxy.name()
+            )
+        })?;
         if question.page != EnvoyPage::ConfigDump {
             return Ok(page.into());
         }
@@ -179,6 +283,8 @@ impl LocalEnvoys {
 #[async_trait]
 impl Envoys for LocalEnvoys {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
-        self.page(proxy, question).await.map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
+        self.page(proxy, question)
+            .await
+            .map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
     }
 }

@@ -1,5 +1,5 @@
-//! The admin interface of Envoys. Any node of a zone calls it; a global asks the zone, over three streams that the zone opens beside those
-//! of the sync. A fourth stream reports rollouts.
+//! The admin interface of Envoys. Any node of a zone calls it; a global asks the zone, over three
+//! streams that the zone opens beside those of the sync. A fourth stream reports rollouts.
 
 mod error;
 mod global;

@@ -43,7 +43,9 @@ fn page(rpc: AdminRpc) -> Option<EnvoyPage> {
 impl AdminStreams for EnvoyAdmin {
     async fn on_global(&self, zone: &str, rpc: AdminRpc, pipe: Pipe) {
         if let EnvoyAdmin::Global(envoys, _) = self {
-            envoys.serve(zone, page(rpc).map_or(rollout::OPERATION, operation), pipe).await;
+            envoys
+                .serve(zone, page(rpc).map_or(rollout::OPERATION, operation), pipe)
+                .await;
         }
     }
     async fn on_zone(&self, rpc: AdminRpc, pipe: Pipe) {

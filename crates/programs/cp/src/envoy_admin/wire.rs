@@ -1,4 +1,5 @@
-//! The messages of the three admin streams of `GlobalKDSService`. They have the same fields on the wire, so one pair serves all.
+//! The messages of the three admin streams of `GlobalKDSService`. They have the same fields on the
+//! wire, so one pair serves all.
 
 use super::error::AdminError;
 use ikada_api::{EnvoyPage, EnvoyQuestion};
@@ -45,7 +46,11 @@ impl AdminRequest {
     pub fn of(question: EnvoyQuestion) -> AdminRequest {
         AdminRequest {
             id: uuid::Uuid::new_v4().to_string(),
-            endpoints_or_json: if question.page == EnvoyPage::ConfigDump { question.endpoints } else { question.json },
+            endpoints_or_json: if question.page == EnvoyPage::ConfigDump {
+                question.endpoints
+            } else {
+                question.json
+            },
             used_only: question.page == EnvoyPage::Stats && question.used_only,
             traffic_only: question.traffic_only,
             ..AdminRequest::default()
@@ -55,8 +60,17 @@ impl AdminRequest {
     /// What it asks when it comes on the stream of a page.
     pub fn question(&self, page: EnvoyPage) -> EnvoyQuestion {
         let dump = page == EnvoyPage::ConfigDump;
-        let (json, endpoints) = (dump || self.endpoints_or_json, dump && self.endpoints_or_json);
-        EnvoyQuestion { page, json, endpoints, used_only: self.used_only, traffic_only: self.traffic_only }
+        let (json, endpoints) = (
+            dump || self.endpoints_or_json,
+            dump && self.endpoints_or_json,
+        );
+        EnvoyQuestion {
+            page,
+            json,
+            endpoints,
+            used_only: self.used_only,
+            traffic_only: self.traffic_only,
+        }
     }
 }
 
@@ -74,13 +88,25 @@ pub struct AdminResponse {
 impl AdminResponse {
     pub fn of(id: String, result: Result<Vec<u8>, AdminError>) -> AdminResponse {
         match result {
-            Ok(page) => AdminResponse { id, page, error: String::new() },
-            Err(error) => AdminResponse { id, error: error.to_string(), page: Vec::new() },
+            Ok(page) => AdminResponse {
+                id,
+                page,
+                error: String::new(),
+            },
+            Err(error) => AdminResponse {
+                id,
+                error: error.to_string(),
+                page: Vec::new(),
+            },
         }
     }
 
     pub fn result(self) -> Result<Vec<u8>, AdminError> {
-        if self.error.is_empty() { Ok(self.page) } else { Err(AdminError::Remote(self.error.chars().take(2000).collect())) }
+        if self.error.is_empty() {
+            Ok(self.page)
+        } else {
+            Err(AdminError::Remote(self.error.chars().take(2000).collect()))
+        }
     }
 }
 

@@ -17,27 +17,53 @@ const OPEN_REQUESTS: usize = 8;
 
 impl LocalEnvoys {
     /// Answers the global until the stream ends.
-    pub(super) async fn answer_global(self: &Arc<Self>, page: EnvoyPage, mut pipe: Pipe, max_message: usize) {
+    pub(super) async fn answer_global(
+        self: &Arc<Self>,
+        page: EnvoyPage,
+        mut pipe: Pipe,
+        max_message: usize,
+    ) {
         let mut open = JoinSet::new();
         while let Ok(Some(message)) = pipe.rx.message().await {
-            let Ok(request) = AdminRequest::decode(message) else { return };
+            let Ok(request) = AdminRequest::decode(message) else {
+                return;
+            };
             if open.len() == OPEN_REQUESTS {
                 open.join_next().await;
             }
             let (envoys, responses) = (self.clone(), pipe.tx.clone());
             open.spawn(async move {
                 let result = envoys.asked(page, &request).await;
-                responses.send(fitting(AdminResponse::of(request.id, result), max_message).encode_to_vec().into()).await.ok();
+                responses
+                    .send(
+                        fitting(AdminResponse::of(request.id, result), max_message)
+                            .encode_to_vec()
+                            .into(),
+                    )
+                    .await
+                    .ok();
             });
         }
     }
 
     async fn asked(&self, page: EnvoyPage, request: &AdminRequest) -> Result<Vec<u8>, AdminError> {
-        let kind = Kind::by_name(&request.kind).filter(|kind| matches!(kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress));
-        let proxy = kind.and_then(|kind| self.store.world().find(kind, &request.mesh, &request.name).cloned());
+        let kind = Kind::by_name(&request.kind)
+            .filter(|kind| matches!(kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress));
+        let proxy = kind.and_then(|kind| {
+            self.store
+                .world()
+                .find(kind, &request.mesh, &request.name)
+                .cloned()
+        });
         let own = proxy.filter(|proxy| proxy.label(ORIGIN) != Some("global"));
-        let own = own.ok_or_else(|| AdminError::NoProxy { kind: request.kind.clone(), name: request.name.clone(), mesh: request.mesh.clone() })?;
-        self.ask(&own, request.question(page)).await.map_err(|error| AdminError::Remote(error.to_string()))
+        let own = own.ok_or_else(|| AdminError::NoProxy {
+            kind: request.kind.clone(),
+            name: request.name.clone(),
+            mesh: request.mesh.clone(),
+        })?;
+        self.ask(&own, request.question(page))
+            .await
+            .map_err(|error| AdminError::Remote(error.to_string()))
     }
 }
 
@@ -47,7 +73,13 @@ fn fitting(response: AdminResponse, max_message: usize) -> AdminResponse {
     if size <= max_message {
         return response;
     }
-    AdminResponse::of(response.id, Err(AdminError::TooLarge { size, limit: max_message }))
+    AdminResponse::of(
+        response.id,
+        Err(AdminError::TooLarge {
+            size,
+            limit: max_message,
+        }),
+    )
 }
 
 #[cfg(test)]
@@ -59,6 +91,12 @@ mod tests {
         let sent = |bytes| fitting(AdminResponse::of("7".to_owned(), Ok(vec![0; bytes])), 1000);
         assert_eq!(sent(900).result().unwrap().len(), 900);
         assert_eq!(sent(1000).id, "7");
-        assert!(sent(1000).result().unwrap_err().to_string().contains("maxMsgSize"));
+        assert!(
+            sent(1000)
+                .result()
+                .unwrap_err()
+                .to_string()
+                .contains("maxMsgSize")
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Sends all frames of one turn of an HTTP/2 connection with one system call.
 //!
-//! h2 flushes after every DATA frame. A change of configuration is several frames, and each write costs a trip through the TCP stack and
-//! wakes the proxy. Here the encrypted records stay in rustls' buffer, within its limit, until the connection has nothing more to do.
+//! h2 flushes after every DATA frame. A change of configuration is several frames, and each write
+//! costs a trip through the TCP stack and wakes the proxy. Here the encrypted records stay in
+//! rustls' buffer, within its limit, until the connection has nothing more to do.
 
 use parking_lot::Mutex;
 use std::{
@@ -26,8 +27,12 @@ pub fn batch<I>(stream: Box<TlsStream<I>>) -> (Batched<I>, Flusher<I>) {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Flusher<I> {
-    /// Runs the connection that has the stream, and flushes whenever it waits. Returns when it ends or the socket fails.
-    pub fn drive(self, mut connection: impl Future<Output = ()> + Unpin) -> impl Future<Output = ()> {
+    /// Runs the connection that has the stream, and flushes whenever it waits. Returns when it ends
+    /// or the socket fails.
+    pub fn drive(
+        self,
+        mut connection: impl Future<Output = ()> + Unpin,
+    ) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let turn = Pin::new(&mut connection).poll(cx);
             // A flush that blocks wakes this task when the socket has room.
@@ -40,17 +45,29 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Flusher<I> {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for Batched<I> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.0.lock()).poll_read(cx, buf)
     }
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Batched<I> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let stream = &mut *self.0.lock();
         if bufs.iter().all(|buf| buf.is_empty()) {
             return Poll::Ready(Ok(0));
@@ -99,16 +116,30 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
     const BUFFER: usize = 4096;
 
-    async fn connect(socket_buffer: usize) -> (client::TlsStream<DuplexStream>, Batched<DuplexStream>, Flusher<DuplexStream>) {
-        rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
-        let pair = ikada_pki::self_signed_server(&["localhost".to_owned()], &[], SystemTime::now()).unwrap();
+    async fn connect(
+        socket_buffer: usize,
+    ) -> (
+        client::TlsStream<DuplexStream>,
+        Batched<DuplexStream>,
+        Flusher<DuplexStream>,
+    ) {
+        rustls::crypto::aws_lc_rs::default_provider()
+            .install_default()
+            .ok();
+        let pair = ikada_pki::self_signed_server(&["localhost".to_owned()], &[], SystemTime::now())
+            .unwrap();
         let certificate = CertificateDer::from_pem_slice(pair.cert_pem.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes()).unwrap();
-        let mut config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
+        let mut config = ServerConfig::builder()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], key)
+            .unwrap();
         config.send_tls13_tickets = 0;
         let (near, far) = tokio::io::duplex(socket_buffer);
-        let connecting = TlsConnector::from(Arc::new(client_config(Trust::Anything).unwrap())).connect("localhost".try_into().unwrap(), near);
-        let (client, mut server) = tokio::try_join!(connecting, TlsAcceptor::from(Arc::new(config)).accept(far)).unwrap();
+        let connecting = TlsConnector::from(Arc::new(client_config(Trust::Anything).unwrap()))
+            .connect("localhost".try_into().unwrap(), near);
+        let (client, mut server) =
+            tokio::try_join!(connecting, TlsAcceptor::from(Arc::new(config)).accept(far)).unwrap();
         server.get_mut().1.set_buffer_limit(Some(BUFFER));
         let (server, flusher) = batch(Box::new(server));
         (client, server, flusher)
@@ -122,9 +153,16 @@ mod tests {
             server.flush().await.unwrap();
         }
         let mut received = [0; 6];
-        assert!(timeout(Duration::ZERO, client.read(&mut received)).await.is_err());
+        assert!(
+            timeout(Duration::ZERO, client.read(&mut received))
+                .await
+                .is_err()
+        );
         tokio::spawn(flusher.drive(std::future::pending()));
-        timeout(LONG, client.read_exact(&mut received)).await.unwrap().unwrap();
+        timeout(LONG, client.read_exact(&mut received))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(&received, b"onetwo");
     }
 
@@ -135,7 +173,10 @@ mod tests {
         let mut taken = 0;
         while let Ok(count) = timeout(Duration::ZERO, server.write(&sent[taken..])).await {
             taken += count.unwrap();
-            assert!(taken <= 2 * BUFFER, "{taken} bytes wait for a client that reads nothing");
+            assert!(
+                taken <= 2 * BUFFER,
+                "{taken} bytes wait for a client that reads nothing"
+            );
         }
         let rest = sent[taken..].to_vec();
         tokio::spawn(flusher.drive(Box::pin(async move {
@@ -143,7 +184,10 @@ mod tests {
             std::future::pending::<()>().await;
         })));
         let mut received = vec![0; sent.len()];
-        timeout(LONG, client.read_exact(&mut received)).await.unwrap().unwrap();
+        timeout(LONG, client.read_exact(&mut received))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(received, sent);
     }
 
@@ -152,6 +196,8 @@ mod tests {
         let (client, mut server, flusher) = connect(1 << 16).await;
         drop(client);
         server.write_all(b"lost").await.unwrap();
-        timeout(LONG, flusher.drive(std::future::pending())).await.unwrap();
+        timeout(LONG, flusher.drive(std::future::pending()))
+            .await
+            .unwrap();
     }
 }

@@ -1,5 +1,6 @@
-//! Time for the heads of requests on an HTTP/1 connection. hyper has one limit for the wait between two requests and for a head that has begun,
-//! and a client that sends a byte now and then may take as long as others may rest.
+//! Time for the heads of requests on an HTTP/1 connection. hyper has one limit for the wait between
+//! two requests and for a head that has begun, and a client that sends a byte now and then may take
+//! as long as others may rest.
 
 use super::timeouts::OpenRequest;
 use hyper::body::{Body, Frame, SizeHint};
@@ -27,12 +28,21 @@ pub struct Heads<I> {
 impl<I> Heads<I> {
     /// The time for the first head runs from now on.
     pub fn new(io: I, permit: Arc<Permit>, within: Duration) -> Self {
-        Heads { io, permit, within, timer: Box::pin(sleep(within)) }
+        Heads {
+            io,
+            permit,
+            within,
+            timer: Box::pin(sleep(within)),
+        }
     }
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for Heads<I> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let read = Pin::new(&mut this.io).poll_read(cx, buf);
@@ -42,17 +52,28 @@ impl<I: AsyncRead + Unpin> AsyncRead for Heads<I> {
         }
         if read.is_pending() && this.permit.stage() == Stage::Head {
             ready!(this.timer.as_mut().poll(cx));
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request headers")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out reading the request headers",
+            )));
         }
         read
     }
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Heads<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
     }
     fn is_write_vectored(&self) -> bool {
@@ -87,7 +108,10 @@ impl<B: Body + Unpin> Body for Answer<B> {
     type Data = B::Data;
     type Error = B::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
         Pin::new(&mut self.body).poll_frame(cx)
     }
     fn is_end_stream(&self) -> bool {

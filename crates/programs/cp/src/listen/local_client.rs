@@ -1,7 +1,8 @@
 //! Finds out whether a connection from this machine was opened by a proxy.
 //!
-//! A MeshProxyPatch, an external service or a MeshMetric can point a proxy at any local port, and a TCP route adds no header. Only the process
-//! at the other end tells such a connection from that of a local user.
+//! A MeshProxyPatch, an external service or a MeshMetric can point a proxy at any local port, and a
+//! TCP route adds no header. Only the process at the other end tells such a connection from that of
+//! a local user.
 
 use nix::{
     sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket},
@@ -39,24 +40,38 @@ pub struct LocalClient {
 impl LocalClient {
     pub fn new(client: SocketAddr, server: SocketAddr) -> Arc<LocalClient> {
         let server = SocketAddr::new(server.ip().to_canonical(), server.port());
-        Arc::new(LocalClient { client, server, opener: OnceCell::new() })
+        Arc::new(LocalClient {
+            client,
+            server,
+            opener: OnceCell::new(),
+        })
     }
 
     /// It is found out once for each connection.
     pub async fn opener(&self) -> Opener {
         let (client, server) = (self.client, self.server);
-        let find = async || tokio::task::spawn_blocking(move || opener(client, server)).await.unwrap_or(Opener::Proxy);
+        let find = async || {
+            tokio::task::spawn_blocking(move || opener(client, server))
+                .await
+                .unwrap_or(Opener::Proxy)
+        };
         *self.opener.get_or_init(find).await
     }
 }
 
 fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
-    // The proxies' sockets are listed first. A socket that is still open afterwards was therefore open while they were listed.
+    // The proxies' sockets are listed first. A socket that is still open afterwards was therefore
+    // open while they were listed.
     let (mut sockets, mut users, pids) = (HashSet::new(), HashSet::new(), proxy_processes());
     for pid in &pids {
-        match fs::read_dir(format!("/proc/{pid}/fd")).and_then(|files| files.map(|file| socket_of(&file?)).collect::<io::Result<Vec<_>>>()) {
+        match fs::read_dir(format!("/proc/{pid}/fd")).and_then(|files| {
+            files
+                .map(|file| socket_of(&file?))
+                .collect::<io::Result<Vec<_>>>()
+        }) {
             Ok(open) => sockets.extend(open.into_iter().flatten()),
-            // The files of another user's process are hidden, so any socket of that user may be the proxy's.
+            // The files of another user's process are hidden, so any socket of that user may be the
+            // proxy's.
             Err(_) => users.extend(user_of(*pid)),
         }
     }
@@ -64,12 +79,21 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
         Ok(Owner { inode: 0, .. }) => return Opener::Gone,
         Ok(Owner { uid, inode, .. }) => {
             // The unit hides the processes of other users.
-            let is_proxy_user = || User::from_uid(Uid::from_raw(uid)).ok().flatten().is_some_and(|user| SUPERVISORS.contains(&user.name.as_str()));
+            let is_proxy_user = || {
+                User::from_uid(Uid::from_raw(uid))
+                    .ok()
+                    .flatten()
+                    .is_some_and(|user| SUPERVISORS.contains(&user.name.as_str()))
+            };
             sockets.contains(&inode) || users.contains(&uid) || is_proxy_user()
         }
         // If this end is still open, a NAT rule has hidden the client's socket.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return if owner(server, client).is_ok_and(|own| own.is_established) { Opener::Proxy } else { Opener::Gone };
+            return if owner(server, client).is_ok_and(|own| own.is_established) {
+                Opener::Proxy
+            } else {
+                Opener::Gone
+            };
         }
         Err(error) => {
             tracing::warn!(%error, "the owner of a local connection cannot be found");
@@ -77,24 +101,43 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
         }
     };
     if is_proxy {
-        tracing::debug!(%client, "a local connection is anonymous, because it belongs to a proxy or to a proxy's user");
+        tracing::debug!(
+            %client,
+            "a local connection is anonymous, because it belongs to a proxy or to a proxy's user"
+        );
     }
-    if is_proxy { Opener::Proxy } else { Opener::User }
+    if is_proxy {
+        Opener::Proxy
+    } else {
+        Opener::User
+    }
 }
 
 /// Whether this process is a proxy.
 pub fn is_proxy_process(pid: u32) -> bool {
-    name_and_parent(pid).is_some_and(|(name, parent)| is_proxy(&name, name_and_parent(parent).as_ref()))
+    name_and_parent(pid)
+        .is_some_and(|(name, parent)| is_proxy(&name, name_and_parent(parent).as_ref()))
 }
 
 fn is_proxy(name: &str, parent: Option<&(String, u32)>) -> bool {
-    name.starts_with("envoy") || SUPERVISORS.contains(&name) || parent.is_some_and(|(name, _)| SUPERVISORS.contains(&name.as_str()))
+    name.starts_with("envoy")
+        || SUPERVISORS.contains(&name)
+        || parent.is_some_and(|(name, _)| SUPERVISORS.contains(&name.as_str()))
 }
 
 fn proxy_processes() -> Vec<u32> {
-    let pids = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let all: HashMap<u32, (String, u32)> = pids.filter_map(|pid| Some((pid, name_and_parent(pid)?))).collect();
-    all.iter().filter(|(_, (name, parent))| is_proxy(name, all.get(parent))).map(|(pid, _)| *pid).collect()
+    let pids = fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let all: HashMap<u32, (String, u32)> = pids
+        .filter_map(|pid| Some((pid, name_and_parent(pid)?)))
+        .collect();
+    all.iter()
+        .filter(|(_, (name, parent))| is_proxy(name, all.get(parent)))
+        .map(|(pid, _)| *pid)
+        .collect()
 }
 
 /// It is `None` for a process that has ended.
@@ -102,19 +145,43 @@ fn name_and_parent(pid: u32) -> Option<(String, u32)> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
-    Some((name.to_owned(), fields.split(' ').nth(1).filter(|_| !fields.starts_with('Z'))?.parse().ok()?))
+    Some((
+        name.to_owned(),
+        fields
+            .split(' ')
+            .nth(1)
+            .filter(|_| !fields.starts_with('Z'))?
+            .parse()
+            .ok()?,
+    ))
 }
 
 fn user_of(pid: u32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    // A process that is exiting has no memory and no sockets any more, and its files are hidden even from its own user.
-    status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().nth(1)?.parse().ok()).filter(|_| status.contains("VmSize:"))
+    // A process that is exiting has no memory and no sockets any more, and its files are hidden
+    // even from its own user.
+    status
+        .lines()
+        .find_map(|line| {
+            line.strip_prefix("Uid:")?
+                .split_whitespace()
+                .nth(1)?
+                .parse()
+                .ok()
+        })
+        .filter(|_| status.contains("VmSize:"))
 }
 
 /// The inode of an open file, if it is a socket.
 fn socket_of(file: &fs::DirEntry) -> io::Result<Option<u32>> {
     match fs::read_link(file.path()) {
-        Ok(target) => Ok(target.to_str().and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok())),
+        Ok(target) => Ok(target.to_str().and_then(|target| {
+            target
+                .strip_prefix("socket:[")?
+                .strip_suffix(']')?
+                .parse()
+                .ok()
+        })),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -127,7 +194,8 @@ struct Owner {
     is_established: bool,
 }
 
-/// Asks the kernel for the client's socket, as sock_diag(7) describes. `/proc/net/tcp` would list every connection of the node.
+/// Asks the kernel for the client's socket, as sock_diag(7) describes. `/proc/net/tcp` would list
+/// every connection of the node.
 fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const NLM_F_REQUEST: u16 = 1;
@@ -137,22 +205,59 @@ fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
         IpAddr::V4(ip) => [&ip.octets()[..], &[0; 12]].concat(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    let family = if client.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let header = [&REQUEST_BYTES.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY.to_ne_bytes(), &NLM_F_REQUEST.to_ne_bytes(), &[0; 8]].concat();
+    let family = if client.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    let header = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &NLM_F_REQUEST.to_ne_bytes(),
+        &[0; 8],
+    ]
+    .concat();
     let (any_state, any_interface, no_cookie) = ([0xff; 4], [0; 4], [0xff; 8]);
-    let ends = [&client.port().to_be_bytes()[..], &server.port().to_be_bytes(), &address(client.ip()), &address(server.ip())].concat();
-    let request = [&header[..], &[family as u8, SockProtocol::Tcp as u8, 0, 0], &any_state, &ends, &any_interface, &no_cookie].concat();
-    let netlink = socket(AddressFamily::Netlink, SockType::Datagram, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkSockDiag)?;
+    let ends = [
+        &client.port().to_be_bytes()[..],
+        &server.port().to_be_bytes(),
+        &address(client.ip()),
+        &address(server.ip()),
+    ]
+    .concat();
+    let request = [
+        &header[..],
+        &[family as u8, SockProtocol::Tcp as u8, 0, 0],
+        &any_state,
+        &ends,
+        &any_interface,
+        &no_cookie,
+    ]
+    .concat();
+    let netlink = socket(
+        AddressFamily::Netlink,
+        SockType::Datagram,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::NetlinkSockDiag,
+    )?;
     send(netlink.as_raw_fd(), &request, MsgFlags::empty())?;
     let mut answer = [0; 1024];
     recv(netlink.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
-    let number = |at: usize| u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]]);
+    let number = |at: usize| {
+        u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]])
+    };
     if answer[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
-        return Err(io::Error::from_raw_os_error(number(16).cast_signed().saturating_neg()));
+        return Err(io::Error::from_raw_os_error(
+            number(16).cast_signed().saturating_neg(),
+        ));
     }
     // If the connection is gone, the kernel answers with whatever listens on the client's port.
     if answer[22..24] != server.port().to_be_bytes() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    Ok(Owner { uid: number(80), inode: number(84), is_established: answer[17] == TCP_ESTABLISHED })
+    Ok(Owner {
+        uid: number(80),
+        inode: number(84),
+        is_established: answer[17] == TCP_ESTABLISHED,
+    })
 }

@@ -1,4 +1,5 @@
-//! Listeners: binding with errors that say what to do, TLS, bounded connections, and an orderly end.
+//! Listeners: binding with errors that say what to do, TLS, bounded connections, and an orderly
+//! end.
 
 mod batched;
 mod heads;
@@ -26,7 +27,10 @@ use ikada_connection_limiter::{AddressLimitReached, Permit, Stage};
 use ikada_proxies::Liveness;
 use silence::Watched;
 use small_frames::SmallFrames;
-use std::{convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll, time::Duration};
+use std::{
+    convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll,
+    time::Duration,
+};
 use timeouts::{Requests, WriteTimeout};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -42,19 +46,29 @@ type ReplyBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// A plain answer.
 pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
-    let mut response = Response::new(Full::new(body.into()).map_err(|never| match never {}).boxed_unsync());
+    let mut response = Response::new(
+        Full::new(body.into())
+            .map_err(|never| match never {})
+            .boxed_unsync(),
+    );
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, http::HeaderValue::from_static(content_type));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        http::HeaderValue::from_static(content_type),
+    );
     if status == StatusCode::SERVICE_UNAVAILABLE {
-        response.headers_mut().insert(header::RETRY_AFTER, http::HeaderValue::from_static("1"));
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, http::HeaderValue::from_static("1"));
     }
     response
 }
 
 /// Longest TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Handshakes at a time on one listener. Further ones wait in the order in which they came, and their time does not run: when thousands come at
-/// once, each is quick when it is its turn, instead of all being slow together and giving up.
+/// Handshakes at a time on one listener. Further ones wait in the order in which they came, and
+/// their time does not run: when thousands come at once, each is quick when it is its turn, instead
+/// of all being slow together and giving up.
 const HANDSHAKES: usize = 256;
 /// After this long a handshake no longer counts, so that a slow client delays no other.
 const HANDSHAKE_SLOT: Duration = Duration::from_millis(250);
@@ -64,15 +78,18 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const TLS_BUFFER: usize = 32 * 1024;
 /// Bytes of one HTTP/2 stream that wait to be sent.
 const STREAM_BUFFER: usize = 64 * 1024;
-/// Longest wait between requests on an HTTP/1 connection, unless the listener has timeouts of its own.
+/// Longest wait between requests on an HTTP/1 connection, unless the listener has timeouts of its
+/// own.
 const IDLE: Duration = Duration::from_secs(60);
-/// The interval of HTTP/2 pings. Kuma's is 15 s: with ten thousand idle proxies that alone would be the load. The kernel finds out about machines
-/// that are gone, for nothing ([`keep_alive`]); these are for what stands between.
+/// The interval of HTTP/2 pings. Kuma's is 15 s: with ten thousand idle proxies that alone would be
+/// the load. The kernel finds out about machines that are gone, for nothing ([`keep_alive`]); these
+/// are for what stands between.
 const PING: Duration = Duration::from_secs(300);
-/// A proxy answers a ping only after the configuration that was sent before it, and a mesh-wide change can keep it busy for a minute or more.
+/// A proxy answers a ping only after the configuration that was sent before it, and a mesh-wide
+/// change can keep it busy for a minute or more.
 const PONG: Duration = Duration::from_secs(120);
-/// When the kernel asks whether the other side of an idle connection is there, how often again, and how many times; and how long what was sent
-/// may stay unacknowledged. Seconds.
+/// When the kernel asks whether the other side of an idle connection is there, how often again, and
+/// how many times; and how long what was sent may stay unacknowledged. Seconds.
 const PROBE_AFTER: u32 = 60;
 const PROBE_AGAIN: u32 = 15;
 const PROBES: u32 = 3;
@@ -90,16 +107,28 @@ pub struct Peer {
     pub tls: bool,
 }
 
-/// Binds an address. `what` and `setting` are for the error: what listens there and which setting moves it.
+/// Binds an address. `what` and `setting` are for the error: what listens there and which setting
+/// moves it.
 pub fn bind(address: SocketAddr, what: &str, setting: &str) -> Result<TcpListener> {
     let error = |e: io::Error| match e.kind() {
         io::ErrorKind::AddrInUse => {
-            anyhow!("cannot listen on {address} ({what}): another process uses this port; stop it, or choose another one with {setting}")
+            anyhow!(
+                "cannot listen on {address} ({what}): another process uses this port; stop it, or \
+                 choose another one with {setting}"
+            )
         }
-        io::ErrorKind::PermissionDenied => anyhow!("cannot listen on {address} ({what}): no permission; choose a port above 1023 with {setting}"),
+        io::ErrorKind::PermissionDenied => anyhow!(
+            "cannot listen on {address} ({what}): no permission; choose a port above 1023 with \
+             {setting}"
+        ),
         _ => anyhow!("cannot listen on {address} ({what}): {e}; see {setting}"),
     };
-    let socket = if address.is_ipv6() { tokio::net::TcpSocket::new_v6() } else { tokio::net::TcpSocket::new_v4() }.map_err(error)?;
+    let socket = if address.is_ipv6() {
+        tokio::net::TcpSocket::new_v6()
+    } else {
+        tokio::net::TcpSocket::new_v4()
+    }
+    .map_err(error)?;
     socket.set_reuseaddr(true).map_err(error)?;
     socket.bind(address).map_err(error)?;
     socket.listen(4096).map_err(error)
@@ -116,11 +145,13 @@ pub struct Options {
     pub rejections: Option<Arc<Rejections>>,
     /// Only HTTP/2 is spoken, also without TLS.
     pub is_grpc: bool,
-    /// How long a client may take for the whole head of a request. With HTTP/2 that is for its first one, and never less than for the handshake.
+    /// How long a client may take for the whole head of a request. With HTTP/2 that is for its
+    /// first one, and never less than for the handshake.
     pub head: Duration,
     /// The limits for idle and slow clients. Listeners whose streams stay open for good have none.
     pub timeouts: Option<Timeouts>,
-    /// The connection limits, which several listeners can share. Further connections wait in the kernel's queue.
+    /// The connection limits, which several listeners can share. Further connections wait in the
+    /// kernel's queue.
     pub limiter: Arc<ConnectionLimiter>,
     /// What the log refers to when an address reaches its limit.
     pub limit_setting: &'static str,
@@ -131,8 +162,12 @@ pub struct Options {
 }
 
 /// Accepts and serves until `stop`, then lets open requests end for `options.grace`.
-pub async fn serve<F, Fut>(listener: TcpListener, options: Options, handler: F, stop: CancellationToken)
-where
+pub async fn serve<F, Fut>(
+    listener: TcpListener,
+    options: Options,
+    handler: F,
+    stop: CancellationToken,
+) where
     F: Fn(Request<Incoming>) -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output = Reply> + Send + 'static,
 {
@@ -154,14 +189,24 @@ where
                     Err(AddressLimitReached { address, limit }) => {
                         if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
                             warned_at = Some(Instant::now());
-                            tracing::warn!(%address, connections = limit, "per-address connection limit reached; see {}", options.limit_setting);
+                            tracing::warn!(
+                                %address,
+                                connections = limit,
+                                "per-address connection limit reached; see {}",
+                                options.limit_setting
+                            );
                         }
                         continue;
                     }
                 };
                 let served = permit.clone();
-                let (options, handler, stop, forced, handshakes) =
-                    (options.clone(), handler.clone(), stop.clone(), forced.clone(), handshakes.clone());
+                let (options, handler, stop, forced, handshakes) = (
+                    options.clone(),
+                    handler.clone(),
+                    stop.clone(),
+                    forced.clone(),
+                    handshakes.clone(),
+                );
                 let task = tasks.spawn(async move {
                     tokio::select! {
                         () = forced.cancelled() => {}
@@ -180,13 +225,18 @@ where
     drop(listener);
     tasks.close();
     if timeout(options.grace, tasks.wait()).await.is_err() {
-        tracing::info!(listener = options.name, connections = tasks.len(), "closing connections that did not drain in time");
+        tracing::info!(
+            listener = options.name,
+            connections = tasks.len(),
+            "closing connections that did not drain in time"
+        );
         forced.cancel();
         tasks.wait().await;
     }
 }
 
-/// What is needed for a while only is boxed here and below: the task of a connection is as large as its largest moment, for as long as it lives.
+/// What is needed for a while only is boxed here and below: the task of a connection is as large as
+/// its largest moment, for as long as it lives.
 async fn connection<F, Fut>(
     stream: TcpStream,
     address: SocketAddr,
@@ -201,8 +251,15 @@ async fn connection<F, Fut>(
 {
     stream.set_nodelay(true).ok();
     keep_alive(&stream);
-    let (idle, requests) = (options.timeouts.map_or(IDLE, |timeouts| timeouts.idle), options.timeouts.map(|_| Requests::new()));
-    let local = stream.local_addr().ok().filter(|_| address.ip().is_loopback()).map(|server| LocalClient::new(address, server));
+    let (idle, requests) = (
+        options.timeouts.map_or(IDLE, |timeouts| timeouts.idle),
+        options.timeouts.map(|_| Requests::new()),
+    );
+    let local = stream
+        .local_addr()
+        .ok()
+        .filter(|_| address.ip().is_loopback())
+        .map(|server| LocalClient::new(address, server));
     let service = |tls: bool, several: bool| {
         let local = local.clone();
         let (permit, requests) = (permit.clone(), requests.clone().filter(|_| several));
@@ -215,38 +272,78 @@ async fn connection<F, Fut>(
             let reply = Box::pin(handler(request));
             let permit = (!several).then(|| permit.clone());
             let open = requests.as_ref().map(Requests::open);
-            async move { Ok::<_, Infallible>(reply.await.map(|body| Answer { body, permit, _open: open })) }
+            async move {
+                Ok::<_, Infallible>(reply.await.map(|body| Answer {
+                    body,
+                    permit,
+                    _open: open,
+                }))
+            }
         })
     };
     let stream = Watched::new(stream, address, options.liveness.as_ref());
     let Some(tls) = &options.tls else {
         if options.is_grpc {
-            return unless_silent(Box::pin(http2(TokioIo::new(stream), service(false, true), stop)), options, &permit).await;
+            return unless_silent(
+                Box::pin(http2(TokioIo::new(stream), service(false, true), stop)),
+                options,
+                &permit,
+            )
+            .await;
         }
-        let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), permit.clone(), options.head));
+        let io = TokioIo::new(Heads::new(
+            WriteTimeout::new(stream, options.timeouts),
+            permit.clone(),
+            options.head,
+        ));
         return Box::pin(http1(io, service(false, false), idle, stop)).await;
     };
-    let Some(stream) = Box::pin(handshake(stream, address, options, tls.clone(), handshakes)).await else { return };
+    let Some(stream) = Box::pin(handshake(stream, address, options, tls.clone(), handshakes)).await
+    else {
+        return;
+    };
     if !options.is_grpc && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-        let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), permit.clone(), options.head));
+        let io = TokioIo::new(Heads::new(
+            WriteTimeout::new(stream, options.timeouts),
+            permit.clone(),
+            options.head,
+        ));
         return Box::pin(http1(io, service(true, false), idle, stop)).await;
     }
     let service = service(true, true);
     let serve: Pin<Box<dyn Future<Output = ()> + Send>> = match options.timeouts.zip(requests) {
         None => {
             let (io, flusher) = batched::batch(stream);
-            Box::pin(flusher.drive(Box::pin(http2(TokioIo::new(SmallFrames::new(io)), service, stop))))
+            Box::pin(flusher.drive(Box::pin(http2(
+                TokioIo::new(SmallFrames::new(io)),
+                service,
+                stop,
+            ))))
         }
         Some((timeouts, requests)) => {
-            let (io, stop) = (TokioIo::new(WriteTimeout::new(stream, options.timeouts)), stop.child_token());
-            Box::pin(until_idle(http2(io, service, stop.clone()), requests, timeouts, stop))
+            let (io, stop) = (
+                TokioIo::new(WriteTimeout::new(stream, options.timeouts)),
+                stop.child_token(),
+            );
+            Box::pin(until_idle(
+                http2(io, service, stop.clone()),
+                requests,
+                timeouts,
+                stop,
+            ))
         }
     };
     unless_silent(serve, options, &permit).await;
 }
 
-/// Shuts an HTTP/2 connection down when it has been idle, and drops it if the client does not go along with that.
-async fn until_idle(serve: impl Future<Output = ()>, requests: Requests, timeouts: Timeouts, stop: CancellationToken) {
+/// Shuts an HTTP/2 connection down when it has been idle, and drops it if the client does not go
+/// along with that.
+async fn until_idle(
+    serve: impl Future<Output = ()>,
+    requests: Requests,
+    timeouts: Timeouts,
+    stop: CancellationToken,
+) {
     let mut serve = std::pin::pin!(serve);
     tokio::select! {
         () = &mut serve => return,
@@ -258,8 +355,13 @@ async fn until_idle(serve: impl Future<Output = ()>, requests: Requests, timeout
     }
 }
 
-/// A client that sends nothing after the handshake would hold its permit for ever: HTTP/2 has no limit of its own before its preface.
-async fn unless_silent(mut serve: Pin<Box<dyn Future<Output = ()> + Send>>, options: &Options, permit: &Permit) {
+/// A client that sends nothing after the handshake would hold its permit for ever: HTTP/2 has no
+/// limit of its own before its preface.
+async fn unless_silent(
+    mut serve: Pin<Box<dyn Future<Output = ()> + Send>>,
+    options: &Options,
+    permit: &Permit,
+) {
     // The timer ends with the first request, or it would wake every connection once more.
     let has_request = poll_fn(|cx| match serve.as_mut().poll(cx) {
         Poll::Ready(()) => Poll::Ready(false),
@@ -303,7 +405,12 @@ async fn handshake(
             Some(Box::new(stream))
         }
         Err(e) => {
-            tracing::debug!(listener = options.name, peer = %address, error = %e, "TLS handshake failed");
+            tracing::debug!(
+                listener = options.name,
+                peer = %address,
+                error = %e,
+                "TLS handshake failed"
+            );
             if let Some(rejections) = &options.rejections {
                 rejections.record(address.ip(), &e);
             }
@@ -315,7 +422,11 @@ async fn handshake(
 async fn http1<I, S>(io: I, service: S, idle: Duration, stop: CancellationToken)
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-    S: hyper::service::Service<Request<Incoming>, Response = Response<Answer<ReplyBody>>, Error = Infallible>,
+    S: hyper::service::Service<
+            Request<Incoming>,
+            Response = Response<Answer<ReplyBody>>,
+            Error = Infallible,
+        >,
 {
     let mut connection = std::pin::pin!(
         hyper::server::conn::http1::Builder::new()
@@ -334,7 +445,11 @@ where
 async fn http2<I, S>(io: I, service: S, stop: CancellationToken)
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-    S: hyper::service::Service<Request<Incoming>, Response = Response<Answer<ReplyBody>>, Error = Infallible> + Clone,
+    S: hyper::service::Service<
+            Request<Incoming>,
+            Response = Response<Answer<ReplyBody>>,
+            Error = Infallible,
+        > + Clone,
     S::Future: Send + 'static,
 {
     let mut connection = std::pin::pin!(with_sparse_buffers(|| {
@@ -359,7 +474,8 @@ fn with_sparse_buffers<T>(create: impl FnOnce() -> T) -> T {
     create()
 }
 
-/// Raises the limit of open files as far as the system allows and says how many connections to take at a time.
+/// Raises the limit of open files as far as the system allows and says how many connections to take
+/// at a time.
 pub fn connection_budget() -> usize {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let limit = match getrlimit(Resource::RLIMIT_NOFILE) {
@@ -370,7 +486,10 @@ pub fn connection_budget() -> usize {
         Err(_) => 1024,
     };
     // A share stays for the store's files and for outgoing connections.
-    usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(256).clamp(64, 1_000_000)
+    usize::try_from(limit)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(256)
+        .clamp(64, 1_000_000)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Remembers the clients that have rejected a listener's certificate. A server can learn in no other way that nobody trusts it.
+//! Remembers the clients that have rejected a listener's certificate. A server can learn in no
+//! other way that nobody trusts it.
 
 use ikada_metrics::Metrics;
 use parking_lot::Mutex;
@@ -11,7 +12,10 @@ use std::{
 };
 use tokio_rustls::rustls::{
     self,
-    AlertDescription::{BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA, UnsupportedCertificate},
+    AlertDescription::{
+        BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA,
+        UnsupportedCertificate,
+    },
 };
 
 const WINDOW: Duration = Duration::from_secs(60);
@@ -25,13 +29,30 @@ pub struct Rejections {
 
 impl Rejections {
     pub fn new(metrics: Arc<Metrics>) -> Arc<Rejections> {
-        Arc::new(Rejections { latest: Mutex::default(), metrics })
+        Arc::new(Rejections {
+            latest: Mutex::default(),
+            metrics,
+        })
     }
 
-    /// Records a failed handshake if the client's alert blames the certificate. `DecryptError` is the alert for a CA of the same name with another key.
+    /// Records a failed handshake if the client's alert blames the certificate. `DecryptError` is
+    /// the alert for a CA of the same name with another key.
     pub(super) fn record(&self, client: IpAddr, error: &io::Error) {
-        let Some(rustls::Error::AlertReceived(alert)) = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) else { return };
-        if matches!(alert, UnknownCA | BadCertificate | CertificateUnknown | CertificateExpired | UnsupportedCertificate | DecryptError) {
+        let Some(rustls::Error::AlertReceived(alert)) = error
+            .get_ref()
+            .and_then(|error| error.downcast_ref::<rustls::Error>())
+        else {
+            return;
+        };
+        if matches!(
+            alert,
+            UnknownCA
+                | BadCertificate
+                | CertificateUnknown
+                | CertificateExpired
+                | UnsupportedCertificate
+                | DecryptError
+        ) {
             self.metrics.health.certificate_rejections.inc();
             let mut latest = self.latest.lock();
             latest.truncate(MAX_KEPT - 1);
@@ -41,6 +62,11 @@ impl Rejections {
 
     /// The clients of the last minute, once for each attempt.
     pub fn recent(&self) -> Vec<IpAddr> {
-        self.latest.lock().iter().filter(|(at, _)| at.elapsed() < WINDOW).map(|(_, client)| *client).collect()
+        self.latest
+            .lock()
+            .iter()
+            .filter(|(at, _)| at.elapsed() < WINDOW)
+            .map(|(_, client)| *client)
+            .collect()
     }
 }

@@ -1,10 +1,12 @@
 //! Closes the connection of a proxy whose machine has stopped answering.
 //!
-//! The evidence is the kernel's: a machine answers TCP's probes and retransmissions even while its Envoy is too busy to read, and this kernel
-//! goes on asking while the control plane is paused. `TCP_USER_TIMEOUT` is no substitute, since it also ends a connection whose window is full.
+//! The evidence is the kernel's: a machine answers TCP's probes and retransmissions even while its
+//! Envoy is too busy to read, and this kernel goes on asking while the control plane is paused.
+//! `TCP_USER_TIMEOUT` is no substitute, since it also ends a connection whose window is full.
 //!
-//! Every read postpones the check, and Envoy pings every 10 s. With the default timeout, an idle connection therefore costs one probe in that time,
-//! and neither a system call nor a wake-up. Only an acknowledgement shows that the network works in both directions, so a few writes a second are
+//! Every read postpones the check, and Envoy pings every 10 s. With the default timeout, an idle
+//! connection therefore costs one probe in that time, and neither a system call nor a wake-up. Only
+//! an acknowledgement shows that the network works in both directions, so a few writes a second are
 //! checked for one.
 
 use ikada_proxies::Liveness;
@@ -79,14 +81,27 @@ struct Answers {
 fn answers(stream: &TcpStream) -> Option<Answers> {
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
     let (socket, mut queued): (_, libc::c_int) = (stream.as_raw_fd(), 0);
-    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length` bytes and one `int`, and the stream keeps the
-    // socket open.
+    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length`
+    // bytes and one `int`, and the stream keeps the socket open.
     let (results, info) = unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
-        let of_info = libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length);
-        ([of_info, libc::ioctl(socket, libc::TIOCOUTQ, &raw mut queued)], info)
+        let of_info = libc::getsockopt(
+            socket,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut length,
+        );
+        (
+            [
+                of_info,
+                libc::ioctl(socket, libc::TIOCOUTQ, &raw mut queued),
+            ],
+            info,
+        )
     };
-    let [ack, data] = [info.tcpi_last_ack_recv, info.tcpi_last_data_recv].map(|millis| Duration::from_millis(millis.into()));
+    let [ack, data] = [info.tcpi_last_ack_recv, info.tcpi_last_data_recv]
+        .map(|millis| Duration::from_millis(millis.into()));
     (results == [0, 0]).then(|| Answers {
         silence: ack.min(data),
         unanswered: u16::from(info.tcpi_probes) + u16::from(info.tcpi_retransmits),
@@ -97,26 +112,40 @@ fn answers(stream: &TcpStream) -> Option<Answers> {
 
 impl Watched {
     pub fn new(stream: TcpStream, peer: SocketAddr, liveness: Option<&Arc<Liveness>>) -> Self {
-        let watch = liveness.filter(|liveness| !liveness.timeout().is_zero()).map(|liveness| {
-            let seconds = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
-            setsockopt(&stream, sockopt::TcpKeepIdle, &seconds(first_probe(liveness))).ok();
-            setsockopt(&stream, sockopt::TcpKeepInterval, &seconds(RECHECK)).ok();
-            // The kernel gives up by itself only when no other machine is heard.
-            let limit = super::UNACKNOWLEDGED.max(seconds(2 * liveness.timeout()));
-            setsockopt(&stream, sockopt::TcpUserTimeout, &limit.saturating_mul(1000)).ok();
-            let is_local = stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == peer.ip());
-            if !is_local {
-                liveness.count_remote(true);
-            }
-            Box::new(Watch {
-                liveness: liveness.clone(),
-                peer,
-                is_local,
-                check: Box::pin(sleep(first_check(liveness))),
-                evidence: Evidence::None,
-                sample: None,
-            })
-        });
+        let watch = liveness
+            .filter(|liveness| !liveness.timeout().is_zero())
+            .map(|liveness| {
+                let seconds = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+                setsockopt(
+                    &stream,
+                    sockopt::TcpKeepIdle,
+                    &seconds(first_probe(liveness)),
+                )
+                .ok();
+                setsockopt(&stream, sockopt::TcpKeepInterval, &seconds(RECHECK)).ok();
+                // The kernel gives up by itself only when no other machine is heard.
+                let limit = super::UNACKNOWLEDGED.max(seconds(2 * liveness.timeout()));
+                setsockopt(
+                    &stream,
+                    sockopt::TcpUserTimeout,
+                    &limit.saturating_mul(1000),
+                )
+                .ok();
+                let is_local = stream
+                    .local_addr()
+                    .is_ok_and(|own| own.ip().to_canonical() == peer.ip());
+                if !is_local {
+                    liveness.count_remote(true);
+                }
+                Box::new(Watch {
+                    liveness: liveness.clone(),
+                    peer,
+                    is_local,
+                    check: Box::pin(sleep(first_check(liveness))),
+                    evidence: Evidence::None,
+                    sample: None,
+                })
+            });
         Watched { stream, watch }
     }
 }
@@ -141,7 +170,10 @@ impl Watch {
 
     fn writing(&mut self) {
         let now = Instant::now();
-        if self.sample.is_none() && matches!(self.evidence, Evidence::None) && self.liveness.wants_sample(self.is_local, now) {
+        if self.sample.is_none()
+            && matches!(self.evidence, Evidence::None)
+            && self.liveness.wants_sample(self.is_local, now)
+        {
             self.sample = Some(now);
             self.check.as_mut().reset(now + ROUND_TRIP);
         }
@@ -150,9 +182,19 @@ impl Watch {
     /// Checks the connection, and sets the time of the next check.
     fn is_dead(&mut self, stream: &TcpStream) -> bool {
         let now = Instant::now();
-        let Answers { silence, unanswered, has_all, is_probed } = answers(stream).unwrap_or_default();
+        let Answers {
+            silence,
+            unanswered,
+            has_all,
+            is_probed,
+        } = answers(stream).unwrap_or_default();
         let last = now.checked_sub(silence).unwrap_or(now);
-        if let Some(at) = self.sample.take().or(is_probed.then_some(last)).filter(|_| has_all) {
+        if let Some(at) = self
+            .sample
+            .take()
+            .or(is_probed.then_some(last))
+            .filter(|_| has_all)
+        {
             self.liveness.heard(self.is_local, at);
         }
         if silence + RECHECK < first_check(&self.liveness) {
@@ -164,11 +206,18 @@ impl Watch {
             self.evidence = Evidence::None;
             return false;
         }
-        let is_dead = matches!(self.evidence, Evidence::Repeated) && silence + RECHECK / 2 >= self.liveness.timeout();
+        let is_dead = matches!(self.evidence, Evidence::Repeated)
+            && silence + RECHECK / 2 >= self.liveness.timeout();
         self.liveness.silent(self.peer, is_dead);
         self.evidence = match self.evidence {
             // Whatever has cut this connection did so before its first probe.
-            Evidence::None if self.liveness.is_reached_since(last + first_probe(&self.liveness) + SLACK) => Evidence::Witnessed(unanswered),
+            Evidence::None
+                if self
+                    .liveness
+                    .is_reached_since(last + first_probe(&self.liveness) + SLACK) =>
+            {
+                Evidence::Witnessed(unanswered)
+            }
             Evidence::Witnessed(before) if unanswered != before => Evidence::Repeated,
             same => same,
         };
@@ -185,7 +234,11 @@ impl Drop for Watch {
 }
 
 impl AsyncRead for Watched {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let Watched { stream, watch } = self.get_mut();
         let before = buf.filled().len();
         let read = Pin::new(&mut *stream).poll_read(cx, buf);
@@ -193,7 +246,10 @@ impl AsyncRead for Watched {
         if read.is_pending() {
             while watch.check.as_mut().poll(cx).is_ready() {
                 if watch.is_dead(stream) {
-                    tracing::info!(peer = %watch.peer, "the machine of a proxy does not answer; closing its connection");
+                    tracing::info!(
+                        peer = %watch.peer,
+                        "the machine of a proxy does not answer; closing its connection"
+                    );
                     return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
                 }
             }
@@ -208,12 +264,20 @@ impl AsyncRead for Watched {
 }
 
 impl AsyncWrite for Watched {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.watch.iter_mut().for_each(|watch| watch.writing());
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         self.watch.iter_mut().for_each(|watch| watch.writing());
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
@@ -246,20 +310,48 @@ mod tests {
     /// Makes the kernel drop every packet for this socket, as a machine without power does.
     #[expect(unsafe_code, reason = "nix has no wrapper for SO_ATTACH_FILTER")]
     fn cut(stream: &TcpStream) {
-        let mut drop_all = libc::sock_filter { code: u16::try_from(libc::BPF_RET).unwrap(), jt: 0, jf: 0, k: 0 };
-        let program = libc::sock_fprog { len: 1, filter: &raw mut drop_all };
+        let mut drop_all = libc::sock_filter {
+            code: u16::try_from(libc::BPF_RET).unwrap(),
+            jt: 0,
+            jf: 0,
+            k: 0,
+        };
+        let program = libc::sock_fprog {
+            len: 1,
+            filter: &raw mut drop_all,
+        };
         let length = libc::socklen_t::try_from(size_of_val(&program)).unwrap();
         // SAFETY: the kernel copies the program, which lives until the call returns.
-        let result = unsafe { libc::setsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), length) };
+        let result = unsafe {
+            libc::setsockopt(
+                stream.as_raw_fd(),
+                libc::SOL_SOCKET,
+                libc::SO_ATTACH_FILTER,
+                (&raw const program).cast(),
+                length,
+            )
+        };
         assert_eq!(result, 0);
     }
 
-    /// Returns the socket of a machine, and the task that serves it until its connection fails. The task first sends this many bytes,
-    /// and then answers each byte.
-    async fn connect(liveness: &Arc<Liveness>, machine: u8, bytes: usize) -> (TcpStream, JoinHandle<io::Error>) {
-        let (listener, socket) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpSocket::new_v4().unwrap());
-        socket.bind(SocketAddr::from(([127, 0, 0, machine], 0))).unwrap();
-        let client = socket.connect(listener.local_addr().unwrap()).await.unwrap();
+    /// Returns the socket of a machine, and the task that serves it until its connection fails. The
+    /// task first sends this many bytes, and then answers each byte.
+    async fn connect(
+        liveness: &Arc<Liveness>,
+        machine: u8,
+        bytes: usize,
+    ) -> (TcpStream, JoinHandle<io::Error>) {
+        let (listener, socket) = (
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            TcpSocket::new_v4().unwrap(),
+        );
+        socket
+            .bind(SocketAddr::from(([127, 0, 0, machine], 0)))
+            .unwrap();
+        let client = socket
+            .connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (stream, peer) = listener.accept().await.unwrap();
         super::super::keep_alive(&stream);
         let (mut reader, mut writer) = tokio::io::split(Watched::new(stream, peer, Some(liveness)));
@@ -278,7 +370,10 @@ mod tests {
     #[tokio::test]
     async fn only_a_machine_that_stays_silent_while_another_is_heard_is_dead() {
         let liveness = Arc::new(Liveness::new(TIMEOUT));
-        let (idle, busy) = (connect(&liveness, 2, 0).await, connect(&liveness, 3, 1).await);
+        let (idle, busy) = (
+            connect(&liveness, 2, 0).await,
+            connect(&liveness, 3, 1).await,
+        );
         cut(&idle.0);
         cut(&busy.0);
         sleep(TIMEOUT).await;
@@ -287,13 +382,23 @@ mod tests {
         cut(&deaf);
         deaf.write_u8(0).await.unwrap();
         sleep(TIMEOUT).await;
-        assert!(!idle.1.is_finished() && !busy.1.is_finished(), "a node that hears nobody may be the one that is cut off");
+        assert!(
+            !idle.1.is_finished() && !busy.1.is_finished(),
+            "a node that hears nobody may be the one that is cut off"
+        );
 
         // This one never reads, so its window is full. Its kernel still answers.
         let (_stuck, of_stuck) = connect(&liveness, 4, 32 << 20).await;
         let (_healthy, of_healthy) = connect(&liveness, 5, 0).await;
         for served in [idle.1, busy.1] {
-            assert_eq!(timeout(Duration::from_secs(60), served).await.unwrap().unwrap().kind(), io::ErrorKind::TimedOut);
+            assert_eq!(
+                timeout(Duration::from_secs(60), served)
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .kind(),
+                io::ErrorKind::TimedOut
+            );
         }
         sleep(TIMEOUT).await;
         assert!(!of_stuck.is_finished() && !of_healthy.is_finished());

@@ -29,7 +29,11 @@ async fn listener(connections: usize, head: Duration) -> (SocketAddr, Cancellati
 }
 
 async fn asks(stream: &mut TcpStream) -> bool {
-    if stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.is_err() {
+    if stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .is_err()
+    {
         return false;
     }
     let mut answer = Vec::new();
@@ -44,8 +48,16 @@ async fn asks(stream: &mut TcpStream) -> bool {
 /// Sends a byte of a head now and then until the other side ends the connection.
 async fn dribbles(stream: &mut TcpStream) {
     let mut answer = [0; 64];
-    for byte in b"GET / HTTP/1.1\r\nx: ".iter().chain(std::iter::repeat(&b'x')) {
-        if stream.write_all(&[*byte]).await.is_err() || matches!(timeout(HEAD / 5, stream.read(&mut answer)).await, Ok(Ok(0) | Err(_))) {
+    for byte in b"GET / HTTP/1.1\r\nx: "
+        .iter()
+        .chain(std::iter::repeat(&b'x'))
+    {
+        if stream.write_all(&[*byte]).await.is_err()
+            || matches!(
+                timeout(HEAD / 5, stream.read(&mut answer)).await,
+                Ok(Ok(0) | Err(_))
+            )
+        {
             return;
         }
     }
@@ -54,12 +66,19 @@ async fn dribbles(stream: &mut TcpStream) {
 #[tokio::test]
 async fn every_head_has_to_come_whole_in_time_and_between_requests_a_client_may_rest() {
     let (address, stop) = listener(10, HEAD).await;
-    timeout(HANDSHAKE, dribbles(&mut TcpStream::connect(address).await.unwrap())).await.expect("the first head may take for ever");
+    timeout(
+        HANDSHAKE,
+        dribbles(&mut TcpStream::connect(address).await.unwrap()),
+    )
+    .await
+    .expect("the first head may take for ever");
     let mut stream = TcpStream::connect(address).await.unwrap();
     assert!(asks(&mut stream).await);
     tokio::time::sleep(HEAD * 2).await;
     assert!(asks(&mut stream).await, "closed while it rested");
-    timeout(HANDSHAKE, dribbles(&mut stream)).await.expect("a later head may take for ever");
+    timeout(HANDSHAKE, dribbles(&mut stream))
+        .await
+        .expect("a later head may take for ever");
     stop.cancel();
 }
 
@@ -73,6 +92,10 @@ async fn who_holds_many_connections_and_says_nothing_locks_nobody_out() {
         silent.push(stream);
     }
     let mut stream = TcpStream::connect(address).await.unwrap();
-    assert!(timeout(HANDSHAKE, asks(&mut stream)).await.expect("no answer"));
+    assert!(
+        timeout(HANDSHAKE, asks(&mut stream))
+            .await
+            .expect("no answer")
+    );
     stop.cancel();
 }

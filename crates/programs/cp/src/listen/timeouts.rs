@@ -1,4 +1,5 @@
-//! Ends the connections of API clients that do not take their responses, or that send no more requests.
+//! Ends the connections of API clients that do not take their responses, or that send no more
+//! requests.
 
 use std::{
     io,
@@ -32,31 +33,59 @@ pub struct WriteTimeout<I> {
 
 impl<I> WriteTimeout<I> {
     pub fn new(io: I, timeouts: Option<Timeouts>) -> Self {
-        WriteTimeout { io, limit: timeouts.map(|timeouts| timeouts.write), timer: None }
+        WriteTimeout {
+            io,
+            limit: timeouts.map(|timeouts| timeouts.write),
+            timer: None,
+        }
     }
 
-    fn watched<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn watched<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         let Some(limit) = self.limit.filter(|_| result.is_pending()) else {
             self.timer = None;
             return result;
         };
-        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its response")))
+        ready!(
+            self.timer
+                .get_or_insert_with(|| Box::pin(sleep(limit)))
+                .as_mut()
+                .poll(cx)
+        );
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the client does not read its response",
+        )))
     }
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for WriteTimeout<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_read(cx, buf)
     }
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write(cx, buf);
         self.watched(cx, result)
     }
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
         self.watched(cx, result)
     }
@@ -118,11 +147,33 @@ mod tests {
     #[tokio::test]
     async fn a_write_fails_only_if_the_client_does_not_read() {
         let (server, _client) = tokio::io::duplex(4);
-        let mut server = WriteTimeout::new(server, Some(Timeouts { idle: LONG, write: SHORT }));
-        assert_eq!(timeout(LONG, server.write_all(&[0; 64])).await.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let mut server = WriteTimeout::new(
+            server,
+            Some(Timeouts {
+                idle: LONG,
+                write: SHORT,
+            }),
+        );
+        assert_eq!(
+            timeout(LONG, server.write_all(&[0; 64]))
+                .await
+                .unwrap()
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::TimedOut
+        );
 
         let (server, mut client) = tokio::io::duplex(4);
-        let (mut server, mut read) = (WriteTimeout::new(server, Some(Timeouts { idle: LONG, write: LONG })), [0; 64]);
+        let (mut server, mut read) = (
+            WriteTimeout::new(
+                server,
+                Some(Timeouts {
+                    idle: LONG,
+                    write: LONG,
+                }),
+            ),
+            [0; 64],
+        );
         tokio::try_join!(server.write_all(&[7; 64]), client.read_exact(&mut read)).unwrap();
         assert_eq!(read, [7; 64]);
     }

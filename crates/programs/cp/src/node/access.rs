@@ -18,32 +18,51 @@ const DEFAULTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of RBAC, if it is on.
 pub(super) fn rbac(config: &Config) -> Option<Rbac> {
-    let (access, anonymous_writes) = (&config.access_control, config.api.anonymous_access == AnonymousAccess::Write);
-    access.uses_rbac.then(|| Rbac { anonymous_writes, ..access.rbac.clone() })
+    let (access, anonymous_writes) = (
+        &config.access_control,
+        config.api.anonymous_access == AnonymousAccess::Write,
+    );
+    access.uses_rbac.then(|| Rbac {
+        anonymous_writes,
+        ..access.rbac.clone()
+    })
 }
 
 /// Opens the audit files, if there are any.
 pub(super) fn open_audit(config: &Config, hostname: &str) -> Result<Option<Arc<Audit>>> {
-    let name = if config.raft.name.is_empty() { hostname } else { config.raft.name.as_str() };
+    let name = if config.raft.name.is_empty() {
+        hostname
+    } else {
+        config.raft.name.as_str()
+    };
     Ok(Audit::open(&config.access_control.audit, name)?)
 }
 
-/// The task that writes every applied change to the audit log. It outlives the store, so that it also sees the last entry.
+/// The task that writes every applied change to the audit log. It outlives the store, so that it
+/// also sees the last entry.
 pub(super) struct Recording {
     task: Option<JoinHandle<()>>,
     stop: CancellationToken,
 }
 
 impl Recording {
-    pub(super) fn start(audit: Option<Arc<Audit>>, store: Arc<RaftStore>, tasks: &Tasks) -> Recording {
+    pub(super) fn start(
+        audit: Option<Arc<Audit>>,
+        store: Arc<RaftStore>,
+        tasks: &Tasks,
+    ) -> Recording {
         if audit.is_none() && store.world().list(Kind::AccessAudit).next().is_some() {
-            tracing::warn!("an AccessAudit exists, but this node records nothing: set access.audit.backends");
+            tracing::warn!(
+                "an AccessAudit exists, but this node records nothing: set access.audit.backends"
+            );
         }
         // The subscription is taken in any case, because it holds change sets in memory.
         let (from_start, stop) = (store.changes_from_start(), CancellationToken::new());
         let task = audit.zip(from_start).map(|(audit, (world, changes))| {
             let stop = stop.clone();
-            tokio::spawn(tasks.named("audit", async move { audit.follow(&*store, world, changes, stop).await }))
+            tokio::spawn(tasks.named("audit", async move {
+                audit.follow(&*store, world, changes, stop).await
+            }))
         });
         Recording { task, stop }
     }
@@ -57,7 +76,8 @@ impl Recording {
 }
 
 impl Node {
-    /// Creates the defaults now if possible, and otherwise when RBAC is on, this node leads, and all members know the kinds.
+    /// Creates the defaults now if possible, and otherwise when RBAC is on, this node leads, and
+    /// all members know the kinds.
     pub(super) async fn access_defaults(&self, tasks: &Tasks) {
         self.create_access_defaults().await;
         let node = self.clone();
@@ -74,15 +94,38 @@ impl Node {
 
     async fn create_access_defaults(&self) {
         let is_leader = *self.store.leadership().borrow();
-        let Some(rbac) = rbac(&self.agreement.current()).filter(|_| is_leader && self.store.accepts(Kind::AccessRole)) else { return };
+        let Some(rbac) = rbac(&self.agreement.current())
+            .filter(|_| is_leader && self.store.accepts(Kind::AccessRole))
+        else {
+            return;
+        };
         let ops = rbac.defaults(&self.store.world());
         if ops.is_empty() {
             return;
         }
         // A new leader may not have applied everything yet.
-        let Some(ops) = self.store.linearizable().await.ok().map(|world| rbac.defaults(&world)).filter(|ops| !ops.is_empty()) else { return };
-        match self.store.propose(Command { id: self.store.new_id(), ops }).await {
-            Ok(_) => tracing::info!(what = "AccessRole \"admin\" and AccessRoleBinding \"default\"", "created"),
+        let Some(ops) = self
+            .store
+            .linearizable()
+            .await
+            .ok()
+            .map(|world| rbac.defaults(&world))
+            .filter(|ops| !ops.is_empty())
+        else {
+            return;
+        };
+        match self
+            .store
+            .propose(Command {
+                id: self.store.new_id(),
+                ops,
+            })
+            .await
+        {
+            Ok(_) => tracing::info!(
+                what = "AccessRole \"admin\" and AccessRoleBinding \"default\"",
+                "created"
+            ),
             Err(ProposeError::Rejected(_)) => {}
             Err(error) => tracing::warn!(%error, "default roles cannot be created, trying again"),
         }

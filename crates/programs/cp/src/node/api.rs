@@ -26,52 +26,130 @@ impl Node {
     /// Serves the API on its HTTP port, its Unix socket and its HTTPS port.
     pub(super) fn serve_api(&self, listeners: ApiListeners, services: &Services<'_>) -> Result<()> {
         let (c, tasks) = (&self.config.api, services.tasks());
-        let identity = listeners.https.as_ref().map(|_| services.outside.certificates.of(c.tls.as_ref())).transpose()?;
-        let (state, telemetry) = (self.api_state(identity.as_ref(), services)?, self.telemetry.clone());
-        let handler = move |request: Request<Incoming>| api_request(state.load_full(), telemetry.clone(), request);
-        // The API and the proxies each have a share of the connections, so that neither can lock out the other.
-        let limiter = ConnectionLimiter::new(services.outside.connections / 4, c.connections_per_address);
+        let identity = listeners
+            .https
+            .as_ref()
+            .map(|_| services.outside.certificates.of(c.tls.as_ref()))
+            .transpose()?;
+        let (state, telemetry) = (
+            self.api_state(identity.as_ref(), services)?,
+            self.telemetry.clone(),
+        );
+        let handler = move |request: Request<Incoming>| {
+            api_request(state.load_full(), telemetry.clone(), request)
+        };
+        // The API and the proxies each have a share of the connections, so that neither can lock
+        // out the other.
+        let limiter =
+            ConnectionLimiter::new(services.outside.connections / 4, c.connections_per_address);
         let options = |name, tls| listen::Options {
             name,
             tls,
             rejections: None,
             is_grpc: false,
             head: c.read_header_timeout,
-            timeouts: Some(listen::Timeouts { idle: c.idle_timeout, write: c.write_timeout }),
+            timeouts: Some(listen::Timeouts {
+                idle: c.idle_timeout,
+                write: c.write_timeout,
+            }),
             limiter: limiter.clone(),
             limit_setting: "apiServer.connectionsPerAddress",
             grace: API_GRACE,
             liveness: None,
         };
         if let Some(listener) = listeners.http {
-            self.tracker.spawn(tasks.named("listener api", listen::serve(listener, options("api", None), handler.clone(), self.stop.clone())));
+            self.tracker.spawn(tasks.named(
+                "listener api",
+                listen::serve(
+                    listener,
+                    options("api", None),
+                    handler.clone(),
+                    self.stop.clone(),
+                ),
+            ));
         }
         if let Some(listener) = listeners.socket {
-            self.tracker.spawn(tasks.named("listener api-socket", socket::serve(listener, API_GRACE, handler.clone(), self.stop.clone())));
+            self.tracker.spawn(tasks.named(
+                "listener api-socket",
+                socket::serve(listener, API_GRACE, handler.clone(), self.stop.clone()),
+            ));
         }
         if let Some((listener, identity)) = listeners.https.zip(identity) {
-            services.reporter.watch_certificate("the API", identity.clone());
-            let served = listen::serve(listener, options("api-tls", Some(identity.server(&c.tls_rules)?)), handler, self.stop.clone());
-            self.tracker.spawn(tasks.named("listener api-tls", shown(Some(identity), self.stop.clone(), served)));
+            services
+                .reporter
+                .watch_certificate("the API", identity.clone());
+            let served = listen::serve(
+                listener,
+                options("api-tls", Some(identity.server(&c.tls_rules)?)),
+                handler,
+                self.stop.clone(),
+            );
+            self.tracker.spawn(tasks.named(
+                "listener api-tls",
+                shown(Some(identity), self.stop.clone(), served),
+            ));
         }
         Ok(())
     }
 
     /// The state of the API. Its options are replaced whenever the settings of the cluster change.
-    fn api_state(&self, identity: Option<&Identity>, services: &Services<'_>) -> Result<Arc<ArcSwap<ApiState>>> {
-        let (c, Services { proxies, envoys, outside, .. }) = (&self.config, services);
-        let shown_names = identity.into_iter().flat_map(Identity::names).chain(c.api.public_names());
+    fn api_state(
+        &self,
+        identity: Option<&Identity>,
+        services: &Services<'_>,
+    ) -> Result<Arc<ArcSwap<ApiState>>> {
+        let (
+            c,
+            Services {
+                proxies,
+                envoys,
+                outside,
+                ..
+            },
+        ) = (&self.config, services);
+        let shown_names = identity
+            .into_iter()
+            .flat_map(Identity::names)
+            .chain(c.api.public_names());
         let names: Vec<String> = shown_names.chain(known_as(c, &self.hostname)).collect();
-        // Only half of the API's connections may wait for changes, so that there is always room for other requests.
-        let (node, complete_dataplanes, waiters) = (self.clone(), !services.api_only, (outside.connections / 8).min(4096));
-        let options = move || ApiOptions { names: names.clone(), complete_dataplanes, waiters, ..node.api_options(node.agreement.instance()) };
-        let state =
-            ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), options()).until(self.stop.clone()).with_load(proxies.load());
+        // Only half of the API's connections may wait for changes, so that there is always room for
+        // other requests.
+        let (node, complete_dataplanes, waiters) = (
+            self.clone(),
+            !services.api_only,
+            (outside.connections / 8).min(4096),
+        );
+        let options = move || ApiOptions {
+            names: names.clone(),
+            complete_dataplanes,
+            waiters,
+            ..node.api_options(node.agreement.instance())
+        };
+        let state = ApiState::new(
+            self.store.clone(),
+            Arc::new(Inspector(proxies.clone())),
+            options(),
+        )
+        .until(self.stop.clone())
+        .with_load(proxies.load());
         services.reporter.envoys.get_or_init(|| envoys.clone());
-        let mut state = state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone(), self.agreement.clone())));
+        let mut state = state
+            .with_envoys(envoys.clone())
+            .with_cluster(Arc::new(Admin(
+                self.cluster.clone(),
+                self.agreement.clone(),
+            )));
         state.prober = Some(Arc::new(self.clone()));
         let service_options = self.service_options();
-        state.settle = Arc::new(move |world, zone| settle(world, &ServiceOptions { zone: zone.to_owned(), ..service_options.clone() }));
+        state.settle = Arc::new(move |world, zone| {
+            settle(
+                world,
+                &ServiceOptions {
+                    zone: zone.to_owned(),
+                    ..service_options.clone()
+                },
+            )
+        });
         state.enroller = Some(Arc::new(Enrollments {
             cluster: self.cluster.clone(),
             agreement: self.agreement.clone(),
@@ -107,9 +185,21 @@ impl Node {
             anonymous_access: c.api.anonymous_access,
             user_token_issuer: c.api.user_token_issuer,
             user_token_secrets: c.api.token_keys.secrets,
-            user_token_public_keys: c.api.token_keys.fixed.iter().map(|k| (k.kid.clone(), k.pem.clone())).collect(),
-            dataplane_token_issuer: c.dp.as_ref().map_or(c.multizone.dp_token_issuer, |d| d.dp_token_issuer),
-            zone_token_issuer: c.dp.as_ref().map_or(c.multizone.zone_token_issuer, |d| d.zone_token_issuer),
+            user_token_public_keys: c
+                .api
+                .token_keys
+                .fixed
+                .iter()
+                .map(|k| (k.kid.clone(), k.pem.clone()))
+                .collect(),
+            dataplane_token_issuer: c
+                .dp
+                .as_ref()
+                .map_or(c.multizone.dp_token_issuer, |d| d.dp_token_issuer),
+            zone_token_issuer: c
+                .dp
+                .as_ref()
+                .map_or(c.multizone.zone_token_issuer, |d| d.zone_token_issuer),
             disable_origin_label_validation: c.disable_origin_label_validation,
             unsafe_delete: c.unsafe_delete,
             access: Arc::new(c.access.clone()),
@@ -131,7 +221,11 @@ impl Node {
     }
 }
 
-async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, mut request: Request<Incoming>) -> Reply {
+async fn api_request(
+    state: Arc<ApiState>,
+    telemetry: Arc<Telemetry>,
+    mut request: Request<Incoming>,
+) -> Reply {
     let observed = ApiRequest::begin(telemetry, &mut request);
     if let Some(reply) = gui::reply(&state.options, &request) {
         observed.finish(&reply);
@@ -144,22 +238,35 @@ async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, mut reques
             request.extensions_mut().insert(OverTls);
         }
     }
-    let could_be_admin = state.options.localhost_is_admin && !request.headers().contains_key(http::header::AUTHORIZATION);
-    if let Some(client) = request.extensions().get::<Arc<LocalClient>>().filter(|_| could_be_admin).cloned() {
+    let could_be_admin = state.options.localhost_is_admin
+        && !request.headers().contains_key(http::header::AUTHORIZATION);
+    if let Some(client) = request
+        .extensions()
+        .get::<Arc<LocalClient>>()
+        .filter(|_| could_be_admin)
+        .cloned()
+    {
         match client.opener().await {
             Opener::User => {}
             Opener::Proxy => {
                 request.extensions_mut().insert(ThroughProxy);
             }
-            // An administrator's write must not run as an anonymous one. A retry with its idempotency key would count as another write.
+            // An administrator's write must not run as an anonymous one. A retry with its
+            // idempotency key would count as another write.
             Opener::Gone => {
-                let reply = listen::reply(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", "the client has closed the connection");
+                let reply = listen::reply(
+                    StatusCode::BAD_REQUEST,
+                    "text/plain; charset=utf-8",
+                    "the client has closed the connection",
+                );
                 observed.finish(&reply);
                 return reply;
             }
         }
     }
-    let response: Reply = ikada_api::handle(state, request).await.map(|b| b.map_err(Into::into).boxed_unsync());
+    let response: Reply = ikada_api::handle(state, request)
+        .await
+        .map(|b| b.map_err(Into::into).boxed_unsync());
     observed.finish(&response);
     response
 }

@@ -16,12 +16,21 @@ use std::sync::{Arc, atomic::Ordering};
 use tokio::net::TcpListener;
 
 impl Node {
-    /// Starts the DP server, and the rebalancing of its proxies. It answers 503 until the node is open.
-    pub(super) fn serve_proxies(&self, listener: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
+    /// Starts the DP server, and the rebalancing of its proxies. It answers 503 until the node is
+    /// open.
+    pub(super) fn serve_proxies(
+        &self,
+        listener: Option<TcpListener>,
+        services: &Services<'_>,
+    ) -> Result<()> {
         let (c, metrics) = (&self.config, services.diagnostics.metrics.clone());
-        let Some((listener, dp)) = listener.zip(c.dp.as_ref()) else { return Ok(()) };
+        let Some((listener, dp)) = listener.zip(c.dp.as_ref()) else {
+            return Ok(());
+        };
         let identity = services.outside.certificates.of(dp.tls.as_ref())?;
-        services.reporter.watch_certificate(Reporter::DP_SERVER, identity.clone());
+        services
+            .reporter
+            .watch_certificate(Reporter::DP_SERVER, identity.clone());
         let xds = ikada_xds::Options {
             identifier: self.agreement.instance().to_owned(),
             nack_backoff: dp.nack_backoff,
@@ -38,20 +47,35 @@ impl Node {
             xds,
             identity.clone(),
             self.agreement.clone(),
-            Logins::new(services.proxies.clone(), self.agreement.clone(), identity.clone(), self.cloud_failures.clone()),
+            Logins::new(
+                services.proxies.clone(),
+                self.agreement.clone(),
+                identity.clone(),
+                self.cloud_failures.clone(),
+            ),
         ));
         let (is_open, cluster) = (services.is_open.clone(), self.cluster.clone());
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let measured = DpRequest::begin(&metrics, &request);
-            let incarnation = (request.uri().path() == CA_PATH).then(|| cluster.incarnation()).flatten();
+            let incarnation = (request.uri().path() == CA_PATH)
+                .then(|| cluster.incarnation())
+                .flatten();
             async move {
                 let mut response = match server {
                     Some(server) => server.handle(request).await,
-                    None => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET),
+                    None => reply(
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        "text/plain; charset=utf-8",
+                        NOT_YET,
+                    ),
                 };
-                if let Some(value) = incarnation.and_then(|incarnation| incarnation.header().parse().ok()) {
-                    response.headers_mut().insert(ikada_api_types::incarnation::HEADER, value);
+                if let Some(value) =
+                    incarnation.and_then(|incarnation| incarnation.header().parse().ok())
+                {
+                    response
+                        .headers_mut()
+                        .insert(ikada_api_types::incarnation::HEADER, value);
                 }
                 if let Some(measured) = measured {
                     measured.finish(&response);
@@ -66,14 +90,25 @@ impl Node {
             is_grpc: false,
             head: dp.read_header_timeout,
             timeouts: None,
-            limiter: ConnectionLimiter::new(services.outside.connections / 4 * 3, dp.connections_per_address),
+            limiter: ConnectionLimiter::new(
+                services.outside.connections / 4 * 3,
+                dp.connections_per_address,
+            ),
             limit_setting: "dpServer.connectionsPerAddress",
             grace: dp.graceful_shutdown_timeout,
             liveness: Some(services.proxies.liveness().clone()),
         };
-        self.run_rebalancing(services.diagnostics, &services.proxies, options.limiter.clone(), dp.rebalance_interval);
+        self.run_rebalancing(
+            services.diagnostics,
+            &services.proxies,
+            options.limiter.clone(),
+            dp.rebalance_interval,
+        );
         let served = listen::serve(listener, options, handler, self.stop.clone());
-        self.tracker.spawn(services.tasks().named("listener dp-server", shown(Some(identity), self.stop.clone(), served)));
+        self.tracker.spawn(services.tasks().named(
+            "listener dp-server",
+            shown(Some(identity), self.stop.clone(), served),
+        ));
         Ok(())
     }
 }

@@ -10,7 +10,11 @@ pub fn reply<B>(options: &ApiOptions, request: &Request<B>) -> Option<Reply> {
     let settings = ikada_gui::Settings {
         enabled: options.gui.enabled,
         base_path: &options.gui.base_path,
-        public_path: options.gui.root_url.as_ref().map(|_| options.gui.public_path()),
+        public_path: options
+            .gui
+            .root_url
+            .as_ref()
+            .map(|_| options.gui.public_path()),
         api_base_path: &options.base_path,
         api_root_url: options.root_url.as_deref(),
         kuma_version: &options.index.version,
@@ -18,5 +22,9 @@ pub fn reply<B>(options: &ApiOptions, request: &Request<B>) -> Option<Reply> {
         read_only: options.read_only,
         service_links: &options.gui.service_links,
     };
-    Some(ikada_gui::answer(&settings, request)?.map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync()))
+    Some(ikada_gui::answer(&settings, request)?.map(|body| {
+        Full::new(body)
+            .map_err(|never| match never {})
+            .boxed_unsync()
+    }))
 }

@@ -1,4 +1,5 @@
-//! Before a node serves, it checks that it belongs to its cluster, and completes a rename of the zone.
+//! Before a node serves, it checks that it belongs to its cluster, and completes a rename of the
+//! zone.
 
 use super::Node;
 use crate::{
@@ -12,23 +13,33 @@ use tokio::time::{Instant, sleep};
 
 /// The pause between two looks at the other members.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a start waits until the other members have this node's settings. A cluster that cannot write must not keep a node from serving.
+/// How long a start waits until the other members have this node's settings. A cluster that cannot
+/// write must not keep a node from serving.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Returns when this node is configured with its cluster's mode and zone name.
     pub(super) async fn agree_on_identity(&self, diagnostics: &Diagnostics) {
-        let (own, node, start) = (Identity::of(&self.config), self.store.node_id(), Instant::now());
+        let (own, node, start) = (
+            Identity::of(&self.config),
+            self.store.node_id(),
+            Instant::now(),
+        );
         while !self.agreement.is_published() && start.elapsed() < PUBLISH_TIMEOUT {
             sleep(Duration::from_millis(2)).await;
         }
-        let (before, mut reported) = (Identity::of_cluster(&self.store.world(), &own, node), String::new());
+        let (before, mut reported) = (
+            Identity::of_cluster(&self.store.world(), &own, node),
+            String::new(),
+        );
         loop {
             let world = self.store.world();
             match own.step(&world, node, &self.agreement.members(&world)) {
                 Step::Serve => break,
                 Step::Propose(ops) => {
-                    diagnostics.readiness.send_replace(Readiness::waiting(format!("changing the cluster to {own}")));
+                    diagnostics
+                        .readiness
+                        .send_replace(Readiness::waiting(format!("changing the cluster to {own}")));
                     if !self.commit(ops).await {
                         sleep(PAUSE).await;
                     }
@@ -38,7 +49,9 @@ impl Node {
                         tracing::error!("not ready: {why}");
                         sd_notify::notify(&[sd_notify::NotifyState::Status(&why)]).ok();
                     }
-                    diagnostics.readiness.send_replace(Readiness::waiting(why.clone()));
+                    diagnostics
+                        .readiness
+                        .send_replace(Readiness::waiting(why.clone()));
                     reported = why;
                     self.hand_over_to_serving_member().await;
                     sleep(PAUSE).await;
@@ -46,7 +59,9 @@ impl Node {
             }
         }
         self.agreement.refresh();
-        let Identity::Zone { name } = &own else { return };
+        let Identity::Zone { name } = &own else {
+            return;
+        };
         if let Identity::Zone { name: former } = &before
             && former != name
         {
@@ -56,8 +71,18 @@ impl Node {
     }
 
     async fn commit(&self, ops: Vec<Op>) -> bool {
-        let proposed = self.store.propose(Command { id: self.store.new_id(), ops }).await;
-        proposed.inspect_err(|error| tracing::debug!(%error, "a change of the zone's name was not committed")).is_ok()
+        let proposed = self
+            .store
+            .propose(Command {
+                id: self.store.new_id(),
+                ops,
+            })
+            .await;
+        proposed
+            .inspect_err(
+                |error| tracing::debug!(%error, "a change of the zone's name was not committed"),
+            )
+            .is_ok()
     }
 
     /// A leader that does not serve runs no controllers and holds no KDS connection.
@@ -67,10 +92,16 @@ impl Node {
         }
         let (world, node) = (self.store.world(), self.store.node_id());
         let cluster = Identity::of_cluster(&world, &Identity::of(&self.config), node);
-        let serving = self.agreement.members(&world).into_iter().filter(|m| m.id != node && m.record.as_ref().is_none_or(|r| r.identity == cluster));
+        let serving =
+            self.agreement.members(&world).into_iter().filter(|m| {
+                m.id != node && m.record.as_ref().is_none_or(|r| r.identity == cluster)
+            });
         for member in serving {
             if self.cluster.transfer_leader(Some(member.id)).await.is_ok() {
-                return tracing::info!(leader = member.id, "handed the leadership to a member that serves");
+                return tracing::info!(
+                    leader = member.id,
+                    "handed the leadership to a member that serves"
+                );
             }
         }
     }
@@ -79,16 +110,25 @@ impl Node {
         tracing::warn!(
             former,
             name,
-            "the zone was renamed and its own resources were relabelled; zone tokens, and the files of proxies that name the zone, need the new name too"
+            "the zone was renamed and its own resources were relabelled; zone tokens, and the \
+             files of proxies that name the zone, need the new name too"
         );
         let world = self.store.world();
-        let keys: Vec<String> = rename::references_of_global(&world, former).take(20).map(ToString::to_string).collect();
+        let keys: Vec<String> = rename::references_of_global(&world, former)
+            .take(20)
+            .map(ToString::to_string)
+            .collect();
         if !keys.is_empty() {
-            tracing::warn!(former, "these resources of the global still select the former name, change them there: {}", keys.join(", "));
+            tracing::warn!(
+                former,
+                "these resources of the global still select the former name, change them there: {}",
+                keys.join(", ")
+            );
         }
     }
 
-    /// Earlier versions renamed a zone without relabelling. What cannot be written now is left for the next start.
+    /// Earlier versions renamed a zone without relabelling. What cannot be written now is left for
+    /// the next start.
     async fn relabel_leftovers(&self, name: &str) {
         loop {
             let ops = rename::next_command(&self.store.world(), None, name);
@@ -96,7 +136,10 @@ impl Node {
             if resources == 0 || !self.commit(ops).await {
                 return;
             }
-            tracing::warn!(resources, "resources with the label of a former zone name were relabelled, and apply again");
+            tracing::warn!(
+                resources,
+                "resources with the label of a former zone name were relabelled, and apply again"
+            );
         }
     }
 }

@@ -24,11 +24,16 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const MAX_BODY: usize = 7 << 20;
 /// The API server waits this long for a webhook.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
-/// Reviews at a time. A review may call the API server, which by default shows no credential to a webhook.
+/// Reviews at a time. A review may call the API server, which by default shows no credential to a
+/// webhook.
 const REVIEWS: usize = 64;
-/// Reviews at a time for one address. The webhooks fail closed, so one Pod that took all turns would keep the others from starting.
+/// Reviews at a time for one address. The webhooks fail closed, so one Pod that took all turns
+/// would keep the others from starting.
 const REVIEWS_PER_ADDRESS: usize = 16;
-const TIMEOUTS: Timeouts = Timeouts { idle: Duration::from_secs(120), write: REVIEW_TIMEOUT };
+const TIMEOUTS: Timeouts = Timeouts {
+    idle: Duration::from_secs(120),
+    write: REVIEW_TIMEOUT,
+};
 
 struct WebhookServer {
     runtime: Arc<Runtime>,
@@ -41,46 +46,96 @@ struct WebhookServer {
 impl WebhookServer {
     fn share_of(&self, address: IpAddr) -> Arc<Semaphore> {
         let mut shares = self.shares.lock();
-        shares.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let share = Arc::new(Semaphore::new(REVIEWS_PER_ADDRESS));
-            shares.retain(|_, share| share.strong_count() > 0);
-            shares.insert(address, Arc::downgrade(&share));
-            share
-        })
+        shares
+            .get(&address)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                let share = Arc::new(Semaphore::new(REVIEWS_PER_ADDRESS));
+                shares.retain(|_, share| share.strong_count() > 0);
+                shares.insert(address, Arc::downgrade(&share));
+                share
+            })
     }
 
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Reply {
         let (parts, body) = request.into_parts();
-        let Some(webhook) = Webhook::at(parts.uri.path()) else { return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n") };
-        if parts.method != Method::POST {
-            return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "a webhook takes only POST\n");
-        }
-        let busy = || reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many reviews are waiting\n");
-        let share = self.share_of(parts.extensions.get::<Peer>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip()));
-        let Ok(Ok(_own_turn)) = timeout(REVIEW_TIMEOUT, share.acquire()).await else { return busy() };
-        let received = match read_body(&self.load, &parts.headers, body, MAX_BODY, REVIEW_TIMEOUT).await {
-            Ok(received) => received,
-            Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
+        let Some(webhook) = Webhook::at(parts.uri.path()) else {
+            return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
         };
-        let Ok(Ok(_turn)) = timeout(REVIEW_TIMEOUT, self.reviews.acquire()).await else { return busy() };
+        if parts.method != Method::POST {
+            return reply(
+                StatusCode::METHOD_NOT_ALLOWED,
+                TEXT,
+                "a webhook takes only POST\n",
+            );
+        }
+        let busy = || {
+            reply(
+                StatusCode::SERVICE_UNAVAILABLE,
+                TEXT,
+                "too many reviews are waiting\n",
+            )
+        };
+        let share = self.share_of(
+            parts
+                .extensions
+                .get::<Peer>()
+                .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip()),
+        );
+        let Ok(Ok(_own_turn)) = timeout(REVIEW_TIMEOUT, share.acquire()).await else {
+            return busy();
+        };
+        let received =
+            match read_body(&self.load, &parts.headers, body, MAX_BODY, REVIEW_TIMEOUT).await {
+                Ok(received) => received,
+                Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
+            };
+        let Ok(Ok(_turn)) = timeout(REVIEW_TIMEOUT, self.reviews.acquire()).await else {
+            return busy();
+        };
         let (runtime, body) = (self.runtime.clone(), received.bytes.clone());
-        let reviewed = async move { Some(runtime.review(webhook, &serde_json::from_slice(&body).ok()?).await?.to_string()) };
+        let reviewed = async move {
+            Some(
+                runtime
+                    .review(webhook, &serde_json::from_slice(&body).ok()?)
+                    .await?
+                    .to_string(),
+            )
+        };
         match self.load.work(&received.bytes, Box::pin(reviewed)).await {
             Ok(Some(answer)) => reply(StatusCode::OK, "application/json", answer),
-            Ok(None) => reply(StatusCode::BAD_REQUEST, TEXT, "the body must be an AdmissionReview with a request\n"),
+            Ok(None) => reply(
+                StatusCode::BAD_REQUEST,
+                TEXT,
+                "the body must be an AdmissionReview with a request\n",
+            ),
             Err(busy) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{busy}\n")),
         }
     }
 }
 
 fn anchor(identity: Identity) -> Anchor {
-    Box::new(move || identity.current().map(|certificate| certificate.anchor_pem.clone()))
+    Box::new(move || {
+        identity
+            .current()
+            .map(|certificate| certificate.anchor_pem.clone())
+    })
 }
 
 impl Node {
-    /// The webhooks answer before the node has caught up, because Pods must start also while the cluster has no quorum.
-    pub(super) async fn serve_kubernetes(&self, listener: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
-        let Some((listener, settings)) = listener.zip(self.config.kubernetes.as_ref()).filter(|_| !services.api_only) else { return Ok(()) };
+    /// The webhooks answer before the node has caught up, because Pods must start also while the
+    /// cluster has no quorum.
+    pub(super) async fn serve_kubernetes(
+        &self,
+        listener: Option<TcpListener>,
+        services: &Services<'_>,
+    ) -> Result<()> {
+        let Some((listener, settings)) = listener
+            .zip(self.config.kubernetes.as_ref())
+            .filter(|_| !services.api_only)
+        else {
+            return Ok(());
+        };
         let (outside, tasks) = (services.outside, services.tasks());
         let api = Api::connect(settings.kubeconfig.as_deref()).await?;
         let identity = outside.certificates.of(None)?;
@@ -90,29 +145,47 @@ impl Node {
             settings: settings.clone(),
             admission: self.api_options("").admission(),
             webhook_ca: anchor(identity.clone()),
-            proxy_ca: anchor(outside.certificates.of(self.config.dp.as_ref().and_then(|dp| dp.tls.as_ref()))?),
+            proxy_ca: anchor(
+                outside
+                    .certificates
+                    .of(self.config.dp.as_ref().and_then(|dp| dp.tls.as_ref()))?,
+            ),
         };
         let runtime = Runtime::new(&self.config, options).map_err(Error::msg)?;
 
         let (accounts, stop) = (ServiceAccounts::new(api.clone()), self.stop.clone());
         services.proxies.authenticate_pods(accounts.clone());
-        self.tracker.spawn(tasks.named("keys of service accounts", async move {
-            stop.run_until_cancelled(accounts.follow_keys()).await;
-        }));
+        self.tracker
+            .spawn(tasks.named("keys of service accounts", async move {
+                stop.run_until_cancelled(accounts.follow_keys()).await;
+            }));
 
         // The reporter is shared with the diagnostics port, which outlives the store.
         let reported = Arc::downgrade(&runtime);
-        services.reporter.watch_kubernetes(Box::new(move || reported.upgrade().map(|runtime| runtime.facts()).unwrap_or_default()));
-        let (leading, prepared, stop) = (runtime.clone(), services.prepared.clone(), self.stop.clone());
+        services.reporter.watch_kubernetes(Box::new(move || {
+            reported
+                .upgrade()
+                .map(|runtime| runtime.facts())
+                .unwrap_or_default()
+        }));
+        let (leading, prepared, stop) = (
+            runtime.clone(),
+            services.prepared.clone(),
+            self.stop.clone(),
+        );
         self.tracker.spawn(tasks.named("Kubernetes", async move {
             stop.run_until_cancelled(prepared.cancelled()).await;
             stop.run_until_cancelled(Box::pin(leading.run())).await;
         }));
 
-        let (handing_over, stop) = (runtime.clone().hand_over_when_cut_off(self.cluster.clone()), self.stop.clone());
-        self.tracker.spawn(tasks.named("hand-over without Kubernetes", async move {
-            stop.run_until_cancelled(Box::pin(handing_over)).await;
-        }));
+        let (handing_over, stop) = (
+            runtime.clone().hand_over_when_cut_off(self.cluster.clone()),
+            self.stop.clone(),
+        );
+        self.tracker
+            .spawn(tasks.named("hand-over without Kubernetes", async move {
+                stop.run_until_cancelled(Box::pin(handing_over)).await;
+            }));
 
         let connections = (outside.connections / 16).clamp(8, 1024);
         let options = listen::Options {
@@ -127,9 +200,22 @@ impl Node {
             grace: API_GRACE,
             liveness: None,
         };
-        let server = Arc::new(WebhookServer { runtime, load: self.load.clone(), reviews: Semaphore::new(REVIEWS), shares: Mutex::default() });
-        let served = listen::serve(listener, options, move |request| server.clone().handle(request), self.stop.clone());
-        self.tracker.spawn(tasks.named("listener webhooks", shown(Some(identity), self.stop.clone(), served)));
+        let server = Arc::new(WebhookServer {
+            runtime,
+            load: self.load.clone(),
+            reviews: Semaphore::new(REVIEWS),
+            shares: Mutex::default(),
+        });
+        let served = listen::serve(
+            listener,
+            options,
+            move |request| server.clone().handle(request),
+            self.stop.clone(),
+        );
+        self.tracker.spawn(tasks.named(
+            "listener webhooks",
+            shown(Some(identity), self.stop.clone(), served),
+        ));
         Ok(())
     }
 }

@@ -15,37 +15,67 @@ use std::{
 use tokio::net::TcpListener;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const ONLY_LOCAL: &str = "this cluster denies anonymous reads; set monitoringAssignmentServer.interface to serve other machines\n";
+const ONLY_LOCAL: &str = "this cluster denies anonymous reads; set \
+                          monitoringAssignmentServer.interface to serve other machines\n";
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
-const TIMEOUTS: Timeouts = Timeouts { idle: Duration::from_secs(120), write: Duration::from_secs(30) };
+const TIMEOUTS: Timeouts = Timeouts {
+    idle: Duration::from_secs(120),
+    write: Duration::from_secs(30),
+};
 
-/// Several nodes on one machine start without naming a port for MADS, so only a port that the operator chose must be free.
+/// Several nodes on one machine start without naming a port for MADS, so only a port that the
+/// operator chose must be free.
 pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
-    let Some((mads, address)) = config.mads.as_ref().zip(config.mads_address()) else { return Ok(None) };
+    let Some((mads, address)) = config.mads.as_ref().zip(config.mads_address()) else {
+        return Ok(None);
+    };
     match listen::bind(address, "MADS", "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT") {
         Err(e) if !mads.is_port_set => {
-            tracing::warn!("MADS server not started; Prometheus cannot discover proxies through this node: {e:#}");
+            tracing::warn!(
+                "MADS server not started; Prometheus cannot discover proxies through this node: \
+                 {e:#}"
+            );
             Ok(None)
         }
         bound => bound.map(Some),
     }
 }
 
-/// The strictest access settings of all members apply, so a node that listens on all addresses may have to serve only its own machine.
+/// The strictest access settings of all members apply, so a node that listens on all addresses may
+/// have to serve only its own machine.
 fn is_allowed(agreed: &Config, peer: Option<&Peer>) -> bool {
     !agreed.is_mads_local() || peer.is_some_and(|peer| peer.address.ip().is_loopback())
 }
 
 impl Node {
-    /// Answers 503 until the node is open, because Prometheus would drop the targets that a node still lacks.
-    pub(super) fn serve_mads(&self, listener: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
-        let Some((listener, mads)) = listener.zip(self.config.mads.as_ref()) else { return Ok(()) };
+    /// Answers 503 until the node is open, because Prometheus would drop the targets that a node
+    /// still lacks.
+    pub(super) fn serve_mads(
+        &self,
+        listener: Option<TcpListener>,
+        services: &Services<'_>,
+    ) -> Result<()> {
+        let Some((listener, mads)) = listener.zip(self.config.mads.as_ref()) else {
+            return Ok(());
+        };
         let (outside, is_open) = (services.outside, services.is_open.clone());
-        let identity = mads.tls_rules.as_ref().map(|_| outside.certificates.of(mads.tls.as_ref())).transpose()?;
-        let tls = identity.as_ref().zip(mads.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
-        // The port has no authentication, so its clients get a share of their own and cannot take connections from proxies or the API.
+        let identity = mads
+            .tls_rules
+            .as_ref()
+            .map(|_| outside.certificates.of(mads.tls.as_ref()))
+            .transpose()?;
+        let tls = identity
+            .as_ref()
+            .zip(mads.tls_rules.as_ref())
+            .map(|(identity, rules)| identity.server(rules))
+            .transpose()?;
+        // The port has no authentication, so its clients get a share of their own and cannot take
+        // connections from proxies or the API.
         let connections = (outside.connections / 16).clamp(8, 256);
-        let (limiter, limit_setting) = (ConnectionLimiter::new(connections, None), "the MADS limits in docs/reference/limits.md");
+        let (limiter, limit_setting) = (
+            ConnectionLimiter::new(connections, None),
+            "the MADS limits in docs/reference/limits.md",
+        );
         let options = listen::Options {
             name: "mads",
             tls,
@@ -58,31 +88,61 @@ impl Node {
             grace: API_GRACE,
             liveness: None,
         };
-        let limits = Options { refresh_interval: mads.refresh_interval, default_fetch_timeout: mads.default_fetch_timeout, waiters: connections / 2 };
-        let server = Arc::new(Server::new(self.store.clone(), limits, self.load.clone(), self.stop.clone()));
+        let limits = Options {
+            refresh_interval: mads.refresh_interval,
+            default_fetch_timeout: mads.default_fetch_timeout,
+            waiters: connections / 2,
+        };
+        let server = Arc::new(Server::new(
+            self.store.clone(),
+            limits,
+            self.load.clone(),
+            self.stop.clone(),
+        ));
         let (metrics, agreement) = (services.diagnostics.metrics.clone(), self.agreement.clone());
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
-            let path = [MADS_PATH, HTTP_SD_PATH].into_iter().find(|path| *path == request.uri().path());
-            let (measured, method) = (path.map(|path| metrics.mads_server.begin(path)), request.method().clone());
+            let path = [MADS_PATH, HTTP_SD_PATH]
+                .into_iter()
+                .find(|path| *path == request.uri().path());
+            let (measured, method) = (
+                path.map(|path| metrics.mads_server.begin(path)),
+                request.method().clone(),
+            );
             let allowed = is_allowed(&agreement.current(), request.extensions().get::<Peer>());
             async move {
-                let Some(server) = server else { return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, NOT_YET) };
+                let Some(server) = server else {
+                    return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, NOT_YET);
+                };
                 if !allowed {
                     return reply(StatusCode::FORBIDDEN, TEXT, ONLY_LOCAL);
                 }
                 let response = server.handle(request).await;
                 if let Some(measured) = measured {
-                    measured.finish(method.as_str(), response.status().as_u16(), Some(response.body().len() as u64));
+                    measured.finish(
+                        method.as_str(),
+                        response.status().as_u16(),
+                        Some(response.body().len() as u64),
+                    );
                 }
-                response.map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync())
+                response.map(|body| {
+                    Full::new(body)
+                        .map_err(|never| match never {})
+                        .boxed_unsync()
+                })
             }
         };
         let served = listen::serve(listener, options, handler, self.stop.clone());
         if let Some(identity) = &identity {
-            services.reporter.watch_certificate("the MADS server", identity.clone());
+            services
+                .reporter
+                .watch_certificate("the MADS server", identity.clone());
         }
-        self.tracker.spawn(services.tasks().named("listener mads", shown(identity, self.stop.clone(), served)));
+        self.tracker.spawn(
+            services
+                .tasks()
+                .named("listener mads", shown(identity, self.stop.clone(), served)),
+        );
         Ok(())
     }
 }
@@ -93,7 +153,9 @@ mod tests {
     use ikada_config::Flags;
 
     fn config(env: &[(&str, &str)]) -> Config {
-        let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let env = env
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         Config::load(None, env, &Flags::default()).unwrap().0
     }
 
@@ -103,18 +165,33 @@ mod tests {
     async fn a_taken_mads_port_stops_the_start_only_if_it_was_set() {
         let holder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = holder.local_addr().unwrap().port().to_string();
-        let mut taken = config(&[INTERFACE, ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT", port.as_str())]);
+        let mut taken = config(&[
+            INTERFACE,
+            ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT", port.as_str()),
+        ]);
         let error = bind(&taken).unwrap_err().to_string();
-        assert!(error.contains("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT"), "{error}");
+        assert!(
+            error.contains("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT"),
+            "{error}"
+        );
         taken.mads.as_mut().unwrap().is_port_set = false;
         assert!(bind(&taken).unwrap().is_none());
     }
 
     #[test]
     fn a_closed_cluster_denies_other_machines_unless_the_address_was_chosen() {
-        let [local, remote] = ["127.0.0.1:1", "192.0.2.1:1"].map(|address| Peer { address: address.parse().unwrap(), tls: false });
+        let [local, remote] = ["127.0.0.1:1", "192.0.2.1:1"].map(|address| Peer {
+            address: address.parse().unwrap(),
+            tls: false,
+        });
         let closed = ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
-        assert!(is_allowed(&config(&[]), Some(&remote)) && is_allowed(&config(&[closed, INTERFACE]), Some(&remote)));
-        assert!(is_allowed(&config(&[closed]), Some(&local)) && !is_allowed(&config(&[closed]), Some(&remote)));
+        assert!(
+            is_allowed(&config(&[]), Some(&remote))
+                && is_allowed(&config(&[closed, INTERFACE]), Some(&remote))
+        );
+        assert!(
+            is_allowed(&config(&[closed]), Some(&local))
+                && !is_allowed(&config(&[closed]), Some(&remote))
+        );
     }
 }

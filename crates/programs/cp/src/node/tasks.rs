@@ -1,5 +1,5 @@
-//! What a node does besides answering, by the part that it plays. A new task goes into the list of those who run it, and gets a name, by which
-//! `/debug/pprof/goroutine` shows it.
+//! What a node does besides answering, by the part that it plays. A new task goes into the list of
+//! those who run it, and gets a name, by which `/debug/pprof/goroutine` shows it.
 
 use super::{Node, outside::Outside};
 use crate::{
@@ -9,7 +9,10 @@ use crate::{
 };
 use anyhow::Result;
 use ikada_backup::Backups;
-use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
+use ikada_controllers::{
+    ServiceOptions, certificates, run_ingresses, run_services,
+    service_insights::run_service_insights, zone_trusts,
+};
 use ikada_model::{Kind, Mode};
 use ikada_profiler::Tasks;
 use ikada_proxies::Proxies;
@@ -18,10 +21,18 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 impl Node {
-    /// Every node issues and renews the certificate of its servers, unless the operator gave each of them one.
+    /// Every node issues and renews the certificate of its servers, unless the operator gave each
+    /// of them one.
     pub(super) fn run_certificate_issuer(&self, outside: &Outside, tasks: &Tasks) -> Result<()> {
-        if let Some(issuer) = outside.certificates.issuer(&self.config, self.store.clone(), &self.hostname)? {
-            self.tracker.spawn(tasks.named("serving certificate", issuer.run(self.store.ready(), self.stop.clone())));
+        if let Some(issuer) =
+            outside
+                .certificates
+                .issuer(&self.config, self.store.clone(), &self.hostname)?
+        {
+            self.tracker.spawn(tasks.named(
+                "serving certificate",
+                issuer.run(self.store.ready(), self.stop.clone()),
+            ));
         }
         Ok(())
     }
@@ -29,8 +40,12 @@ impl Node {
     /// Every node looks after the proxies that are connected to it.
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         self.name_older_policies();
-        let (reconcile, lost) = (proxies.clone().run_reconcile(self.stop.clone()), self.lost.clone().drop_guard());
-        // A global configures no proxies. The names in its Dataplanes are chosen by zones, and mean something only in their networks.
+        let (reconcile, lost) = (
+            proxies.clone().run_reconcile(self.stop.clone()),
+            self.lost.clone().drop_guard(),
+        );
+        // A global configures no proxies. The names in its Dataplanes are chosen by zones, and mean
+        // something only in their networks.
         let has_proxies = self.config.mode != Mode::Global;
         let (waiting, stop) = (proxies.clone(), self.stop.clone());
         self.tracker.spawn(tasks.named("reconcile", async move {
@@ -41,26 +56,61 @@ impl Node {
             drop(lost);
         }));
         if has_proxies {
-            self.tracker.spawn(tasks.named("DNS names in dataplanes", proxies.clone().run_hosts(self.config.dns_cache_ttl, self.stop.clone())));
+            self.tracker.spawn(
+                tasks.named(
+                    "DNS names in dataplanes",
+                    proxies
+                        .clone()
+                        .run_hosts(self.config.dns_cache_ttl, self.stop.clone()),
+                ),
+            );
         }
-        self.tracker.spawn(tasks.named("external CAs", proxies.clone().run_external_cas(self.stop.clone())));
-        self.tracker.spawn(tasks.named("token revocations", proxies.clone().run_revocations(self.stop.clone())));
+        self.tracker.spawn(tasks.named(
+            "external CAs",
+            proxies.clone().run_external_cas(self.stop.clone()),
+        ));
+        self.tracker.spawn(tasks.named(
+            "token revocations",
+            proxies.clone().run_revocations(self.stop.clone()),
+        ));
         if self.config.bootstrap.hds_enabled {
-            self.tracker.spawn(tasks.named("health discovery", proxies.clone().run_health(self.stop.clone())));
+            self.tracker.spawn(tasks.named(
+                "health discovery",
+                proxies.clone().run_health(self.stop.clone()),
+            ));
         }
     }
 
-    /// Every node with a DP server tells the others how many proxies it has, and releases some if that is more than its share.
-    pub(super) fn run_rebalancing(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, connections: Arc<ConnectionLimiter>, interval: Duration) {
-        let (cluster, proxies, instance) = (self.cluster.clone(), proxies.clone(), self.agreement.instance().to_owned());
-        let rebalancer = Arc::new(Rebalancer { cluster, proxies, connections, readiness: diagnostics.readiness.subscribe(), instance });
+    /// Every node with a DP server tells the others how many proxies it has, and releases some if
+    /// that is more than its share.
+    pub(super) fn run_rebalancing(
+        &self,
+        diagnostics: &Diagnostics,
+        proxies: &Arc<Proxies>,
+        connections: Arc<ConnectionLimiter>,
+        interval: Duration,
+    ) {
+        let (cluster, proxies, instance) = (
+            self.cluster.clone(),
+            proxies.clone(),
+            self.agreement.instance().to_owned(),
+        );
+        let rebalancer = Arc::new(Rebalancer {
+            cluster,
+            proxies,
+            connections,
+            readiness: diagnostics.readiness.subscribe(),
+            instance,
+        });
         let stop = self.stop.clone();
-        self.tracker.spawn(diagnostics.debug.tasks.named("rebalancing", async move {
-            stop.run_until_cancelled(rebalancer.run(interval)).await;
-        }));
+        self.tracker
+            .spawn(diagnostics.debug.tasks.named("rebalancing", async move {
+                stop.run_until_cancelled(rebalancer.run(interval)).await;
+            }));
     }
 
-    /// Every node writes its own backups and answers checks, also while it waits for its cluster. `serving` is cancelled when that wait ends.
+    /// Every node writes its own backups and answers checks, also while it waits for its cluster.
+    /// `serving` is cancelled when that wait ends.
     pub(super) fn run_checks_and_backups(
         &self,
         diagnostics: &Diagnostics,
@@ -68,58 +118,116 @@ impl Node {
         monitor: Arc<Monitor>,
         serving: CancellationToken,
     ) -> Arc<Reporter> {
-        let (keys, metrics) = (self.config.encryption.clone(), diagnostics.metrics.backups.clone());
-        let backups = self.config.backup.clone().map(|settings| Backups::new(settings, self.store.clone(), keys, metrics));
+        let (keys, metrics) = (
+            self.config.encryption.clone(),
+            diagnostics.metrics.backups.clone(),
+        );
+        let backups = self
+            .config
+            .backup
+            .clone()
+            .map(|settings| Backups::new(settings, self.store.clone(), keys, metrics));
         if let Some(backups) = &backups {
-            self.tracker.spawn(diagnostics.debug.tasks.named("backups", backups.clone().run(serving, self.stop.clone())));
+            self.tracker.spawn(
+                diagnostics
+                    .debug
+                    .tasks
+                    .named("backups", backups.clone().run(serving, self.stop.clone())),
+            );
         }
-        let reporter = Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), monitor, backups, self.cloud_failures.clone());
+        let reporter = Reporter::start(
+            self.cluster.clone(),
+            self.agreement.clone(),
+            proxies.clone(),
+            monitor,
+            backups,
+            self.cloud_failures.clone(),
+        );
         diagnostics.reporting(reporter.clone());
         reporter
     }
 
-    /// Earlier versions stored most legacy policies without an effect, so they may have been forgotten. Each mesh that has some gets one line.
+    /// Earlier versions stored most legacy policies without an effect, so they may have been
+    /// forgotten. Each mesh that has some gets one line.
     fn name_older_policies(&self) {
         const NAMED: usize = 10;
         let world = self.store.world();
         for mesh in world.list(Kind::Mesh) {
             let of_kind = |kind| {
-                let names: Vec<&str> = world.list_in(kind, mesh.name()).map(|r| r.display_name()).collect();
-                let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
-                (!names.is_empty()).then(|| format!("{kind} {}{more}", names[..names.len().min(NAMED)].join(", ")))
+                let names: Vec<&str> = world
+                    .list_in(kind, mesh.name())
+                    .map(|r| r.display_name())
+                    .collect();
+                let more = if names.len() > NAMED {
+                    format!(" and {} more", names.len() - NAMED)
+                } else {
+                    String::new()
+                };
+                (!names.is_empty()).then(|| {
+                    format!(
+                        "{kind} {}{more}",
+                        names[..names.len().min(NAMED)].join(", ")
+                    )
+                })
             };
-            let found: Vec<String> = ikada_envoy::legacy_kinds().chain([Kind::VirtualOutbound, Kind::ExternalService]).filter_map(of_kind).collect();
+            let found: Vec<String> = ikada_envoy::legacy_kinds()
+                .chain([Kind::VirtualOutbound, Kind::ExternalService])
+                .filter_map(of_kind)
+                .collect();
             if !found.is_empty() {
                 tracing::warn!(
                     mesh = mesh.name(),
-                    "legacy policies apply to proxies, and earlier versions ignored most of them (docs/mesh/legacy-policies.md): {}",
+                    "legacy policies apply to proxies, and earlier versions ignored most of them \
+                     (docs/mesh/legacy-policies.md): {}",
                     found.join("; ")
                 );
             }
         }
     }
 
-    /// Every node tells the others its settings, and that its process lives: the leader closes what is left of one that does not.
+    /// Every node tells the others its settings, and that its process lives: the leader closes what
+    /// is left of one that does not.
     pub(super) fn run_announcement(&self, tasks: &Tasks) {
-        self.tracker.spawn(tasks.named("announce", self.agreement.clone().publish(self.stop.clone())));
+        self.tracker.spawn(tasks.named(
+            "announce",
+            self.agreement.clone().publish(self.stop.clone()),
+        ));
     }
 
-    /// What is done for the whole cluster. Every node starts these tasks, and each of them acts while its node leads.
+    /// What is done for the whole cluster. Every node starts these tasks, and each of them acts
+    /// while its node leads.
     pub(super) fn run_leader_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
-        self.tracker.spawn(tasks.named("warnings about certificates", certificates::run(self.store.clone(), self.config.mode, self.stop.clone())));
+        self.tracker.spawn(tasks.named(
+            "warnings about certificates",
+            certificates::run(self.store.clone(), self.config.mode, self.stop.clone()),
+        ));
         match self.config.mode {
             Mode::Zone { .. } => self.run_zone_tasks(tasks, proxies),
             // Dataplanes and insights there belong to the zones, which look after them.
             Mode::Global => {
-                self.tracker.spawn(
-                    tasks.named("service insights", run_service_insights(self.store.clone(), self.telemetry.metrics.clone(), self.stop.clone())),
-                );
-                self.tracker.spawn(tasks.named("trust between zones", zone_trusts::run(self.store.clone(), self.stop.clone())));
-                let left = self.store.world().list(Kind::Dataplane).filter(|r| r.owner.as_ref().is_none_or(|o| o.kind != Kind::Zone)).count();
+                self.tracker.spawn(tasks.named(
+                    "service insights",
+                    run_service_insights(
+                        self.store.clone(),
+                        self.telemetry.metrics.clone(),
+                        self.stop.clone(),
+                    ),
+                ));
+                self.tracker.spawn(tasks.named(
+                    "trust between zones",
+                    zone_trusts::run(self.store.clone(), self.stop.clone()),
+                ));
+                let left = self
+                    .store
+                    .world()
+                    .list(Kind::Dataplane)
+                    .filter(|r| r.owner.as_ref().is_none_or(|o| o.kind != Kind::Zone))
+                    .count();
                 if left > 0 {
                     tracing::warn!(
-                        "{left} Dataplanes remain from the time when this was a zone, and a global control plane does not clean them up. To delete \
-                         them, start it once as a zone"
+                        "{left} Dataplanes remain from the time when this was a zone, and a \
+                         global control plane does not clean them up. To delete them, start it \
+                         once as a zone"
                     );
                 }
             }
@@ -144,22 +252,45 @@ impl Node {
     /// The leader of a zone looks after its Dataplanes, their insights, and its services.
     fn run_zone_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         let c = &self.config;
-        self.tracker.spawn(tasks.named("clean-up", proxies.clone().run_cleanup(self.stop.clone())));
+        self.tracker
+            .spawn(tasks.named("clean-up", proxies.clone().run_cleanup(self.stop.clone())));
         if c.cloud.route53.is_some() {
-            let (records, stop) =
-                (ikada_cloud::route53::run(self.store.clone(), self.agreement.current(), self.cloud_failures.clone()), self.stop.clone());
+            let (records, stop) = (
+                ikada_cloud::route53::run(
+                    self.store.clone(),
+                    self.agreement.current(),
+                    self.cloud_failures.clone(),
+                ),
+                self.stop.clone(),
+            );
             self.tracker.spawn(tasks.named("Route 53", async move {
                 stop.run_until_cancelled(records).await;
             }));
         }
         let instances = Instances(self.store.clone());
-        self.tracker.spawn(
-            tasks.named("finalizer", proxies.clone().run_finalizer(move |world, timeout| instances.living(world, timeout), self.stop.clone())),
+        self.tracker.spawn(tasks.named(
+            "finalizer",
+            proxies.clone().run_finalizer(
+                move |world, timeout| instances.living(world, timeout),
+                self.stop.clone(),
+            ),
+        ));
+        let ingresses = run_ingresses(
+            self.store.clone(),
+            c.zone.clone(),
+            c.zone_proxies.clone(),
+            self.stop.clone(),
         );
-        let ingresses = run_ingresses(self.store.clone(), c.zone.clone(), c.zone_proxies.clone(), self.stop.clone());
-        self.tracker.spawn(tasks.named("services of ingresses", ingresses));
-        self.tracker.spawn(
-            tasks.named("services", run_services(self.store.clone(), self.service_options(), self.telemetry.metrics.clone(), self.stop.clone())),
-        );
+        self.tracker
+            .spawn(tasks.named("services of ingresses", ingresses));
+        self.tracker.spawn(tasks.named(
+            "services",
+            run_services(
+                self.store.clone(),
+                self.service_options(),
+                self.telemetry.metrics.clone(),
+                self.stop.clone(),
+            ),
+        ));
     }
 }

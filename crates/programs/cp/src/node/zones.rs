@@ -35,8 +35,19 @@ const GRACE: Duration = Duration::from_secs(2);
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn zone_tokens(config: &Config, server: &KdsServer) -> ZoneTokens {
-    let longest_renewal = config.multizone.zone_token_issuer.then(|| config.access_control.token_lifetimes.renew_for.shorten(Duration::MAX));
-    let public_keys = server.token_keys.fixed.iter().map(|key| (key.kid.clone(), key.pem.clone())).collect();
+    let longest_renewal = config.multizone.zone_token_issuer.then(|| {
+        config
+            .access_control
+            .token_lifetimes
+            .renew_for
+            .shorten(Duration::MAX)
+    });
+    let public_keys = server
+        .token_keys
+        .fixed
+        .iter()
+        .map(|key| (key.kid.clone(), key.pem.clone()))
+        .collect();
     ZoneTokens {
         required: server.requires_token,
         exemptions: server.exemptions.clone(),
@@ -48,17 +59,41 @@ fn zone_tokens(config: &Config, server: &KdsServer) -> ZoneTokens {
 
 #[async_trait]
 impl GlobalProber for Node {
-    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, ProbeError> {
-        let (c, options) = (self.agreement.current(), self.sync_options(Arc::new(|_, _| ()), None));
-        ikada_kds::probe(options, &c.zone, &c.multizone.dialing, offered, may_register).await.map_err(|e| ProbeError(e.0))
+    async fn probe(
+        &self,
+        offered: GlobalAccess,
+        may_register: bool,
+    ) -> Result<Vec<ProbeResult>, ProbeError> {
+        let (c, options) = (
+            self.agreement.current(),
+            self.sync_options(Arc::new(|_, _| ()), None),
+        );
+        ikada_kds::probe(
+            options,
+            &c.zone,
+            &c.multizone.dialing,
+            offered,
+            may_register,
+        )
+        .await
+        .map_err(|e| ProbeError(e.0))
     }
 }
 
 impl Node {
-    /// A part of the configuration that follows the settings of the cluster. `None` keeps the last value.
-    fn watched<T: Send + Sync + 'static>(&self, first: T, part: fn(&Config) -> Option<T>) -> watch::Receiver<T> {
+    /// A part of the configuration that follows the settings of the cluster. `None` keeps the last
+    /// value.
+    fn watched<T: Send + Sync + 'static>(
+        &self,
+        first: T,
+        part: fn(&Config) -> Option<T>,
+    ) -> watch::Receiver<T> {
         let (sender, receiver) = watch::channel(first);
-        self.agreement.follow(move |config| part(config).into_iter().for_each(|value| _ = sender.send_replace(value)));
+        self.agreement.follow(move |config| {
+            part(config)
+                .into_iter()
+                .for_each(|value| _ = sender.send_replace(value))
+        });
         receiver
     }
 
@@ -77,22 +112,44 @@ impl Node {
             flush_interval: c.multizone.flush_interval,
             subscription_limit: c.multizone.subscription_limit,
             observer,
-            tracer: Some(self.telemetry.tracer.clone()).filter(|_| c.mode != Mode::Global || c.telemetry.traces_kds).unwrap_or_default(),
+            tracer: Some(self.telemetry.tracer.clone())
+                .filter(|_| c.mode != Mode::Global || c.telemetry.traces_kds)
+                .unwrap_or_default(),
             admin,
         }
     }
 
-    /// A global takes zones; a zone links to its global whenever it has one. Not before the node has caught up.
-    pub(super) fn run_sync(&self, listener: Option<TcpListener>, outside: &Outside, diagnostics: &Diagnostics, admin: Arc<EnvoyAdmin>) -> Result<()> {
+    /// A global takes zones; a zone links to its global whenever it has one. Not before the node
+    /// has caught up.
+    pub(super) fn run_sync(
+        &self,
+        listener: Option<TcpListener>,
+        outside: &Outside,
+        diagnostics: &Diagnostics,
+        admin: Arc<EnvoyAdmin>,
+    ) -> Result<()> {
         let (c, metrics) = (&self.config, diagnostics.kds_metrics.clone());
         let is_global = c.mode == Mode::Global;
-        let options = self.sync_options(Arc::new(move |zone, event| metrics.observe(is_global, zone, event)), Some(admin.clone()));
-        let history = self.stop.clone().run_until_cancelled_owned(ikada_kds::keep_history(options.store.clone(), options.cluster.clone()));
-        self.tracker.spawn(diagnostics.debug.tasks.named("history of the log", history));
+        let options = self.sync_options(
+            Arc::new(move |zone, event| metrics.observe(is_global, zone, event)),
+            Some(admin.clone()),
+        );
+        let history = self
+            .stop
+            .clone()
+            .run_until_cancelled_owned(ikada_kds::keep_history(
+                options.store.clone(),
+                options.cluster.clone(),
+            ));
+        self.tracker
+            .spawn(diagnostics.debug.tasks.named("history of the log", history));
         if !is_global {
-            let dialing = self.watched(c.multizone.dialing.clone(), |c| Some(c.multizone.dialing.clone()));
+            let dialing = self.watched(c.multizone.dialing.clone(), |c| {
+                Some(c.multizone.dialing.clone())
+            });
             let link = ikada_kds::run_zone(options, c.zone.clone(), dialing, self.stop.clone());
-            self.tracker.spawn(diagnostics.debug.tasks.named("link to the global", link));
+            self.tracker
+                .spawn(diagnostics.debug.tasks.named("link to the global", link));
         } else if let Some((listener, server)) = listener.zip(c.multizone.server.as_ref()) {
             let global = self.take_zones(listener, server, options, outside, diagnostics)?;
             if let EnvoyAdmin::Global(_, rollouts) = &*admin {
@@ -100,8 +157,16 @@ impl Node {
             }
         }
         if let EnvoyAdmin::Zone(.., rollouts) = &*admin {
-            let followed = self.stop.clone().run_until_cancelled_owned(rollouts.clone().follow());
-            self.tracker.spawn(diagnostics.debug.tasks.named("revisions of the global", followed));
+            let followed = self
+                .stop
+                .clone()
+                .run_until_cancelled_owned(rollouts.clone().follow());
+            self.tracker.spawn(
+                diagnostics
+                    .debug
+                    .tasks
+                    .named("revisions of the global", followed),
+            );
         }
         Ok(())
     }
@@ -111,11 +176,21 @@ impl Node {
         Arc::new(match c.mode {
             Mode::Global => {
                 let envoys = RemoteEnvoys::new(self.cluster.clone());
-                EnvoyAdmin::Global(envoys.clone(), GlobalRollouts::new(self.store.clone(), envoys))
+                EnvoyAdmin::Global(
+                    envoys.clone(),
+                    GlobalRollouts::new(self.store.clone(), envoys),
+                )
             }
             Mode::Zone { .. } => {
-                let rollouts = ZoneRollouts::new(self.store.clone(), Rollouts::start(self.cluster.clone(), proxies.clone()));
-                EnvoyAdmin::Zone(LocalEnvoys::new(self.store.clone(), c.bootstrap.admin_port), c.multizone.max_message, rollouts)
+                let rollouts = ZoneRollouts::new(
+                    self.store.clone(),
+                    Rollouts::start(self.cluster.clone(), proxies.clone()),
+                );
+                EnvoyAdmin::Zone(
+                    LocalEnvoys::new(self.store.clone(), c.bootstrap.admin_port),
+                    c.multizone.max_message,
+                    rollouts,
+                )
             }
         })
     }
@@ -126,8 +201,17 @@ impl Node {
         config["store"]["type"] = "postgres".into();
         Introduction {
             instance: instance_id.to_owned(),
-            version: json!({"version": KUMA_VERSION, "gitTag": "unknown", "gitCommit": "unknown", "buildDate": "unknown"}),
-            config: if self.config.mode == Mode::Global { String::new() } else { config.to_string() },
+            version: json!({
+                "version": KUMA_VERSION,
+                "gitTag": "unknown",
+                "gitCommit": "unknown",
+                "buildDate": "unknown",
+            }),
+            config: if self.config.mode == Mode::Global {
+                String::new()
+            } else {
+                config.to_string()
+            },
         }
     }
 
@@ -135,9 +219,27 @@ impl Node {
         let (audit, store) = (self.audit.clone(), self.store.clone());
         Box::new(move |token, address| {
             let Some(audit) = &audit else { return };
-            let (user, address) = (Some(Actor { name: "mesh-system:zone", groups: &[] }), address.to_canonical().to_string());
-            let issued = Record::new(Activity::Access(Access::GenerateZoneToken), Outcome::Allowed);
-            audit.record(&store.world(), Record { user, address: &address, reason: "a token was renewed", token: Token::of(token), ..issued });
+            let (user, address) = (
+                Some(Actor {
+                    name: "mesh-system:zone",
+                    groups: &[],
+                }),
+                address.to_canonical().to_string(),
+            );
+            let issued = Record::new(
+                Activity::Access(Access::GenerateZoneToken),
+                Outcome::Allowed,
+            );
+            audit.record(
+                &store.world(),
+                Record {
+                    user,
+                    address: &address,
+                    reason: "a token was renewed",
+                    token: Token::of(token),
+                    ..issued
+                },
+            );
         })
     }
 
@@ -150,20 +252,54 @@ impl Node {
         diagnostics: &Diagnostics,
     ) -> Result<Arc<Global>> {
         let tasks = &diagnostics.debug.tasks;
-        let tokens = self.watched(zone_tokens(&self.config, server), |c| Some(zone_tokens(c, c.multizone.server.as_ref()?)));
-        let (global, instances) = (Global::new(options, tokens, self.audit_renewals(), self.stop.clone()), Instances(self.store.clone()));
-        self.tracker.spawn(tasks.named("sync of zones", global.clone().run(move |world| instances.living(world, NODE_TIMEOUT))));
+        let tokens = self.watched(zone_tokens(&self.config, server), |c| {
+            Some(zone_tokens(c, c.multizone.server.as_ref()?))
+        });
+        let (global, instances) = (
+            Global::new(options, tokens, self.audit_renewals(), self.stop.clone()),
+            Instances(self.store.clone()),
+        );
+        self.tracker.spawn(
+            tasks.named(
+                "sync of zones",
+                global
+                    .clone()
+                    .run(move |world| instances.living(world, NODE_TIMEOUT)),
+            ),
+        );
 
-        let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;
-        let tls = identity.as_ref().zip(server.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
-        let (limiter, limit_setting) = (ConnectionLimiter::new(outside.connections / 2, None), "no setting: a zone needs one");
+        let identity = server
+            .tls_rules
+            .as_ref()
+            .map(|_| outside.certificates.of(server.tls.as_ref()))
+            .transpose()?;
+        let tls = identity
+            .as_ref()
+            .zip(server.tls_rules.as_ref())
+            .map(|(identity, rules)| identity.server(rules))
+            .transpose()?;
+        let (limiter, limit_setting) = (
+            ConnectionLimiter::new(outside.connections / 2, None),
+            "no setting: a zone needs one",
+        );
         let service = global.clone();
         let grpc = self.telemetry.metrics.grpc.clone();
         let handler = move |request: Request<Incoming>| {
-            let address = request.extensions().get::<Peer>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
+            let address = request
+                .extensions()
+                .get::<Peer>()
+                .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
             let (counts, global) = (grpc.method(request.uri().path()), service.clone());
-            let response = count_call(counts, request.map(tonic::body::Body::new), move |request| global.handle(request, address));
-            async { response.await.map(|body| body.map_err(Into::into).boxed_unsync()) }
+            let response = count_call(
+                counts,
+                request.map(tonic::body::Body::new),
+                move |request| global.handle(request, address),
+            );
+            async {
+                response
+                    .await
+                    .map(|body| body.map_err(Into::into).boxed_unsync())
+            }
         };
         let options = listen::Options {
             name: "kds",
@@ -178,8 +314,14 @@ impl Node {
             liveness: None,
         };
         let served = listen::serve(listener, options, handler, self.stop.clone());
-        self.tracker.spawn(tasks.named("listener kds", shown(identity, self.stop.clone(), served)));
-        tracing::info!(address = %server.address, tls = server.tls_rules.is_some(), tokens = server.requires_token, "taking zones");
+        self.tracker
+            .spawn(tasks.named("listener kds", shown(identity, self.stop.clone(), served)));
+        tracing::info!(
+            address = %server.address,
+            tls = server.tls_rules.is_some(),
+            tokens = server.requires_token,
+            "taking zones"
+        );
         Ok(global)
     }
 }

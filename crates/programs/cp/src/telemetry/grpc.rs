@@ -61,9 +61,12 @@ pub async fn count_call<F: Future<Output = Response<Body>>>(
     request: Request<Body>,
     serve: impl FnOnce(Request<Body>) -> F,
 ) -> Response<Body> {
-    let Some(counts) = counts else { return serve(request).await };
+    let Some(counts) = counts else {
+        return serve(request).await;
+    };
     counts.started();
-    let response = serve(request.map(|body| counted(body, counts.clone(), CallCounts::received))).await;
+    let response =
+        serve(request.map(|body| counted(body, counts.clone(), CallCounts::received))).await;
     response.map(|body| counted(body, counts, CallCounts::sent))
 }
 
@@ -74,11 +77,19 @@ mod tests {
     #[test]
     fn messages_are_counted_wherever_the_body_is_cut() {
         let lengths = [0u32, 1, 300, 0, 0, 5, 70_000];
-        let message = |length: u32| [&[1][..], &length.to_be_bytes(), &vec![0xff; length as usize]].concat();
+        let message = |length: u32| {
+            [
+                &[1][..],
+                &length.to_be_bytes(),
+                &vec![0xff; length as usize],
+            ]
+            .concat()
+        };
         let body = lengths.map(message).concat();
         for size in (1..20).chain([4096, body.len()]) {
             let (mut splitter, mut messages) = (Splitter::default(), 0);
-            body.chunks(size).for_each(|piece| splitter.feed(piece, || messages += 1));
+            body.chunks(size)
+                .for_each(|piece| splitter.feed(piece, || messages += 1));
             assert_eq!(messages, lengths.len(), "pieces of {size} bytes");
         }
     }

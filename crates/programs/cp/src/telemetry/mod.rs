@@ -1,4 +1,5 @@
-//! Connects the node's servers and its store to the metrics and the tracer, and starts the OTLP export.
+//! Connects the node's servers and its store to the metrics and the tracer, and starts the OTLP
+//! export.
 
 mod grpc;
 mod requests;
@@ -24,7 +25,8 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Observes the store, and starts the exports that are configured. They run on `tracker`, and send their last data after `stop`.
+    /// Observes the store, and starts the exports that are configured. They run on `tracker`, and
+    /// send their last data after `stop`.
     pub fn start(
         config: &Config,
         (hostname, instance_id): (&str, &str),
@@ -34,15 +36,29 @@ impl Telemetry {
         stop: &CancellationToken,
     ) -> Arc<Telemetry> {
         let own = &config.telemetry;
-        let switches = Switches { traces: own.exports_traces, trace_endpoint: own.trace_endpoint.as_deref(), metrics: own.exports_metrics };
+        let switches = Switches {
+            traces: own.exports_traces,
+            trace_endpoint: own.trace_endpoint.as_deref(),
+            metrics: own.exports_metrics,
+        };
         let settings = Settings::read(switches, &own.variables.0);
-        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        settings
+            .warnings
+            .iter()
+            .for_each(|warning| tracing::warn!("{warning}"));
         let defaults = [
             ("service.name", "ikada-cp"),
             ("service.version", env!("CARGO_PKG_VERSION")),
             ("service.instance.id", instance_id),
             ("host.name", hostname),
-            ("kuma.zone", if config.mode == Mode::Global { "Global" } else { config.zone.as_str() }),
+            (
+                "kuma.zone",
+                if config.mode == Mode::Global {
+                    "Global"
+                } else {
+                    config.zone.as_str()
+                },
+            ),
         ];
         let resource = Resource::new(&defaults, &settings.attributes);
         let (metrics, tasks) = (diagnostics.metrics.clone(), &diagnostics.debug.tasks);
@@ -50,24 +66,48 @@ impl Telemetry {
         if let Some(settings) = settings.metrics {
             let source = diagnostics.clone();
             let scrape = Arc::new(move || source.read_metrics(Metrics::encode_text));
-            tracker
-                .spawn(tasks.named("OTLP metrics", export_metrics(settings, resource.clone(), scrape, otlp.metric_failures.clone(), stop.clone())));
+            tracker.spawn(tasks.named(
+                "OTLP metrics",
+                export_metrics(
+                    settings,
+                    resource.clone(),
+                    scrape,
+                    otlp.metric_failures.clone(),
+                    stop.clone(),
+                ),
+            ));
         }
         let tracer = settings.traces.map(|settings| {
-            let (tracer, queue) = Tracer::new(settings.sampler, settings.queue, otlp.spans_dropped.clone());
-            let counters =
-                SpanCounters { exported: otlp.spans_exported.clone(), dropped: otlp.spans_dropped.clone(), failures: otlp.trace_failures.clone() };
-            tracker.spawn(tasks.named("OTLP traces", export_spans(settings, resource, queue, counters, stop.clone())));
+            let (tracer, queue) =
+                Tracer::new(settings.sampler, settings.queue, otlp.spans_dropped.clone());
+            let counters = SpanCounters {
+                exported: otlp.spans_exported.clone(),
+                dropped: otlp.spans_dropped.clone(),
+                failures: otlp.trace_failures.clone(),
+            };
+            tracker.spawn(tasks.named(
+                "OTLP traces",
+                export_spans(settings, resource, queue, counters, stop.clone()),
+            ));
             tracer
         });
         let tracer = tracer.unwrap_or_default();
-        store.observe(Box::new(Telemetry { metrics: metrics.clone(), tracer: tracer.clone() }));
+        store.observe(Box::new(Telemetry {
+            metrics: metrics.clone(),
+            tracer: tracer.clone(),
+        }));
         Arc::new(Telemetry { metrics, tracer })
     }
 }
 
 impl Observer for Telemetry {
-    fn proposed(&self, operation: Operation, kind: Kind, outcome: &Result<Applied, ProposeError>, took: Duration) {
+    fn proposed(
+        &self,
+        operation: Operation,
+        kind: Kind,
+        outcome: &Result<Applied, ProposeError>,
+        took: Duration,
+    ) {
         let operation = match operation {
             Operation::Create => "create",
             Operation::Update => "update",

@@ -1,5 +1,6 @@
-//! The CA of the servers in the replicated state: a resource of the internal kind `Config`, which no interface shows. It is written by ordinary
-//! commands, so nodes of former versions keep it too, and it is part of every copy.
+//! The CA of the servers in the replicated state: a resource of the internal kind `Config`, which
+//! no interface shows. It is written by ordinary commands, so nodes of former versions keep it too,
+//! and it is part of every copy.
 
 use anyhow::{Context, Result, anyhow};
 use ikada_model::{Json, Key, Kind, Labels};
@@ -33,21 +34,35 @@ fn key() -> Key {
 
 /// The record and its version. Errors: it is there and cannot be read; then nobody may replace it.
 fn record(world: &World) -> Result<Option<(Record, u64)>> {
-    let Some(resource) = world.get(&key()) else { return Ok(None) };
-    let record = serde_json::from_str(resource.spec.text()).map_err(|_| anyhow!("the serving CA cannot be read: a newer version wrote it"))?;
+    let Some(resource) = world.get(&key()) else {
+        return Ok(None);
+    };
+    let record = serde_json::from_str(resource.spec.text())
+        .map_err(|_| anyhow!("the serving CA cannot be read: a newer version wrote it"))?;
     Ok(Some((record, resource.version)))
 }
 
 pub(super) fn read(world: &World) -> Result<Option<Authority>> {
-    Ok(record(world)?.map(|(r, _)| Authority { pair: PemPair { cert_pem: r.cert, key_pem: r.key }, adopted: r.adopted }))
+    Ok(record(world)?.map(|(r, _)| Authority {
+        pair: PemPair {
+            cert_pem: r.cert,
+            key_pem: r.key,
+        },
+        adopted: r.adopted,
+    }))
 }
 
 /// Whether something changed about it.
 pub(super) fn changed(changes: &ChangeSet) -> bool {
-    changes.policy.iter().filter_map(Change::key).any(|k| *k == key())
+    changes
+        .policy
+        .iter()
+        .filter_map(Change::key)
+        .any(|k| *k == key())
 }
 
-/// Makes the CA if there is none, and has it adopted if that is wanted. Of several nodes that try at once one succeeds, and all get the same.
+/// Makes the CA if there is none, and has it adopted if that is wanted. Of several nodes that try
+/// at once one succeeds, and all get the same.
 async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeError> {
     let mut lost = None;
     for _ in 0..ATTEMPTS {
@@ -55,16 +70,39 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
         let failed = |e: anyhow::Error| ProposeError::Unavailable(format!("{e:#}"));
         let (record, expect) = match record(&world).map_err(failed)? {
             Some((record, _)) if record.adopted || !adopt => return Ok(record),
-            Some((record, version)) => (Record { adopted: true, ..record }, Expect::Version(version)),
+            Some((record, version)) => (
+                Record {
+                    adopted: true,
+                    ..record
+                },
+                Expect::Version(version),
+            ),
             None => {
                 let name = uuid::Uuid::new_v4().simple().to_string();
-                let pair = ikada_pki::server_ca(&name, SystemTime::now()).map_err(|e| failed(e.into()))?;
-                (Record { cert: pair.cert_pem, key: pair.key_pem, adopted: adopt }, Expect::Absent)
+                let pair =
+                    ikada_pki::server_ca(&name, SystemTime::now()).map_err(|e| failed(e.into()))?;
+                (
+                    Record {
+                        cert: pair.cert_pem,
+                        key: pair.key_pem,
+                        adopted: adopt,
+                    },
+                    Expect::Absent,
+                )
             }
         };
         let spec = Json::from_value(&serde_json::to_value(&record).unwrap_or_default());
-        let put = Put { expect, ..Put::new(key(), Labels::new(), spec) };
-        match store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await {
+        let put = Put {
+            expect,
+            ..Put::new(key(), Labels::new(), spec)
+        };
+        match store
+            .propose(Command {
+                id: store.new_id(),
+                ops: vec![Op::Put(put)],
+            })
+            .await
+        {
             Ok(_) => {
                 tracing::info!(adopted = adopt, "stored the serving CA");
                 return Ok(record);
@@ -73,7 +111,9 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
             Err(e) => return Err(e),
         }
     }
-    Err(lost.unwrap_or_else(|| ProposeError::Unavailable("other nodes keep writing the serving CA".to_owned())))
+    Err(lost.unwrap_or_else(|| {
+        ProposeError::Unavailable("other nodes keep writing the serving CA".to_owned())
+    }))
 }
 
 /// Makes the CA if there is none.
@@ -81,10 +121,14 @@ pub(super) async fn ensure(store: &dyn Replicator) -> Result<()> {
     if record(&store.world())?.is_some() {
         return Ok(());
     }
-    settle(store, false).await.map(|_| ()).context("cannot create the serving CA")
+    settle(store, false)
+        .await
+        .map(|_| ())
+        .context("cannot create the serving CA")
 }
 
-/// Has every node show a certificate of the CA, also those whose proxies were told to trust something else. Gives the CA (PEM).
+/// Has every node show a certificate of the CA, also those whose proxies were told to trust
+/// something else. Gives the CA (PEM).
 pub async fn adopt(store: &dyn Replicator) -> Result<String, ProposeError> {
     Ok(settle(store, true).await?.cert)
 }

@@ -1,4 +1,5 @@
-//! The files by which proxies know this control plane, in `tls/` of the data directory or in `general.workDir`.
+//! The files by which proxies know this control plane, in `tls/` of the data directory or in
+//! `general.workDir`.
 //!
 //! ```text
 //! kuma-cp.crt   the CA of the servers, the same on every node: what proxies are told to trust
@@ -49,19 +50,29 @@ impl Directory {
 
     fn pair(&self, name: &str) -> Result<Option<PemPair>> {
         let (cert_pem, key_pem) = (self.read(name, "crt")?, self.read(name, "key")?);
-        Ok(cert_pem.zip(key_pem).map(|(cert_pem, key_pem)| PemPair { cert_pem, key_pem }))
+        Ok(cert_pem
+            .zip(key_pem)
+            .map(|(cert_pem, key_pem)| PemPair { cert_pem, key_pem }))
     }
 
     pub fn look(&self) -> Result<Found> {
         if let Some(pair) = self.pair(SHOWN)? {
             let chain = ikada_pki::parse_chain(&pair.cert_pem).unwrap_or_default();
-            let made = matches!(chain.as_slice(), [only] if only.is_ca && only.signs_certificates && only.subject.is_empty());
-            return Ok(if made { Found::Made(pair) } else { Found::Given(pair) });
+            let made = matches!(
+                chain.as_slice(),
+                [only] if only.is_ca && only.signs_certificates && only.subject.is_empty()
+            );
+            return Ok(if made {
+                Found::Made(pair)
+            } else {
+                Found::Given(pair)
+            });
         }
         Ok(self.pair(EARLIER)?.map_or(Found::Nothing, Found::Retired))
     }
 
-    /// Puts a pair that a former version made aside. Whenever this is cut off, the next start finds a whole pair, and finishes it.
+    /// Puts a pair that a former version made aside. Whenever this is cut off, the next start finds
+    /// a whole pair, and finishes it.
     pub fn retire(&self, pair: &PemPair) -> Result<()> {
         self.replace(EARLIER, "key", &pair.key_pem)?;
         self.replace(EARLIER, "crt", &pair.cert_pem)?;
@@ -70,20 +81,26 @@ impl Directory {
 
     /// Writes the CA where proxies' machines get it from, unless it is there.
     pub fn publish(&self, ca_pem: &str) -> Result<()> {
-        if self.read(SHOWN, "crt")?.as_deref() == Some(ca_pem) && !self.path(SHOWN, "key").exists() {
+        if self.read(SHOWN, "crt")?.as_deref() == Some(ca_pem) && !self.path(SHOWN, "key").exists()
+        {
             return Ok(());
         }
         // Beside the CA it would look like its key.
         self.remove_key()?;
         self.replace(SHOWN, "crt", ca_pem)?;
-        tracing::info!("{} is the CA that proxies trust", self.path(SHOWN, "crt").display());
+        tracing::info!(
+            "{} is the CA that proxies trust",
+            self.path(SHOWN, "crt").display()
+        );
         Ok(())
     }
 
     fn remove_key(&self) -> Result<()> {
         let path = self.path(SHOWN, "key");
         match fs::remove_file(&path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e).with_context(|| format!("cannot remove {}", path.display())),
+            Err(e) if e.kind() != io::ErrorKind::NotFound => {
+                Err(e).with_context(|| format!("cannot remove {}", path.display()))
+            }
             _ => Ok(()),
         }
     }
@@ -92,8 +109,16 @@ impl Directory {
     fn replace(&self, name: &str, kind: &str, text: &str) -> Result<()> {
         let (path, aside) = (self.path(name, kind), self.path(name, "tmp"));
         let write = || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.0)?;
+            let mut file = fs::OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&aside)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             fs::rename(&aside, &path)?;

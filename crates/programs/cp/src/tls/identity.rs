@@ -29,12 +29,22 @@ fn provider() -> Arc<CryptoProvider> {
 impl Certificate {
     /// From PEM texts. Proxies are told to trust `anchor`, or the chain itself.
     pub fn new(chain_pem: &str, key_pem: &str, anchor_pem: Option<&str>) -> Result<Certificate> {
-        let chain =
-            CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(|e| anyhow!("not a PEM certificate: {e}"))?;
-        let info = ikada_pki::parse_certificate(chain.first().context("no certificate in PEM form found")?).ok();
-        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|e| anyhow!("not a PEM private key: {e}"))?;
-        let key = Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(|e| anyhow!("{e}"))?);
-        Ok(Certificate { key, anchor_pem: anchor_pem.unwrap_or(chain_pem).to_owned(), info })
+        let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|e| anyhow!("not a PEM certificate: {e}"))?;
+        let info = ikada_pki::parse_certificate(
+            chain.first().context("no certificate in PEM form found")?,
+        )
+        .ok();
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
+            .map_err(|e| anyhow!("not a PEM private key: {e}"))?;
+        let key =
+            Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(|e| anyhow!("{e}"))?);
+        Ok(Certificate {
+            key,
+            anchor_pem: anchor_pem.unwrap_or(chain_pem).to_owned(),
+            info,
+        })
     }
 
     /// The server's own certificate, as DER.
@@ -66,7 +76,13 @@ impl Identity {
     /// From files of the operator. Errors name them.
     pub fn from_files(files: &TlsFiles) -> Result<Identity> {
         let (cert, key) = (read(&files.cert)?, read(&files.key)?);
-        let what = || format!("certificate {} with key {}", files.cert.display(), files.key.display());
+        let what = || {
+            format!(
+                "certificate {} with key {}",
+                files.cert.display(),
+                files.key.display()
+            )
+        };
         let certificate = Certificate::new(&cert, &key, None).with_context(what)?;
         Ok(Identity(watch::channel(Some(Arc::new(certificate))).1))
     }
@@ -76,7 +92,9 @@ impl Identity {
     }
     /// Names and addresses that the certificate of now is for.
     pub fn names(&self) -> Vec<String> {
-        self.current().and_then(|c| c.info.as_ref().map(CertInfo::sans)).unwrap_or_default()
+        self.current()
+            .and_then(|c| c.info.as_ref().map(CertInfo::sans))
+            .unwrap_or_default()
     }
     /// Until there is something to show. False: there never will be.
     pub async fn given(&self) -> bool {
@@ -88,9 +106,12 @@ impl Identity {
     /// The rules leave no cipher suite for this certificate.
     pub fn server(&self, rules: &TlsRules) -> Result<Arc<ServerConfig>> {
         // Those that are given later are issued by this node.
-        let key = self.current().map_or(SignatureAlgorithm::ECDSA, |c| c.key.key.algorithm());
+        let key = self
+            .current()
+            .map_or(SignatureAlgorithm::ECDSA, |c| c.key.key.algorithm());
         let mut server = rules.server(Arc::new(self.clone()), key)?;
-        // No resumption: a proxy keeps its connection, so what is remembered for it would be for nothing, and ten thousand of them fit no cache.
+        // No resumption: a proxy keeps its connection, so what is remembered for it would be for
+        // nothing, and ten thousand of them fit no cache.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

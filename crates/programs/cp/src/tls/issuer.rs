@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Life of a certificate. It is renewed when a third is left.
 const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
-/// Time between two looks at the addresses of this machine and the end of the certificate, and after a failure.
+/// Time between two looks at the addresses of this machine and the end of the certificate, and
+/// after a failure.
 const LOOK: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -31,7 +32,8 @@ const RETRY: Duration = Duration::from_secs(1);
 enum Source {
     /// An operator put it into the directory: it stays.
     Given,
-    /// A former version made it, and proxies were told to trust it: it stays until the operator changes over.
+    /// A former version made it, and proxies were told to trust it: it stays until the operator
+    /// changes over.
     Made(PemPair),
     /// The CA of the servers. The pair of a former version vouches for it.
     Ca(Option<PemPair>),
@@ -65,23 +67,45 @@ fn local_addresses() -> BTreeSet<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let address = |i: nix::ifaddrs::InterfaceAddress| {
         let a = i.address?;
-        a.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip())).or_else(|| a.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
+        a.as_sockaddr_in()
+            .map(|v4| IpAddr::from(v4.ip()))
+            .or_else(|| a.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
     };
     interfaces.filter_map(address).collect()
 }
 
-fn issue(ca: &PemPair, earlier: Option<&PemPair>, names: &BTreeSet<String>, addresses: &BTreeSet<IpAddr>, now: SystemTime) -> Result<Certificate> {
-    let (names, addresses): (Vec<String>, Vec<IpAddr>) = (names.iter().cloned().collect(), addresses.iter().copied().collect());
+fn issue(
+    ca: &PemPair,
+    earlier: Option<&PemPair>,
+    names: &BTreeSet<String>,
+    addresses: &BTreeSet<IpAddr>,
+    now: SystemTime,
+) -> Result<Certificate> {
+    let (names, addresses): (Vec<String>, Vec<IpAddr>) = (
+        names.iter().cloned().collect(),
+        addresses.iter().copied().collect(),
+    );
     let leaf = Ca::from_pair(ca)?.server_certificate(&names, &addresses, LIFE, now)?;
     let vouched = earlier.and_then(|pair| {
         let vouched = Ca::from_pair(pair).and_then(|earlier| earlier.vouch_for(ca, now));
-        vouched.inspect_err(|e| tracing::warn!("proxies that trust the earlier certificate of this node are refused: {e}")).ok()
+        vouched
+            .inspect_err(|e| {
+                tracing::warn!(
+                    "proxies that trust the earlier certificate of this node are refused: {e}"
+                )
+            })
+            .ok()
     });
-    Certificate::new(&(leaf.cert_pem + vouched.as_deref().unwrap_or("")), &leaf.key_pem, Some(&ca.cert_pem))
+    Certificate::new(
+        &(leaf.cert_pem + vouched.as_deref().unwrap_or("")),
+        &leaf.key_pem,
+        Some(&ca.cert_pem),
+    )
 }
 
 impl Issuer {
-    /// Shows what the directory or the state on this disk have; nothing yet on a node that has neither.
+    /// Shows what the directory or the state on this disk have; nothing yet on a node that has
+    /// neither.
     ///
     /// # Errors
     /// The directory holds a certificate that cannot be used.
@@ -94,7 +118,9 @@ impl Issuer {
         let directory = Directory(directory);
         let own = |pair: &PemPair| {
             let certificate = Certificate::new(&pair.cert_pem, &pair.key_pem, None);
-            certificate.with_context(|| format!("kuma-cp.crt with kuma-cp.key in {}", directory.0.display()))
+            certificate.with_context(|| {
+                format!("kuma-cp.crt with kuma-cp.key in {}", directory.0.display())
+            })
         };
         let source = match directory.look()? {
             Found::Nothing => Source::Ca(None),
@@ -108,11 +134,23 @@ impl Issuer {
                 Source::Made(pair)
             }
         };
-        let issuer = Issuer { store, directory, known_as, shown, state: Mutex::new(State { source, issued: None }) };
-        issuer.renew(SystemTime::now()).unwrap_or_else(|e| tracing::warn!("{e:#}"));
+        let issuer = Issuer {
+            store,
+            directory,
+            known_as,
+            shown,
+            state: Mutex::new(State {
+                source,
+                issued: None,
+            }),
+        };
+        issuer
+            .renew(SystemTime::now())
+            .unwrap_or_else(|e| tracing::warn!("{e:#}"));
         if matches!(issuer.state.lock().source, Source::Made(_)) {
             tracing::info!(
-                "this node serves its own self-signed certificate. Run `ikadactl cluster adopt-ca` to switch to the CA that all nodes share; existing proxies keep working"
+                "this node serves its own self-signed certificate. Run `ikadactl cluster \
+                 adopt-ca` to switch to the CA that all nodes share; existing proxies keep working"
             );
         }
         Ok(issuer)
@@ -129,42 +167,70 @@ impl Issuer {
             self.directory.retire(pair)?;
             *source = Source::Ca(Some(pair.clone()));
         }
-        let (Source::Ca(earlier), Some(authority)) = (source, authority) else { return Ok(()) };
+        let (Source::Ca(earlier), Some(authority)) = (source, authority) else {
+            return Ok(());
+        };
         let (names, addresses) = self.names(earlier.as_ref());
-        let right = |i: &Issued| i.ca == authority.pair.cert_pem && i.names == names && i.addresses == addresses && now < i.renew;
+        let right = |i: &Issued| {
+            i.ca == authority.pair.cert_pem
+                && i.names == names
+                && i.addresses == addresses
+                && now < i.renew
+        };
         if !issued.as_ref().is_some_and(right) {
-            let certificate = issue(&authority.pair, earlier.as_ref(), &names, &addresses, now).context("cannot issue the serving certificate")?;
+            let certificate = issue(&authority.pair, earlier.as_ref(), &names, &addresses, now)
+                .context("cannot issue the serving certificate")?;
             let end = certificate.info.as_ref().map_or(now, |i| i.not_after);
-            let renew = end.checked_sub(end.duration_since(now).unwrap_or_default() / 3).unwrap_or(end);
+            let renew = end
+                .checked_sub(end.duration_since(now).unwrap_or_default() / 3)
+                .unwrap_or(end);
             self.shown.send_replace(Some(Arc::new(certificate)));
             tracing::debug!(?names, ?addresses, "switched to a new serving certificate");
-            *issued = Some(Issued { ca: authority.pair.cert_pem.clone(), names, addresses, renew });
+            *issued = Some(Issued {
+                ca: authority.pair.cert_pem.clone(),
+                names,
+                addresses,
+                renew,
+            });
         }
         // In use already: a full disk must not keep proxies out.
         self.directory.publish(&authority.pair.cert_pem)
     }
 
-    /// What the certificate is for. Who knows this node by a name of its earlier certificate goes on to do so.
+    /// What the certificate is for. Who knows this node by a name of its earlier certificate goes
+    /// on to do so.
     fn names(&self, earlier: Option<&PemPair>) -> (BTreeSet<String>, BTreeSet<IpAddr>) {
-        let (mut names, mut addresses) = (BTreeSet::from(["localhost".to_owned()]), local_addresses());
-        for name in self.known_as.iter().filter(|n| !n.is_empty() && n.is_ascii()) {
+        let (mut names, mut addresses) =
+            (BTreeSet::from(["localhost".to_owned()]), local_addresses());
+        for name in self
+            .known_as
+            .iter()
+            .filter(|n| !n.is_empty() && n.is_ascii())
+        {
             match name.trim_matches(['[', ']']).parse::<IpAddr>() {
                 Ok(ip) if ip.is_unspecified() => {}
                 Ok(ip) => _ = addresses.insert(ip),
                 Err(_) => _ = names.insert(name.clone()),
             }
         }
-        for info in earlier.and_then(|pair| ikada_pki::parse_chain(&pair.cert_pem).ok()).into_iter().flatten() {
+        for info in earlier
+            .and_then(|pair| ikada_pki::parse_chain(&pair.cert_pem).ok())
+            .into_iter()
+            .flatten()
+        {
             names.extend(info.dns_names);
             addresses.extend(info.ip_addresses);
         }
         (names, addresses)
     }
 
-    /// Makes the CA once this node has caught up, follows changes of it, and renews the certificate in time.
+    /// Makes the CA once this node has caught up, follows changes of it, and renews the certificate
+    /// in time.
     pub async fn run(self, mut ready: watch::Receiver<bool>, stop: CancellationToken) {
         let mut changes = self.store.subscribe();
-        let caught_up = stop.run_until_cancelled(async { ready.wait_for(|ready| *ready).await.is_ok() }).await;
+        let caught_up = stop
+            .run_until_cancelled(async { ready.wait_for(|ready| *ready).await.is_ok() })
+            .await;
         if caught_up != Some(true) {
             return;
         }
@@ -174,7 +240,9 @@ impl Issuer {
                 authority::ensure(&*self.store).await?;
                 self.renew(SystemTime::now())
             };
-            let Some(done) = stop.run_until_cancelled(done).await else { return };
+            let Some(done) = stop.run_until_cancelled(done).await else {
+                return;
+            };
             let error = done.err().map(|e| format!("{e:#}")).unwrap_or_default();
             if !error.is_empty() && error != said {
                 tracing::warn!("{error}, trying again");

@@ -26,10 +26,21 @@ pub enum Converted {
 impl Destination {
     /// Asks the control plane where it runs. Without a `root`, nothing is sent.
     pub async fn of(root: Option<&Root>) -> anyhow::Result<Destination> {
-        let Some(root) = root else { return Ok(Destination::default()) };
-        let config = Client::new(root)?.get("/config").await?.ok().context("cannot find out whether the control plane runs on Kubernetes")?.json()?;
+        let Some(root) = root else {
+            return Ok(Destination::default());
+        };
+        let config = Client::new(root)?
+            .get("/config")
+            .await?
+            .ok()
+            .context("cannot find out whether the control plane runs on Kubernetes")?
+            .json()?;
         let is_on_kubernetes = config["environment"] == "kubernetes" && config["mode"] != "global";
-        Ok(Destination { zone: Zone::of_config(&config), is_on_kubernetes, is_reached: true })
+        Ok(Destination {
+            zone: Zone::of_config(&config),
+            is_on_kubernetes,
+            is_reached: true,
+        })
     }
 
     /// Converts one object. Each mistake is one line.
@@ -38,19 +49,31 @@ impl Destination {
             Refusal::Invalid(all) => all.iter().map(ToString::to_string).collect(),
             other => vec![other.to_string()],
         };
-        let (metadata, converted) = (&object["metadata"], to_rest(&self.zone, self.is_on_kubernetes, object).map_err(lines)?);
+        let (metadata, converted) = (
+            &object["metadata"],
+            to_rest(&self.zone, self.is_on_kubernetes, object).map_err(lines)?,
+        );
         let FileObject::Resource(resource) = converted else {
-            return Ok(Converted::Skipped(format!("{} {:?}", text(object, "kind"), text(metadata, "name"))));
+            return Ok(Converted::Skipped(format!(
+                "{} {:?}",
+                text(object, "kind"),
+                text(metadata, "name")
+            )));
         };
         // kubectl would use the namespace of its context, in which a policy reaches fewer proxies.
-        let policy = kind_of(object).filter(|kind| kind.is_target_ref_policy() && scope(*kind) == Scope::Namespace);
+        let policy = kind_of(object)
+            .filter(|kind| kind.is_target_ref_policy() && scope(*kind) == Scope::Namespace);
         match policy.filter(|_| text(metadata, "namespace").is_empty()) {
-            Some(kind) if kind.is_security_policy() && self.is_reached => {
-                Err(vec![format!("metadata.namespace: must be defined, because it decides which proxies a {kind} applies to")])
-            }
+            Some(kind) if kind.is_security_policy() && self.is_reached => Err(vec![format!(
+                "metadata.namespace: must be defined, because it decides which proxies a {kind} \
+                 applies to"
+            )]),
             assumed => {
-                let warning =
-                    assumed.map(|_| "it has no namespace, so it is read as a policy of the system namespace, for the whole mesh".to_owned());
+                let warning = assumed.map(|_| {
+                    "it has no namespace, so it is read as a policy of the system namespace, for \
+                     the whole mesh"
+                        .to_owned()
+                });
                 Ok(Converted::Resource(resource, warning))
             }
         }
@@ -60,6 +83,13 @@ impl Destination {
 /// The note about the objects that were skipped.
 pub fn skipped_note(names: &[String]) -> String {
     const NAMED: usize = 10;
-    let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
-    format!("Skipped, because only Kubernetes stores them: {}{more}", names[..names.len().min(NAMED)].join(", "))
+    let more = if names.len() > NAMED {
+        format!(" and {} more", names.len() - NAMED)
+    } else {
+        String::new()
+    };
+    format!(
+        "Skipped, because only Kubernetes stores them: {}{more}",
+        names[..names.len().min(NAMED)].join(", ")
+    )
 }

@@ -24,11 +24,21 @@ pub struct Written {
 }
 
 fn split(source: &str, text: &str) -> Vec<Written> {
-    documents(text).into_iter().map(|document| Written { source: source.to_owned(), document }).collect()
+    documents(text)
+        .into_iter()
+        .map(|document| Written {
+            source: source.to_owned(),
+            document,
+        })
+        .collect()
 }
 
 fn has_resource_extension(path: &Path) -> bool {
-    let known = |e: &str| ["yaml", "yml", "json"].iter().any(|known| known.eq_ignore_ascii_case(e));
+    let known = |e: &str| {
+        ["yaml", "yml", "json"]
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(e))
+    };
     path.extension().and_then(|e| e.to_str()).is_some_and(known)
 }
 
@@ -39,12 +49,21 @@ fn has_resource_extension(path: &Path) -> bool {
 pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
     if source == "-" {
         const STDIN: &str = "standard input";
-        return Ok(split(STDIN, &read_bounded(std::io::stdin().lock(), STDIN, MAX_INPUT).map_err(anyhow::Error::msg)?));
+        return Ok(split(
+            STDIN,
+            &read_bounded(std::io::stdin().lock(), STDIN, MAX_INPUT).map_err(anyhow::Error::msg)?,
+        ));
     }
     if source.starts_with("http://") || source.starts_with("https://") {
         let client = http_client(source, &ServerTrust::default(), Duration::from_secs(10))?;
         let failed = || format!("cannot fetch {source}");
-        let mut response = client.get(source).send().await.with_context(failed)?.error_for_status().with_context(failed)?;
+        let mut response = client
+            .get(source)
+            .send()
+            .await
+            .with_context(failed)?
+            .error_for_status()
+            .with_context(failed)?;
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.with_context(failed)? {
             // What the server announces is no bound.
@@ -53,7 +72,10 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
             }
             bytes.extend_from_slice(&chunk);
         }
-        return Ok(split(source, &ikada_model::text::decode(bytes).map_err(|e| anyhow!("cannot read {source}: {e}"))?));
+        return Ok(split(
+            source,
+            &ikada_model::text::decode(bytes).map_err(|e| anyhow!("cannot read {source}: {e}"))?,
+        ));
     }
     let path = Path::new(source);
     let failed = || format!("cannot read {source}");
@@ -67,8 +89,14 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
             continue;
         }
         // What macOS writes beside a file on foreign disks: binary, and about that file.
-        if file.file_name().is_some_and(|n| n.as_encoded_bytes().starts_with(b"._")) {
-            warn(&format!("{} is skipped: it is a macOS metadata file", file.display()));
+        if file
+            .file_name()
+            .is_some_and(|n| n.as_encoded_bytes().starts_with(b"._"))
+        {
+            warn(&format!(
+                "{} is skipped: it is a macOS metadata file",
+                file.display()
+            ));
             continue;
         }
         files.push(file);
@@ -95,10 +123,18 @@ pub enum Unread {
     TooLarge(PathBuf),
 }
 
-/// Checks that reading the sources misses nothing below them. It follows links. Hidden files and directories do not count.
+/// Checks that reading the sources misses nothing below them. It follows links. Hidden files and
+/// directories do not count.
 pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
-    let given: BTreeSet<PathBuf> = sources.iter().filter_map(|source| std::fs::canonicalize(source).ok()).collect();
-    let mut directories: Vec<PathBuf> = sources.iter().map(PathBuf::from).filter(|path| path.is_dir()).collect();
+    let given: BTreeSet<PathBuf> = sources
+        .iter()
+        .filter_map(|source| std::fs::canonicalize(source).ok())
+        .collect();
+    let mut directories: Vec<PathBuf> = sources
+        .iter()
+        .map(PathBuf::from)
+        .filter(|path| path.is_dir())
+        .collect();
     let (mut visited, mut entries) = (BTreeSet::new(), 0);
     while let Some(directory) = directories.pop() {
         let failed = |e| Unread::Failed(directory.clone(), e);
@@ -123,7 +159,10 @@ pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
             if real.is_dir() {
                 directories.push(path);
             } else if has_resource_extension(&path) && !real.is_file() {
-                return Err(Unread::Failed(path, std::io::Error::other("it is not a regular file")));
+                return Err(Unread::Failed(
+                    path,
+                    std::io::Error::other("it is not a regular file"),
+                ));
             } else if has_resource_extension(&path) && !is_given && !given.contains(&real) {
                 return Err(Unread::File(path));
             }
@@ -135,7 +174,10 @@ pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
 fn read_file(path: &Path) -> anyhow::Result<Vec<Written>> {
     let name = path.display().to_string();
     let file = std::fs::File::open(path).with_context(|| format!("cannot read {name}"))?;
-    Ok(split(&name, &read_bounded(file, &name, MAX_INPUT).map_err(anyhow::Error::msg)?))
+    Ok(split(
+        &name,
+        &read_bounded(file, &name, MAX_INPUT).map_err(anyhow::Error::msg)?,
+    ))
 }
 
 #[cfg(test)]
@@ -146,21 +188,52 @@ mod tests {
     fn whatever_the_sources_do_not_read_is_reported() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().canonicalize().unwrap();
-        for file in ["a.yaml", ".github/ci.yaml", "notes/README.md", "team/web/b.yaml"] {
+        for file in [
+            "a.yaml",
+            ".github/ci.yaml",
+            "notes/README.md",
+            "team/web/b.yaml",
+        ] {
             std::fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
             std::fs::write(root.join(file), "").unwrap();
         }
         let unread = |sources: &[&str]| {
-            check_complete(&Vec::from_iter(sources.iter().map(|source| root.join(source).display().to_string()))).err().map(|e| e.to_string())
+            check_complete(&Vec::from_iter(
+                sources
+                    .iter()
+                    .map(|source| root.join(source).display().to_string()),
+            ))
+            .err()
+            .map(|e| e.to_string())
         };
-        assert!(unread(&["."]).unwrap().contains("team/web/b.yaml is not read"));
-        for sources in [&[".", "team/web"][..], &[".", "team/web/b.yaml"], &["a.yaml"]] {
+        assert!(
+            unread(&["."])
+                .unwrap()
+                .contains("team/web/b.yaml is not read")
+        );
+        for sources in [
+            &[".", "team/web"][..],
+            &[".", "team/web/b.yaml"],
+            &["a.yaml"],
+        ] {
             assert_eq!(unread(sources), None, "{sources:?}");
         }
         for (link, target, expected) in [
-            ("shared", "../team", Some("notes/shared/web/b.yaml is not read")),
-            ("submodule", "../missing", Some("notes/submodule cannot be read")),
-            ("self.yaml", "self.yaml", Some("notes/self.yaml cannot be read")),
+            (
+                "shared",
+                "../team",
+                Some("notes/shared/web/b.yaml is not read"),
+            ),
+            (
+                "submodule",
+                "../missing",
+                Some("notes/submodule cannot be read"),
+            ),
+            (
+                "self.yaml",
+                "self.yaml",
+                Some("notes/self.yaml cannot be read"),
+            ),
             ("null.yaml", "/dev/null", Some("not a regular file")),
             ("loop", ".", None),
             ("linked.yaml", "../a.yaml", None),
@@ -168,7 +241,12 @@ mod tests {
             let link = root.join("notes").join(link);
             std::os::unix::fs::symlink(target, &link).unwrap();
             let found = unread(&["notes"]);
-            assert!(expected.map_or(found.is_none(), |text| found.as_ref().is_some_and(|found| found.contains(text))), "{target}: {found:?}");
+            assert!(
+                expected.map_or(found.is_none(), |text| found
+                    .as_ref()
+                    .is_some_and(|found| found.contains(text))),
+                "{target}: {found:?}"
+            );
             std::fs::remove_file(link).unwrap();
         }
     }

@@ -25,14 +25,26 @@ const MAX_EVENT: usize = 64 << 20;
 const MAX_ROWS: usize = 20;
 
 fn row(call: &WatchedCall) -> Vec<String> {
-    let counts = |CallCounts { calls, errors, denials }: CallCounts| format!("{} of {calls}", errors.saturating_add(denials));
+    let counts =
+        |CallCounts {
+             calls,
+             errors,
+             denials,
+         }: CallCounts| format!("{} of {calls}", errors.saturating_add(denials));
     let verdict = match call.verdict {
         CallVerdict::Worse => "worse",
         CallVerdict::TooLittleTraffic => "too little traffic",
         CallVerdict::DeniedAsPredicted => "denied as predicted",
         CallVerdict::NotWorse => "not worse",
     };
-    vec![call.mesh.clone(), call.client.clone(), call.service.clone(), counts(call.before), counts(call.after), verdict.to_owned()]
+    vec![
+        call.mesh.clone(),
+        call.client.clone(),
+        call.service.clone(),
+        counts(call.before),
+        counts(call.after),
+        verdict.to_owned(),
+    ]
 }
 
 /// Prints what is new in an event.
@@ -40,7 +52,9 @@ fn progress(last: &WatchedWrite, now: &WatchedWrite) -> Result<()> {
     if let (None, Some(result)) = (&last.result, &now.result) {
         batch::print(result, false)?;
         if !now.state.is_final() {
-            output::note(format_args!("The control plane finishes the watch even if you interrupt this command.\n"));
+            output::note(format_args!(
+                "The control plane finishes the watch even if you interrupt this command.\n"
+            ));
         }
     }
     if now.summary != last.summary && !now.state.is_final() {
@@ -50,13 +64,37 @@ fn progress(last: &WatchedWrite, now: &WatchedWrite) -> Result<()> {
 }
 
 fn conclude(end: &WatchedWrite) -> Result<ExitCode> {
-    ensure!(end.state != WatchState::WriteFailed, "{}", output::shown(&end.summary));
+    ensure!(
+        end.state != WatchState::WriteFailed,
+        "{}",
+        output::shown(&end.summary)
+    );
     if !end.calls.is_empty() {
         let rows: Vec<_> = end.calls.iter().take(MAX_ROWS).map(row).collect();
-        output::write(table::render(&["MESH", "CLIENT", "SERVICE", "FAILED BEFORE", "FAILED AFTER", "VERDICT"], &rows).as_bytes())?;
+        output::write(
+            table::render(
+                &[
+                    "MESH",
+                    "CLIENT",
+                    "SERVICE",
+                    "FAILED BEFORE",
+                    "FAILED AFTER",
+                    "VERDICT",
+                ],
+                &rows,
+            )
+            .as_bytes(),
+        )?;
     }
-    if let Some(rollout) = end.rollout.as_ref().filter(|rollout| !rollout.is_complete()) {
-        output::line(&output::shown(&format!("The change has not reached every proxy:{}", batch::pending_list(rollout))))?;
+    if let Some(rollout) = end
+        .rollout
+        .as_ref()
+        .filter(|rollout| !rollout.is_complete())
+    {
+        output::line(&output::shown(&format!(
+            "The change has not reached every proxy:{}",
+            batch::pending_list(rollout)
+        )))?;
     }
     end.notes.iter().for_each(|note| warn(note));
     output::line(&output::shown(&end.summary))?;
@@ -68,18 +106,45 @@ fn conclude(end: &WatchedWrite) -> Result<ExitCode> {
 }
 
 /// Writes a batch, and follows the watch to its end.
-pub async fn run(client: &Client, batch: BatchRequest, duration: Duration, args: &Apply) -> Result<ExitCode> {
+pub async fn run(
+    client: &Client,
+    batch: BatchRequest,
+    duration: Duration,
+    args: &Apply,
+) -> Result<ExitCode> {
     let timeout_seconds = Some(args.write.timeout.as_secs().max(1));
-    let request = WatchRequest { batch, seconds: duration.as_secs(), timeout_seconds, rollback_on_error: args.rollback_on_error };
+    let request = WatchRequest {
+        batch,
+        seconds: duration.as_secs(),
+        timeout_seconds,
+        rollback_on_error: args.rollback_on_error,
+    };
     let body = serde_json::to_value(request)?;
-    let mut response = client.slow_call(Method::POST, "/_batch/watch", Some(&body), PREVIEW_TIME).await.context("cannot start the watch")?;
+    let mut response = client
+        .slow_call(Method::POST, "/_batch/watch", Some(&body), PREVIEW_TIME)
+        .await
+        .context("cannot start the watch")?;
     let (mut buffer, mut last) = (Vec::new(), WatchedWrite::default());
     while let Ok(Ok(Some(chunk))) = tokio::time::timeout(SILENCE, response.chunk()).await {
         buffer.extend_from_slice(&chunk);
-        ensure!(buffer.len() <= MAX_EVENT, "the control plane sent an event of more than {MAX_EVENT} bytes");
-        let complete: Vec<u8> = buffer.drain(..buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)).collect();
-        for data in String::from_utf8_lossy(&complete).lines().filter_map(|line| line.strip_prefix("data:")) {
-            let now: WatchedWrite = serde_json::from_str(data).context("the control plane's event cannot be read")?;
+        ensure!(
+            buffer.len() <= MAX_EVENT,
+            "the control plane sent an event of more than {MAX_EVENT} bytes"
+        );
+        let complete: Vec<u8> = buffer
+            .drain(
+                ..buffer
+                    .iter()
+                    .rposition(|byte| *byte == b'\n')
+                    .map_or(0, |at| at + 1),
+            )
+            .collect();
+        for data in String::from_utf8_lossy(&complete)
+            .lines()
+            .filter_map(|line| line.strip_prefix("data:"))
+        {
+            let now: WatchedWrite =
+                serde_json::from_str(data).context("the control plane's event cannot be read")?;
             progress(&last, &now)?;
             if now.state.is_final() {
                 return conclude(&now);
@@ -87,8 +152,13 @@ pub async fn run(client: &Client, batch: BatchRequest, duration: Duration, args:
             last = now;
         }
     }
-    let stored = last.result.map_or("The change may have been written".to_owned(), |result| format!("Revision {} is stored", result.revision));
+    let stored = last
+        .result
+        .map_or("The change may have been written".to_owned(), |result| {
+            format!("Revision {} is stored", result.revision)
+        });
     bail!(
-        "the connection to the control plane broke. {stored}, and the watch goes on unless its node has stopped: `ikadactl history` shows a rollback"
+        "the connection to the control plane broke. {stored}, and the watch goes on unless its \
+         node has stopped: `ikadactl history` shows a rollback"
     )
 }

@@ -1,7 +1,7 @@
 //! `ikadactl login` and `logout`.
 //!
-//! The control plane is the OIDC client, so this program needs no settings of the provider. It keeps one half of the session token to itself,
-//! and gets the other half from the browser.
+//! The control plane is the OIDC client, so this program needs no settings of the provider. It
+//! keeps one half of the session token to itself, and gets the other half from the browser.
 
 use super::{describe, request};
 use crate::base::{
@@ -58,20 +58,41 @@ pub struct Logout {
 
 fn with_token(api: &ApiServer, token: Option<String>) -> ApiServer {
     let auth_type = if token.is_some() { "tokens" } else { "" }.to_owned();
-    ApiServer { auth_type, auth_conf: token.into_iter().map(|token| ("token".to_owned(), token)).collect(), ..api.clone() }
+    ApiServer {
+        auth_type,
+        auth_conf: token
+            .into_iter()
+            .map(|token| ("token".to_owned(), token))
+            .collect(),
+        ..api.clone()
+    }
 }
 
 /// The name of the saved control plane that the flags select.
 fn saved_name(root: &Root, saved: &Configuration, api: &ApiServer) -> Option<String> {
-    let has_address = |name: &&str| saved.control_plane(name).is_some_and(|cp| cp.coordinates.api_server.url == api.url);
+    let has_address = |name: &&str| {
+        saved
+            .control_plane(name)
+            .is_some_and(|cp| cp.coordinates.api_server.url == api.url)
+    };
     let preferred = root.context.as_deref().or(saved.current());
-    preferred.into_iter().chain(saved.control_planes.iter().map(|cp| cp.name.as_str())).find(has_address).map(str::to_owned)
+    preferred
+        .into_iter()
+        .chain(saved.control_planes.iter().map(|cp| cp.name.as_str()))
+        .find(has_address)
+        .map(str::to_owned)
 }
 
 /// The program that opens a page, if the user can see one on this machine.
 fn browser() -> Option<OsString> {
     let set = |name| env::var_os(name).filter(|value| !value.is_empty());
-    let of_desktop = if cfg!(target_os = "macos") { Some("open") } else { set("DISPLAY").or_else(|| set("WAYLAND_DISPLAY")).map(|_| "xdg-open") };
+    let of_desktop = if cfg!(target_os = "macos") {
+        Some("open")
+    } else {
+        set("DISPLAY")
+            .or_else(|| set("WAYLAND_DISPLAY"))
+            .map(|_| "xdg-open")
+    };
     set("BROWSER").or_else(|| of_desktop.map(OsString::from))
 }
 
@@ -79,17 +100,29 @@ fn browser() -> Option<OsString> {
 async fn code_of(mut stream: TcpStream) -> Option<String> {
     let (reader, mut writer) = stream.split();
     let mut lines = BufReader::new(reader.take(64 << 10)).lines();
-    let code = lines.next_line().await.ok()??.strip_prefix("GET /?code=")?.split(' ').next()?.to_owned();
+    let code = lines
+        .next_line()
+        .await
+        .ok()??
+        .strip_prefix("GET /?code=")?
+        .split(' ')
+        .next()?
+        .to_owned();
     while !lines.next_line().await.ok()??.is_empty() {}
     let page = "You can close this window and return to the terminal.\n";
-    let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", page.len());
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\nConnection: \
+         close\r\n\r\n",
+        page.len()
+    );
     writer.write_all((head + page).as_bytes()).await.ok();
     Some(code)
 }
 
 async fn code_from_browser(listener: TcpListener) -> anyhow::Result<String> {
     loop {
-        if let Ok(Some(code)) = timeout(REQUEST_TIMEOUT, code_of(listener.accept().await?.0)).await {
+        if let Ok(Some(code)) = timeout(REQUEST_TIMEOUT, code_of(listener.accept().await?.0)).await
+        {
             return Ok(code);
         }
     }
@@ -98,25 +131,48 @@ async fn code_from_browser(listener: TcpListener) -> anyhow::Result<String> {
 /// Leads the user through the provider's login, and returns the session token.
 async fn by_oidc(client: &Client, args: &Login) -> anyhow::Result<String> {
     let methods: LoginMethods = request(client, Method::GET, "/auth", None).await?;
-    let Some(url) = methods.login_url.filter(|url| url.starts_with("https://") || url.starts_with("http://")) else {
-        bail!("this control plane has no OIDC provider: log in with a user token, as in `ikadactl login --token-file FILE`");
+    let Some(url) = methods
+        .login_url
+        .filter(|url| url.starts_with("https://") || url.starts_with("http://"))
+    else {
+        bail!(
+            "this control plane has no OIDC provider: log in with a user token, as in `ikadactl \
+             login --token-file FILE`"
+        );
     };
     let verifier = random_secret();
     let url = output::shown(&format!("{url}?challenge={}", challenge(&verifier)));
     if let Some(browser) = browser().filter(|_| !args.no_browser) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot wait for the browser: use --no-browser")?;
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .context("cannot wait for the browser: use --no-browser")?;
         let url = format!("{url}&port={}", listener.local_addr()?.port());
         let mut command = Command::new(browser);
-        if let Ok(mut child) = command.arg(&url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
+        if let Ok(mut child) = command
+            .arg(&url)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+        {
             std::thread::spawn(move || child.wait());
-            output::note(format_args!("Log in with the browser. If it has not opened, go to:\n\n  {url}\n\n"));
-            let code = timeout(LOGIN_TIMEOUT, code_from_browser(listener)).await.map_err(|_| anyhow!("nobody logged in within 10 minutes"))??;
+            output::note(format_args!(
+                "Log in with the browser. If it has not opened, go to:\n\n  {url}\n\n"
+            ));
+            let code = timeout(LOGIN_TIMEOUT, code_from_browser(listener))
+                .await
+                .map_err(|_| anyhow!("nobody logged in within 10 minutes"))??;
             return Ok(session::token(&verifier, &code));
         }
     }
-    output::note(format_args!("Open this address in a browser on any machine:\n\n  {url}\n\nThen enter the code that it shows: "));
+    output::note(format_args!(
+        "Open this address in a browser on any machine:\n\n  {url}\n\nThen enter the code that it \
+         shows: "
+    ));
     let mut code = String::new();
-    std::io::stdin().read_line(&mut code).context("cannot read the code")?;
+    std::io::stdin()
+        .read_line(&mut code)
+        .context("cannot read the code")?;
     if code.trim().is_empty() {
         bail!("no code was entered");
     }
@@ -131,7 +187,11 @@ pub async fn login(root: &Root, args: &Login) -> anyhow::Result<()> {
     if root.no_config {
         bail!("the login is saved in the configuration file: leave --no-config out");
     }
-    let (path, mut saved, mut api) = (config::path(root)?, config::in_use(root)?, config::target(root)?);
+    let (path, mut saved, mut api) = (
+        config::path(root)?,
+        config::in_use(root)?,
+        config::target(root)?,
+    );
     let known = saved_name(root, &saved, &api);
     // With --address alone, the saved CA and headers of that address still apply.
     if let Some(entry) = known.as_deref().and_then(|name| saved.control_plane(name)) {
@@ -139,15 +199,27 @@ pub async fn login(root: &Root, args: &Login) -> anyhow::Result<()> {
         config::override_with(&mut api, root)?;
     }
     if root.token.is_none() && root.token_file.is_none() {
-        api = with_token(&api, Some(by_oidc(&Client::to(with_token(&api, None), root.api_timeout)?, args).await?));
+        api = with_token(
+            &api,
+            Some(by_oidc(&Client::to(with_token(&api, None), root.api_timeout)?, args).await?),
+        );
     }
     let client = Client::to(api.clone(), root.api_timeout)?;
-    let user: Principal = request(&client, Method::GET, "/who-am-i", None).await.context("the code or the token was not accepted")?;
-    let name = args.name.clone().or(known).unwrap_or_else(|| api.url.split('/').nth(2).unwrap_or(&api.url).to_owned());
+    let user: Principal = request(&client, Method::GET, "/who-am-i", None)
+        .await
+        .context("the code or the token was not accepted")?;
+    let name = args
+        .name
+        .clone()
+        .or(known)
+        .unwrap_or_else(|| api.url.split('/').nth(2).unwrap_or(&api.url).to_owned());
     saved.put(&name, api);
     config::save(&path, &saved)?;
-    if (root.token.is_some() || root.token_file.is_some()) && env::var_os("IKADA_API_URL").is_some() {
-        output::warn("IKADA_API_URL is set, so other commands will not use the saved token: unset it");
+    if (root.token.is_some() || root.token_file.is_some()) && env::var_os("IKADA_API_URL").is_some()
+    {
+        output::warn(
+            "IKADA_API_URL is set, so other commands will not use the saved token: unset it",
+        );
     }
     output::line(&format!("Logged in to {name:?} as {}", describe(&user)))
 }
@@ -158,18 +230,46 @@ pub async fn login(root: &Root, args: &Login) -> anyhow::Result<()> {
 /// The session cannot be ended. Its token is then kept, so that the command can be repeated.
 pub async fn logout(root: &Root, args: &Logout) -> anyhow::Result<()> {
     if let Some(user) = &args.user {
-        let result: EndedSessions = request(&Client::new(root)?, Method::DELETE, &format!("/auth/sessions/{}", encode(user)), None).await?;
-        return output::line(&format!("Sessions of {user:?} that were ended: {}", result.ended));
+        let result: EndedSessions = request(
+            &Client::new(root)?,
+            Method::DELETE,
+            &format!("/auth/sessions/{}", encode(user)),
+            None,
+        )
+        .await?;
+        return output::line(&format!(
+            "Sessions of {user:?} that were ended: {}",
+            result.ended
+        ));
     }
     let mut saved = config::in_use(root)?;
     let name = saved_name(root, &saved, &config::target(root)?);
-    let entry = saved.control_planes.iter_mut().find(|cp| Some(&cp.name) == name.as_ref()).map(|cp| &mut cp.coordinates.api_server);
-    let Some(api) = entry.filter(|api| api.auth_conf.contains_key("token")) else { return output::line("You are not logged in") };
-    let is_session = api.auth_conf.values().any(|token| session::key_of(token).is_some());
+    let entry = saved
+        .control_planes
+        .iter_mut()
+        .find(|cp| Some(&cp.name) == name.as_ref())
+        .map(|cp| &mut cp.coordinates.api_server);
+    let Some(api) = entry.filter(|api| api.auth_conf.contains_key("token")) else {
+        return output::line("You are not logged in");
+    };
+    let is_session = api
+        .auth_conf
+        .values()
+        .any(|token| session::key_of(token).is_some());
     if is_session {
-        request::<EndedSessions>(&Client::to(api.clone(), root.api_timeout)?, Method::DELETE, "/auth/session", None).await?;
+        request::<EndedSessions>(
+            &Client::to(api.clone(), root.api_timeout)?,
+            Method::DELETE,
+            "/auth/session",
+            None,
+        )
+        .await?;
     }
     *api = with_token(api, None);
     config::save(&config::path(root)?, &saved)?;
-    output::line(if is_session { "Logged out" } else { "Removed the saved token. It stays valid until it expires or is revoked" })
+    output::line(if is_session {
+        "Logged out"
+    } else {
+        "Removed the saved token. It stays valid until it expires or is revoked"
+    })
 }

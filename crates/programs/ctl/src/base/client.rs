@@ -41,7 +41,8 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The answer, or the control plane's error as kumactl shows it: `<title> (<detail>)` and a line `* field: reason` per parameter.
+    /// The answer, or the control plane's error as kumactl shows it: `<title> (<detail>)` and a
+    /// line `* field: reason` per parameter.
     ///
     /// # Errors
     /// Status 400 and above.
@@ -51,12 +52,29 @@ impl Answer {
         }
         let problem: ErrorBody = serde_json::from_str(&self.body).unwrap_or_default();
         if problem.title.is_empty() {
-            bail!("({}): {}", self.status.as_u16(), escape(self.body.trim_end()));
+            bail!(
+                "({}): {}",
+                self.status.as_u16(),
+                escape(self.body.trim_end())
+            );
         }
-        let detail = if problem.detail.is_empty() { problem.details } else { problem.detail };
-        let mut parameters: Vec<_> = problem.invalid_parameters.into_iter().map(|p| (p.field, p.reason)).collect();
+        let detail = if problem.detail.is_empty() {
+            problem.details
+        } else {
+            problem.detail
+        };
+        let mut parameters: Vec<_> = problem
+            .invalid_parameters
+            .into_iter()
+            .map(|p| (p.field, p.reason))
+            .collect();
         if parameters.is_empty() {
-            parameters.extend(problem.causes.into_iter().map(|cause| (cause.field, cause.message)));
+            parameters.extend(
+                problem
+                    .causes
+                    .into_iter()
+                    .map(|cause| (cause.field, cause.message)),
+            );
         }
         // Lines are ours alone.
         let mut text = format!("{} ({})", escape(&problem.title), escape(&detail));
@@ -65,17 +83,19 @@ impl Answer {
         }
         Err(anyhow!(text))
     }
-    /// Whether the control plane says that there is no such resource. An unknown path, as of a wrong address, is 404 too, without its error
-    /// body.
+    /// Whether the control plane says that there is no such resource. An unknown path, as of a
+    /// wrong address, is 404 too, without its error body.
     pub fn is_absent(&self) -> bool {
-        self.status == StatusCode::NOT_FOUND && serde_json::from_str::<ErrorBody>(&self.body).is_ok_and(|p| !p.title.is_empty())
+        self.status == StatusCode::NOT_FOUND
+            && serde_json::from_str::<ErrorBody>(&self.body).is_ok_and(|p| !p.title.is_empty())
     }
     /// As JSON.
     ///
     /// # Errors
     /// It is none.
     pub fn json(&self) -> anyhow::Result<Value> {
-        serde_json::from_str(&self.body).context("the control plane's answer is not JSON: is this the address of its API?")
+        serde_json::from_str(&self.body)
+            .context("the control plane's answer is not JSON: is this the address of its API?")
     }
 }
 
@@ -111,23 +131,40 @@ pub fn item(kind: Kind, mesh: &str, name: &str) -> String {
 /// # Errors
 /// There is no such kind; the text names close ones.
 pub fn kind(arg: &str) -> anyhow::Result<Kind> {
-    let found = Kind::by_arg(arg).or_else(|| Kind::by_name(arg)).or_else(|| Kind::by_path(arg)).or_else(|| Kind::by_short(arg));
+    let found = Kind::by_arg(arg)
+        .or_else(|| Kind::by_name(arg))
+        .or_else(|| Kind::by_path(arg))
+        .or_else(|| Kind::by_short(arg));
     let found = found.or_else(|| Kind::all().find(|kind| kind.name().eq_ignore_ascii_case(arg)));
     if let Some(kind) = found.filter(|k| !k.descriptor().path.is_empty()) {
         return Ok(kind);
     }
     let lower = arg.to_ascii_lowercase();
-    let spellings =
-        Kind::all().filter(|k| !k.descriptor().path.is_empty()).flat_map(|k| [k.descriptor().plural.to_owned(), k.name().to_ascii_lowercase()]);
+    let spellings = Kind::all()
+        .filter(|k| !k.descriptor().path.is_empty())
+        .flat_map(|k| {
+            [
+                k.descriptor().plural.to_owned(),
+                k.name().to_ascii_lowercase(),
+            ]
+        });
     if let Some(meant) = ikada_model::spelling::closest(arg, spellings) {
         bail!("there is no resource type {arg:?}: did you mean {meant}?");
     }
     let close: Vec<&str> = Kind::all()
         .map(|k| k.descriptor().plural)
-        .filter(|p| !p.is_empty() && !lower.is_empty() && (p.contains(&lower) || lower.contains(p.trim_end_matches('s'))))
+        .filter(|p| {
+            !p.is_empty()
+                && !lower.is_empty()
+                && (p.contains(&lower) || lower.contains(p.trim_end_matches('s')))
+        })
         .take(5)
         .collect();
-    let hint = if close.is_empty() { "see `ikadactl get --help`".to_owned() } else { format!("did you mean {}?", close.join(", ")) };
+    let hint = if close.is_empty() {
+        "see `ikadactl get --help`".to_owned()
+    } else {
+        format!("did you mean {}?", close.join(", "))
+    };
     bail!("there is no resource type {arg:?}: {hint}")
 }
 
@@ -152,7 +189,11 @@ impl Client {
     /// Bad configuration.
     pub fn new(root: &Root) -> anyhow::Result<Client> {
         let mut api = config::target(root)?;
-        api.headers.extend(root.read.clone().map(|value| config::Header { key: "ikada-read".into(), value }));
+        api.headers
+            .extend(root.read.clone().map(|value| config::Header {
+                key: "ikada-read".into(),
+                value,
+            }));
         Client::to(api, root.api_timeout)
     }
     /// Connects to this one.
@@ -165,10 +206,20 @@ impl Client {
         }
         let ca_pem = match api.ca_cert_file.as_str() {
             "" => None,
-            file => Some(ikada_model::text::read(file.as_ref()).with_context(|| format!("cannot read the CA certificate {file}"))?),
+            file => Some(
+                ikada_model::text::read(file.as_ref())
+                    .with_context(|| format!("cannot read the CA certificate {file}"))?,
+            ),
         };
-        let trust = ServerTrust { ca_pem, skip_verify: api.skip_verify };
-        Ok(Client { http: http_client(&api.url, &trust, timeout)?, api, timeout })
+        let trust = ServerTrust {
+            ca_pem,
+            skip_verify: api.skip_verify,
+        };
+        Ok(Client {
+            http: http_client(&api.url, &trust, timeout)?,
+            api,
+            timeout,
+        })
     }
     /// Base address.
     pub fn address(&self) -> &str {
@@ -179,12 +230,18 @@ impl Client {
     ///
     /// # Errors
     /// The control plane cannot be reached.
-    pub async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Answer> {
+    pub async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Answer> {
         let mut request = self.request(method, path);
         if let Some(body) = body {
             request = request.json(body);
         }
-        self.answer(request.send().await.map_err(|e| self.unreachable(e))?).await
+        self.answer(request.send().await.map_err(|e| self.unreachable(e))?)
+            .await
     }
 
     /// GET of something that may be long. Its head has to come in time; the caller bounds the rest.
@@ -192,32 +249,70 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call), and every status that is no success.
     pub async fn stream(&self, path: &str) -> anyhow::Result<reqwest::Response> {
-        self.open(self.request(Method::GET, path), Duration::ZERO).await
+        self.open(self.request(Method::GET, path), Duration::ZERO)
+            .await
     }
 
     /// The same for any method, and for an answer whose head may take `longer` than others.
     ///
     /// # Errors
     /// As [`stream`](Self::stream).
-    pub async fn slow_call(&self, method: Method, path: &str, body: Option<&Value>, longer: Duration) -> anyhow::Result<reqwest::Response> {
+    pub async fn slow_call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        longer: Duration,
+    ) -> anyhow::Result<reqwest::Response> {
         let request = self.request(method, path);
-        self.open(if let Some(body) = body { request.json(body) } else { request }, longer).await
+        self.open(
+            if let Some(body) = body {
+                request.json(body)
+            } else {
+                request
+            },
+            longer,
+        )
+        .await
     }
 
-    async fn open(&self, request: reqwest::RequestBuilder, longer: Duration) -> anyhow::Result<reqwest::Response> {
-        let response = tokio::time::timeout(self.timeout.saturating_add(longer), request.timeout(LONGEST).send()).await;
-        let response = response.map_err(|_| anyhow!("cannot reach the control plane at {}: no answer in time (--api-timeout)", self.api.url))?;
+    async fn open(
+        &self,
+        request: reqwest::RequestBuilder,
+        longer: Duration,
+    ) -> anyhow::Result<reqwest::Response> {
+        let response = tokio::time::timeout(
+            self.timeout.saturating_add(longer),
+            request.timeout(LONGEST).send(),
+        )
+        .await;
+        let response = response.map_err(|_| {
+            anyhow!(
+                "cannot reach the control plane at {}: no answer in time (--api-timeout)",
+                self.api.url
+            )
+        })?;
         let response = response.map_err(|e| self.unreachable(e))?;
         if response.status().is_success() {
             return Ok(response);
         }
         self.answer(response).await?.ok()?;
-        bail!("the control plane's answer is neither a success nor an error: is this the address of its API?")
+        bail!(
+            "the control plane's answer is neither a success nor an error: is this the address of \
+             its API?"
+        )
     }
 
     fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
-        let base = if self.api.url.starts_with("unix:") { "http://localhost" } else { self.api.url.as_str() };
-        let mut request = self.http.request(method, format!("{base}{path}")).header("accept", "application/json");
+        let base = if self.api.url.starts_with("unix:") {
+            "http://localhost"
+        } else {
+            self.api.url.as_str()
+        };
+        let mut request = self
+            .http
+            .request(method, format!("{base}{path}"))
+            .header("accept", "application/json");
         for h in &self.api.headers {
             request = request.header(&h.key, &h.value);
         }
@@ -234,9 +329,20 @@ impl Client {
     /// It breaks off, or is too long.
     pub async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
         let status = response.status();
-        let lasting_warnings = response.headers().get("ikada-lasting-warnings").and_then(|v| v.to_str().ok()?.parse().ok());
-        let warning = response.headers().get("ikada-warning").and_then(|v| v.to_str().ok()).map(str::to_owned);
-        let etag = response.headers().get("etag").and_then(|v| v.to_str().ok()).map(str::to_owned);
+        let lasting_warnings = response
+            .headers()
+            .get("ikada-lasting-warnings")
+            .and_then(|v| v.to_str().ok()?.parse().ok());
+        let warning = response
+            .headers()
+            .get("ikada-warning")
+            .and_then(|v| v.to_str().ok())
+            .map(str::to_owned);
+        let etag = response
+            .headers()
+            .get("etag")
+            .and_then(|v| v.to_str().ok())
+            .map(str::to_owned);
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
             if bytes.len() + chunk.len() > MAX_ANSWER {
@@ -244,33 +350,58 @@ impl Client {
             }
             bytes.extend_from_slice(&chunk);
         }
-        let answer = Answer { status, warning, lasting_warnings, etag, body: String::from_utf8_lossy(&bytes).into_owned() };
-        match (status == StatusCode::UNAUTHORIZED).then(|| self.past_expiry()).flatten() {
-            Some(age) => answer.ok().map_err(|e| anyhow!("{e}: the token expired {age} ago, so log in again or get a new one")),
+        let answer = Answer {
+            status,
+            warning,
+            lasting_warnings,
+            etag,
+            body: String::from_utf8_lossy(&bytes).into_owned(),
+        };
+        match (status == StatusCode::UNAUTHORIZED)
+            .then(|| self.past_expiry())
+            .flatten()
+        {
+            Some(age) => answer.ok().map_err(|e| {
+                anyhow!("{e}: the token expired {age} ago, so log in again or get a new one")
+            }),
             None => Ok(answer),
         }
     }
 
-    /// How long ago the token expired, if it has. The control plane does not say why it refuses one.
+    /// How long ago the token expired, if it has. The control plane does not say why it refuses
+    /// one.
     fn past_expiry(&self) -> Option<String> {
-        let expiry = ikada_pki::token::unverified_claims(self.api.auth_conf.get("token")?)?["exp"].as_i64()?;
-        let (then, now) = (OffsetDateTime::from_unix_timestamp(expiry).ok()?, OffsetDateTime::now_utc());
+        let expiry = ikada_pki::token::unverified_claims(self.api.auth_conf.get("token")?)?["exp"]
+            .as_i64()?;
+        let (then, now) = (
+            OffsetDateTime::from_unix_timestamp(expiry).ok()?,
+            OffsetDateTime::now_utc(),
+        );
         (then < now).then(|| super::table::age(then.format(&Rfc3339).ok().as_deref(), now))
     }
 
     fn unreachable(&self, error: reqwest::Error) -> anyhow::Error {
         let reason = self.reason(error);
-        anyhow!("cannot reach the control plane at {}: {reason}{}", self.api.url, hint(&reason))
+        anyhow!(
+            "cannot reach the control plane at {}: {reason}{}",
+            self.api.url,
+            hint(&reason)
+        )
     }
 
     /// What happened, without the address.
     pub fn reason(&self, error: reqwest::Error) -> String {
-        // The innermost cause says what happened (refused, certificate, time out); the outer ones repeat the address.
+        // The innermost cause says what happened (refused, certificate, time out); the outer ones
+        // repeat the address.
         let mut cause: &dyn std::error::Error = &error;
         while let Some(inner) = cause.source() {
             cause = inner;
         }
-        if error.is_timeout() { "no answer in time (--api-timeout)".to_owned() } else { cause.to_string() }
+        if error.is_timeout() {
+            "no answer in time (--api-timeout)".to_owned()
+        } else {
+            cause.to_string()
+        }
     }
 
     /// GET.
@@ -287,8 +418,13 @@ mod tests {
     use super::*;
 
     fn error(status: u16, body: &str) -> String {
-        let answer =
-            Answer { status: StatusCode::from_u16(status).unwrap(), warning: None, lasting_warnings: None, etag: None, body: body.to_owned() };
+        let answer = Answer {
+            status: StatusCode::from_u16(status).unwrap(),
+            warning: None,
+            lasting_warnings: None,
+            etag: None,
+            body: body.to_owned(),
+        };
         answer.ok().err().map(|e| e.to_string()).unwrap()
     }
 
@@ -296,14 +432,25 @@ mod tests {
     fn errors_look_like_kumactls() {
         let body = r#"{"type":"/std-errors","status":400,"title":"Could not process a resource","detail":"Resource is not valid",
             "invalid_parameters":[{"field":"mesh","reason":"cannot be empty"},{"field":"name","reason":"bad"}]}"#;
-        assert_eq!(error(400, body), "Could not process a resource (Resource is not valid)\n* mesh: cannot be empty\n* name: bad");
+        assert_eq!(
+            error(400, body),
+            "Could not process a resource (Resource is not valid)\n* mesh: cannot be empty\n* \
+             name: bad"
+        );
         let old = r#"{"title":"T","details":"D","causes":[{"field":"f","message":"m"}]}"#;
         assert_eq!(error(400, old), "T (D)\n* f: m");
         assert_eq!(error(502, "Bad Gateway\n"), "(502): Bad Gateway");
         let evil = r#"{"title":"T","detail":"\u001b[2Jx\ny","invalid_parameters":[{"field":"\u009b","reason":"\r"}]}"#;
         assert_eq!(error(400, evil), "T (\\u{1b}[2Jx\\ny)\n* \\u{9b}: \\r");
         let absent = |body: &str| {
-            Answer { status: StatusCode::NOT_FOUND, warning: None, lasting_warnings: None, etag: None, body: body.to_owned() }.is_absent()
+            Answer {
+                status: StatusCode::NOT_FOUND,
+                warning: None,
+                lasting_warnings: None,
+                etag: None,
+                body: body.to_owned(),
+            }
+            .is_absent()
         };
         assert!(absent(old) && !absent("404: Page Not Found") && !absent("{}"));
     }
@@ -313,9 +460,17 @@ mod tests {
         assert_eq!(kind("dataplanes").unwrap(), Kind::Dataplane);
         assert_eq!(kind("MeshTimeout").unwrap(), Kind::MeshTimeout);
         assert_eq!(kind("mt").unwrap(), Kind::MeshTimeout);
-        assert!(kind("meshtimeoutz").unwrap_err().to_string().contains("did you mean"));
+        assert!(
+            kind("meshtimeoutz")
+                .unwrap_err()
+                .to_string()
+                .contains("did you mean")
+        );
         assert!(kind("Config").is_err());
-        assert_eq!(item(Kind::Dataplane, "a b", "x/y"), "/meshes/a%20b/dataplanes/x%2Fy");
+        assert_eq!(
+            item(Kind::Dataplane, "a b", "x/y"),
+            "/meshes/a%20b/dataplanes/x%2Fy"
+        );
         assert_eq!(item(Kind::Zone, "ignored", "z"), "/zones/z");
     }
 }

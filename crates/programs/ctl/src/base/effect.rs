@@ -15,12 +15,34 @@ pub async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
 /// Earlier versions mark with this the warnings that a later write may resolve.
 const CURRENTLY: &str = "currently ";
 
-/// Splits the header `Ikada-Warning` into the warnings that hold for good and those that a later write may resolve.
+/// Splits the header `Ikada-Warning` into the warnings that hold for good and those that a later
+/// write may resolve.
 pub fn split_warnings(answer: &Answer) -> (Vec<&str>, Vec<String>) {
-    let mut lasting: Vec<&str> = answer.warning.as_deref().unwrap_or_default().split("; ").filter(|warning| !warning.is_empty()).collect();
-    let count = answer.lasting_warnings.or_else(|| lasting.iter().position(|warning| warning.starts_with(CURRENTLY)));
+    let mut lasting: Vec<&str> = answer
+        .warning
+        .as_deref()
+        .unwrap_or_default()
+        .split("; ")
+        .filter(|warning| !warning.is_empty())
+        .collect();
+    let count = answer.lasting_warnings.or_else(|| {
+        lasting
+            .iter()
+            .position(|warning| warning.starts_with(CURRENTLY))
+    });
     let current = lasting.split_off(count.map_or(lasting.len(), |count| count.min(lasting.len())));
-    (lasting, current.into_iter().map(|warning| warning.strip_prefix(CURRENTLY).unwrap_or(warning).to_owned()).collect())
+    (
+        lasting,
+        current
+            .into_iter()
+            .map(|warning| {
+                warning
+                    .strip_prefix(CURRENTLY)
+                    .unwrap_or(warning)
+                    .to_owned()
+            })
+            .collect(),
+    )
 }
 
 /// Prints warnings about the parts of a resource.
@@ -28,13 +50,22 @@ pub fn warn_of_parts<'a>(kind: Kind, name: &str, warnings: impl Iterator<Item = 
     warnings.for_each(|warning| warn(&format!("{kind} {name:?}: {warning}")));
 }
 
-/// Warns of the parts of the resource at a path that have no effect now, and of a policy that does nothing at all. It is only advice: if the
-/// control plane cannot tell, the warnings from the time of the write are printed.
-pub async fn warn_if_idle(client: &Client, kind: Kind, name: &str, path: &str, at_write: &[String]) {
+/// Warns of the parts of the resource at a path that have no effect now, and of a policy that does
+/// nothing at all. It is only advice: if the control plane cannot tell, the warnings from the time
+/// of the write are printed.
+pub async fn warn_if_idle(
+    client: &Client,
+    kind: Kind,
+    name: &str,
+    path: &str,
+    at_write: &[String],
+) {
     if !kind.is_target_ref_policy() && at_write.is_empty() {
         return;
     }
-    let Ok(answer) = effect(client, path).await else { return warn_of_parts(kind, name, at_write.iter().map(String::as_str)) };
+    let Ok(answer) = effect(client, path).await else {
+        return warn_of_parts(kind, name, at_write.iter().map(String::as_str));
+    };
     warn_of_parts(kind, name, answer.warnings.iter().map(String::as_str));
     if let Some(why) = answer.message {
         warn(&format!("{kind} {name:?} has no effect now: {why}"));

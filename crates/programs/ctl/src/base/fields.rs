@@ -6,13 +6,15 @@ use serde_json::Value;
 /// Removes the fields that only the control plane writes.
 pub fn without_read_only_fields(mut resource: Value) -> Value {
     if let Some(fields) = resource.as_object_mut() {
-        fields.retain(|name, _| !["creationTime", "modificationTime", "kri", "snis", "status"].contains(&name.as_str()));
+        fields.retain(|name, _| {
+            !["creationTime", "modificationTime", "kri", "snis", "status"].contains(&name.as_str())
+        });
     }
     resource
 }
 
-/// Replaces each key that is written into a resource with its stand-in, which a write to the same control plane accepts. Returns whether the
-/// resource has any.
+/// Replaces each key that is written into a resource with its stand-in, which a write to the same
+/// control plane accepts. Returns whether the resource has any.
 pub fn hide_keys(resource: &mut Value) -> bool {
     let mut has_keys = false;
     hidden::visit(resource, &mut |_, key, form| {

@@ -28,15 +28,23 @@ pub async fn count(client: &Client, path: &str) -> Result<Option<u64>> {
         return Ok(None);
     }
     Ok(Some(
-        serde_json::from_str::<Total>(&answer.ok()?.body).context("the answer is not a list: is this the address of a control plane's API?")?.total,
+        serde_json::from_str::<Total>(&answer.ok()?.body)
+            .context("the answer is not a list: is this the address of a control plane's API?")?
+            .total,
     ))
 }
 
-/// The resources of a kind in one mesh, by name. `None` if the control plane does not know the kind.
+/// The resources of a kind in one mesh, by name. `None` if the control plane does not know the
+/// kind.
 ///
-/// Pages are counted by offset, so a deletion between two pages hides another resource. A list of several pages is therefore read at least twice.
+/// Pages are counted by offset, so a deletion between two pages hides another resource. A list of
+/// several pages is therefore read at least twice.
 pub async fn list(client: &Client, kind: Kind, mesh: &str) -> Result<Option<Vec<Value>>> {
-    let other_path = kind.descriptor().alt_path.filter(|_| !kind.is_mesh_scoped()).map(|path| format!("/{}", encode(path)));
+    let other_path = kind
+        .descriptor()
+        .alt_path
+        .filter(|_| !kind.is_mesh_scoped())
+        .map(|path| format!("/{}", encode(path)));
     for path in [collection(kind, mesh)].into_iter().chain(other_path) {
         let failed = || format!("cannot read {}{path}", client.address());
         match count(client, &path).await.with_context(failed)? {
@@ -55,7 +63,13 @@ async fn pages(client: &Client, path: &str) -> Result<Vec<Value>> {
         let is_one_page = items.len() as u64 <= PAGE && total < PAGE;
         for item in items {
             let item: Value = serde_json::from_str(item.get())?;
-            all.insert(item["name"].as_str().context("a resource has no name")?.to_owned(), item);
+            all.insert(
+                item["name"]
+                    .as_str()
+                    .context("a resource has no name")?
+                    .to_owned(),
+                item,
+            );
         }
         if all.len() as u64 >= total && (is_one_page || pass > 1) {
             return Ok(all.into_values().collect());
@@ -66,27 +80,37 @@ async fn pages(client: &Client, path: &str) -> Result<Vec<Value>> {
 
 /// The names of all meshes.
 pub async fn meshes(client: &Client) -> Result<Vec<String>> {
-    let all = list(client, Kind::Mesh, "")
-        .await?
-        .with_context(|| format!("{} has no meshes: is this the address of a control plane's API?", client.address()))?;
-    Ok(all.iter().filter_map(|mesh| mesh["name"].as_str()).map(str::to_owned).collect())
+    let all = list(client, Kind::Mesh, "").await?.with_context(|| {
+        format!(
+            "{} has no meshes: is this the address of a control plane's API?",
+            client.address()
+        )
+    })?;
+    Ok(all
+        .iter()
+        .filter_map(|mesh| mesh["name"].as_str())
+        .map(str::to_owned)
+        .collect())
 }
 
-/// The resources of a kind in these meshes, or all of a kind outside of meshes. `None` if the control plane does not know the kind.
+/// The resources of a kind in these meshes, or all of a kind outside of meshes. `None` if the
+/// control plane does not know the kind.
 pub async fn of_kind(client: &Client, kind: Kind, meshes: &[String]) -> Result<Option<Vec<Value>>> {
     if !kind.is_mesh_scoped() {
         return list(client, kind, "").await;
     }
     let mut all = Vec::new();
     for mesh in meshes {
-        let Some(items) = list(client, kind, mesh).await? else { return Ok(None) };
+        let Some(items) = list(client, kind, mesh).await? else {
+            return Ok(None);
+        };
         all.extend(items);
     }
     Ok(Some(all))
 }
 
-/// Sorts kinds so that each comes after those that it needs. Services precede Dataplanes, for which they would otherwise be generated, and a
-/// MeshTrust precedes the identity that would generate it.
+/// Sorts kinds so that each comes after those that it needs. Services precede Dataplanes, for which
+/// they would otherwise be generated, and a MeshTrust precedes the identity that would generate it.
 pub fn write_order(kind: Kind) -> u8 {
     match kind {
         Kind::Mesh | Kind::Zone => 0,

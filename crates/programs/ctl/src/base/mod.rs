@@ -1,4 +1,5 @@
-//! What the commands share: the connection to a control plane, the configuration file, common arguments and output. Nothing here imports a command.
+//! What the commands share: the connection to a control plane, the configuration file, common
+//! arguments and output. Nothing here imports a command.
 
 pub mod args;
 pub mod batch;

@@ -8,22 +8,32 @@ use std::io::Write;
 /// Text for a terminal: what others stored or answered cannot move its cursor.
 pub fn shown(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    text.chars().for_each(|c| if matches!(c, '\n' | '\t') { out.push(c) } else { push_escaped(&mut out, c) });
+    text.chars().for_each(|c| {
+        if matches!(c, '\n' | '\t') {
+            out.push(c)
+        } else {
+            push_escaped(&mut out, c)
+        }
+    });
     out
 }
 
 /// Says something on standard error that is no failure.
 pub fn warn(text: &str) {
-    note(format_args!("Warning: {}\n", ikada_model::escape::escape(text)));
+    note(format_args!(
+        "Warning: {}\n",
+        ikada_model::escape::escape(text)
+    ));
 }
 
-/// Writes to standard error. Unlike `eprint!` it ignores a failure, so a closed pipe or a full disk neither stops a command halfway nor changes
-/// its exit status.
+/// Writes to standard error. Unlike `eprint!` it ignores a failure, so a closed pipe or a full disk
+/// neither stops a command halfway nor changes its exit status.
 pub fn note(text: std::fmt::Arguments<'_>) {
     let _ = std::io::stderr().write_fmt(text);
 }
 
-/// Writes text to standard output, as it is [`shown`]; a closed pipe (`| head`) ends the program quietly.
+/// Writes text to standard output, as it is [`shown`]; a closed pipe (`| head`) ends the program
+/// quietly.
 ///
 /// # Errors
 /// Any other failure.
@@ -49,7 +59,10 @@ pub fn pretty_json(json: &str) -> String {
     let mut out = String::with_capacity(json.len() * 2);
     let mut depth = 0usize;
     let (mut quoted, mut escaped) = (false, false);
-    let mut chars = json.chars().filter(|c| !matches!(c, '\n' | '\r' | '\t')).peekable();
+    let mut chars = json
+        .chars()
+        .filter(|c| !matches!(c, '\n' | '\r' | '\t'))
+        .peekable();
     let newline = |out: &mut String, depth: usize| {
         out.push('\n');
         out.extend(std::iter::repeat_n("  ", depth));
@@ -122,7 +135,10 @@ fn set_aside(value: &mut Value, odd: &mut Vec<(String, String)>) {
         Value::Array(items) => items.iter_mut().for_each(|item| set_aside(item, odd)),
         Value::Object(map) => {
             if map.keys().any(|k| is_odd(k)) {
-                *map = std::mem::take(map).into_iter().map(|(k, v)| if is_odd(&k) { (word(&k), v) } else { (k, v) }).collect();
+                *map = std::mem::take(map)
+                    .into_iter()
+                    .map(|(k, v)| if is_odd(&k) { (word(&k), v) } else { (k, v) })
+                    .collect();
             }
             map.values_mut().for_each(|v| set_aside(v, odd));
         }
@@ -153,9 +169,22 @@ pub fn yaml(value: &Value) -> anyhow::Result<String> {
 /// # Errors
 /// As [`yaml`].
 pub fn resource_yaml(resource: &Value) -> anyhow::Result<String> {
-    const META: [&str; 7] = ["creationTime", "kri", "labels", "mesh", "modificationTime", "name", "type"];
-    let Value::Object(all) = resource else { return yaml(resource) };
-    let (meta, rest): (Map<_, _>, Map<_, _>) = all.clone().into_iter().partition(|(k, _)| META.contains(&k.as_str()));
+    const META: [&str; 7] = [
+        "creationTime",
+        "kri",
+        "labels",
+        "mesh",
+        "modificationTime",
+        "name",
+        "type",
+    ];
+    let Value::Object(all) = resource else {
+        return yaml(resource);
+    };
+    let (meta, rest): (Map<_, _>, Map<_, _>) = all
+        .clone()
+        .into_iter()
+        .partition(|(k, _)| META.contains(&k.as_str()));
     let mut text = String::new();
     for part in [meta, rest] {
         if !part.is_empty() {
@@ -172,11 +201,13 @@ mod tests {
 
     #[test]
     fn json_keeps_order_and_text() {
-        let text = "{\"type\":\"Mesh\",\"a\":[1,{\"b c\":\"x: [\\\"y\\\", {z}\\\\\"}],\n \"e\":[],\"f\": { } }";
+        let text = "{\"type\":\"Mesh\",\"a\":[1,{\"b c\":\"x: [\\\"y\\\", {z}\\\\\"}],\n \
+                    \"e\":[],\"f\": { } }";
         let pretty = pretty_json(text);
         assert_eq!(
             pretty,
-            "{\n  \"type\": \"Mesh\",\n  \"a\": [\n    1,\n    {\n      \"b c\": \"x: [\\\"y\\\", {z}\\\\\"\n    }\n  ],\n  \"e\": [],\n  \"f\": {}\n}"
+            "{\n  \"type\": \"Mesh\",\n  \"a\": [\n    1,\n    {\n      \"b c\": \"x: [\\\"y\\\", \
+             {z}\\\\\"\n    }\n  ],\n  \"e\": [],\n  \"f\": {}\n}"
         );
         let same = |t: &str| serde_json::from_str::<Value>(t).unwrap();
         assert_eq!(same(text), same(&pretty));
@@ -186,7 +217,12 @@ mod tests {
     fn nothing_that_is_stored_reaches_the_terminal_as_a_command() {
         let evil = "a\u{1b}[2J\u{9b}1A\r\u{202e}\"\\\0b\nc\u{e0041}";
         let value = json!({"name": evil, "map": {evil: [evil]}, "plain": "x\ny\tz"});
-        let safe = |text: &str| assert!(!text.contains(|c| is_unsafe(c) && !matches!(c, '\n' | '\t')), "{text:?}");
+        let safe = |text: &str| {
+            assert!(
+                !text.contains(|c| is_unsafe(c) && !matches!(c, '\n' | '\t')),
+                "{text:?}"
+            )
+        };
         let json = pretty_json(&value.to_string());
         safe(&json);
         assert_eq!(serde_json::from_str::<Value>(&json).unwrap(), value);
@@ -200,7 +236,14 @@ mod tests {
     #[test]
     fn yaml_reads_back_and_starts_with_meta() {
         let value = json!({
-            "type": "Mesh", "name": "a", "aspec": {"list": [{"x": "yes", "n": "1"}, "~", "a: b", ""], "empty": [], "none": null, "map": {}},
+            "type": "Mesh",
+            "name": "a",
+            "aspec": {
+                "list": [{"x": "yes", "n": "1"}, "~", "a: b", ""],
+                "empty": [],
+                "none": null,
+                "map": {},
+            },
         });
         let text = resource_yaml(&value).unwrap();
         assert!(text.starts_with("name: a\ntype: Mesh\n"), "{text}");

@@ -1,4 +1,5 @@
-//! Label selectors, as kubectl writes them: `a=b`, `a!=b`, `a in (b,c)`, `a notin (b,c)`, `a` and `!a`, joined by commas.
+//! Label selectors, as kubectl writes them: `a=b`, `a!=b`, `a in (b,c)`, `a notin (b,c)`, `a` and
+//! `!a`, joined by commas.
 
 use ikada_model::labels::qualified_name_errors;
 use serde_json::Value;
@@ -18,7 +19,10 @@ pub struct Selector(Vec<Requirement>);
 
 /// A part of a selector that has none of the known forms.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} must be LABEL=VALUE, LABEL!=VALUE, \"LABEL in (A,B)\", \"LABEL notin (A,B)\", LABEL or !LABEL")]
+#[error(
+    "{0:?} must be LABEL=VALUE, LABEL!=VALUE, \"LABEL in (A,B)\", \"LABEL notin (A,B)\", LABEL or \
+     !LABEL"
+)]
 pub struct InvalidRequirement(String);
 
 impl FromStr for Requirement {
@@ -28,7 +32,12 @@ impl FromStr for Requirement {
         let text = text.trim();
         let (label, rest) = text.split_at(text.find(['=', '!', ' ', '(']).unwrap_or(text.len()));
         let rest = rest.trim_start();
-        let set = |word: &str| rest.strip_prefix(word)?.trim_start().strip_prefix('(')?.strip_suffix(')');
+        let set = |word: &str| {
+            rest.strip_prefix(word)?
+                .trim_start()
+                .strip_prefix('(')?
+                .strip_suffix(')')
+        };
         let (label, values, is_negated) = if let Some(value) = rest.strip_prefix("!=") {
             (label, Some(value), true)
         } else if let Some(value) = rest.strip_prefix("==").or_else(|| rest.strip_prefix('=')) {
@@ -40,11 +49,25 @@ impl FromStr for Requirement {
         } else {
             (text, None, false)
         };
-        let values: Option<Vec<String>> = values.map(|values| values.split(',').map(|value| value.trim().to_owned()).collect());
-        if !qualified_name_errors(label).is_empty() || values.iter().flatten().any(|value| value.contains(['=', '!', '(', ')', ' '])) {
+        let values: Option<Vec<String>> = values.map(|values| {
+            values
+                .split(',')
+                .map(|value| value.trim().to_owned())
+                .collect()
+        });
+        if !qualified_name_errors(label).is_empty()
+            || values
+                .iter()
+                .flatten()
+                .any(|value| value.contains(['=', '!', '(', ')', ' ']))
+        {
             return Err(InvalidRequirement(text.to_owned()));
         }
-        Ok(Requirement { label: label.to_owned(), values, is_negated })
+        Ok(Requirement {
+            label: label.to_owned(),
+            values,
+            is_negated,
+        })
     }
 }
 
@@ -57,7 +80,10 @@ impl FromStr for Selector {
             is_in_set = c == '(' || is_in_set && c != ')';
             c == ',' && !is_in_set
         };
-        text.split(is_separator).map(Requirement::from_str).collect::<Result<_, _>>().map(Selector)
+        text.split(is_separator)
+            .map(Requirement::from_str)
+            .collect::<Result<_, _>>()
+            .map(Selector)
     }
 }
 
@@ -66,7 +92,12 @@ impl Selector {
     pub fn matches(&self, resource: &Value) -> bool {
         self.0.iter().all(|requirement| {
             let value = resource["labels"][&requirement.label].as_str();
-            let has = value.is_some_and(|value| requirement.values.as_ref().is_none_or(|values| values.iter().any(|wanted| wanted == value)));
+            let has = value.is_some_and(|value| {
+                requirement
+                    .values
+                    .as_ref()
+                    .is_none_or(|values| values.iter().any(|wanted| wanted == value))
+            });
             has != requirement.is_negated
         })
     }
@@ -80,26 +111,61 @@ mod tests {
 
     #[test]
     fn every_form_selects_as_in_kubectl() {
-        let matches = |text: &str| text.parse::<Selector>().unwrap().matches(&json!({"labels": {"team": "a", "kuma.io/zone": "west", "empty": ""}}));
-        for text in
-            ["team=a", "team == a", "team!=b", "other!=a", "team in (b, a),kuma.io/zone", "team notin (b),!other", "other notin (a)", "empty="]
-        {
+        let matches = |text: &str| {
+            text.parse::<Selector>()
+                .unwrap()
+                .matches(&json!({"labels": {"team": "a", "kuma.io/zone": "west", "empty": ""}}))
+        };
+        for text in [
+            "team=a",
+            "team == a",
+            "team!=b",
+            "other!=a",
+            "team in (b, a),kuma.io/zone",
+            "team notin (b),!other",
+            "other notin (a)",
+            "empty=",
+        ] {
             assert!(matches(text), "{text}");
         }
-        for text in ["team=b", "team!=a", "team=a,other", "!team", "team in (b,c)", "team notin (a,b)", "other="] {
+        for text in [
+            "team=b",
+            "team!=a",
+            "team=a,other",
+            "!team",
+            "team in (b,c)",
+            "team notin (a,b)",
+            "other=",
+        ] {
             assert!(!matches(text), "{text}");
         }
-        for text in ["", "=a", "team=a,", "team in a", "team in (a", "team=a=b", "!team=a", "a b"] {
+        for text in [
+            "",
+            "=a",
+            "team=a,",
+            "team in a",
+            "team in (a",
+            "team=a=b",
+            "!team=a",
+            "a b",
+        ] {
             assert!(text.parse::<Selector>().is_err(), "{text}");
         }
     }
 
     #[test]
     fn no_text_panics() {
-        let (mut random, parts) = (StdRng::seed_from_u64(ikada_testkit::seed()), ["a", "ä", "=", "!", ",", "(", ")", " ", "in", "notin", "/"]);
+        let (mut random, parts) = (
+            StdRng::seed_from_u64(ikada_testkit::seed()),
+            ["a", "ä", "=", "!", ",", "(", ")", " ", "in", "notin", "/"],
+        );
         for _ in 0..5000 {
-            let text: String = (0..random.random_range(0..9)).map(|_| parts[random.random_range(0..parts.len())]).collect();
-            text.parse::<Selector>().map(|selector| selector.matches(&json!({"labels": 1}))).ok();
+            let text: String = (0..random.random_range(0..9))
+                .map(|_| parts[random.random_range(0..parts.len())])
+                .collect();
+            text.parse::<Selector>()
+                .map(|selector| selector.matches(&json!({"labels": 1})))
+                .ok();
         }
     }
 }

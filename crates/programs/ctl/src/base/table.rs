@@ -5,7 +5,10 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Lines of columns that are three spaces apart. A cell is on one line, whatever it has.
 pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escape(cell)).collect()).collect();
+    let rows: Vec<Vec<_>> = rows
+        .iter()
+        .map(|row| row.iter().map(|cell| escape(cell)).collect())
+        .collect();
     let mut widths: Vec<usize> = header.iter().map(|h| h.chars().count()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -17,7 +20,10 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
         let mut text = String::new();
         for (cell, width) in cells.zip(&widths) {
             text.push_str(cell);
-            text.extend(std::iter::repeat_n(' ', width + 3 - cell.chars().count().min(*width)));
+            text.extend(std::iter::repeat_n(
+                ' ',
+                width + 3 - cell.chars().count().min(*width),
+            ));
         }
         out.push_str(text.trim_end());
         out.push('\n');
@@ -34,7 +40,9 @@ const LONGEST: i64 = i64::MAX / 1_000_000_000;
 
 /// `5s`, `3m`, `2h`, `7d`, `1y`; `never` for no time and for times to come.
 pub fn age(time: Option<&str>, now: OffsetDateTime) -> String {
-    let Some(then) = time.and_then(|t| OffsetDateTime::parse(t, &Rfc3339).ok()) else { return "never".to_owned() };
+    let Some(then) = time.and_then(|t| OffsetDateTime::parse(t, &Rfc3339).ok()) else {
+        return "never".to_owned();
+    };
     let seconds = (now - then).whole_seconds();
     if seconds < 0 {
         return "never".to_owned();
@@ -49,9 +57,12 @@ pub fn age(time: Option<&str>, now: OffsetDateTime) -> String {
     }
 }
 
-/// How long it is until a time, in the units of [`age`]; `expired` when it has passed, `-` for no time.
+/// How long it is until a time, in the units of [`age`]; `expired` when it has passed, `-` for no
+/// time.
 pub fn until(time: Option<&str>, now: OffsetDateTime) -> String {
-    let Some(then) = time.and_then(|t| OffsetDateTime::parse(t, &Rfc3339).ok()) else { return "-".to_owned() };
+    let Some(then) = time.and_then(|t| OffsetDateTime::parse(t, &Rfc3339).ok()) else {
+        return "-".to_owned();
+    };
     match (then - now).whole_seconds() {
         s if s <= 0 => "expired".to_owned(),
         s if s < 60 => format!("{s}s"),
@@ -67,9 +78,21 @@ mod tests {
 
     #[test]
     fn columns_are_three_spaces_apart() {
-        let rows = [vec!["default".to_owned(), "a".to_owned()], vec!["m".to_owned(), "äö".to_owned()]];
-        assert_eq!(render(&["MESH", "NAME"], &rows), "MESH      NAME\ndefault   a\nm         äö\n");
-        assert_eq!(render(&["A", "B"], &[vec!["x\ny\u{1b}[2J".to_owned(), "z".to_owned()]]), "A               B\nx\\ny\\u{1b}[2J   z\n");
+        let rows = [
+            vec!["default".to_owned(), "a".to_owned()],
+            vec!["m".to_owned(), "äö".to_owned()],
+        ];
+        assert_eq!(
+            render(&["MESH", "NAME"], &rows),
+            "MESH      NAME\ndefault   a\nm         äö\n"
+        );
+        assert_eq!(
+            render(
+                &["A", "B"],
+                &[vec!["x\ny\u{1b}[2J".to_owned(), "z".to_owned()]]
+            ),
+            "A               B\nx\\ny\\u{1b}[2J   z\n"
+        );
     }
 
     #[test]
@@ -86,9 +109,16 @@ mod tests {
         assert_eq!(age(None, now), "never");
         let left = |t: &str| until(Some(t), now);
         assert_eq!(
-            (left("2026-11-24T12:59:00Z"), left("2026-11-25T11:00:00Z"), left("2026-12-24T12:00:00Z")),
+            (
+                left("2026-11-24T12:59:00Z"),
+                left("2026-11-25T11:00:00Z"),
+                left("2026-12-24T12:00:00Z")
+            ),
             ("59m".into(), "23h".into(), "30d".into())
         );
-        assert_eq!((left("2026-11-24T12:00:00Z"), until(None, now)), ("expired".into(), "-".into()));
+        assert_eq!(
+            (left("2026-11-24T12:00:00Z"), until(None, now)),
+            ("expired".into(), "-".into())
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Sends and reads bodies in the types that the server uses.
 //!
-//! JSON and YAML output shows an answer as it came, so that it has the fields of a newer control plane too.
+//! JSON and YAML output shows an answer as it came, so that it has the fields of a newer control
+//! plane too.
 
 use crate::base::{
     args::Format,
@@ -25,7 +26,8 @@ impl Answer {
 impl Client {
     /// Sends a POST. Every status is an answer.
     pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Answer> {
-        self.call(Method::POST, path, Some(&serde_json::to_value(body)?)).await
+        self.call(Method::POST, path, Some(&serde_json::to_value(body)?))
+            .await
     }
 }
 
@@ -36,11 +38,18 @@ pub fn decode<T: DeserializeOwned>(answer: &Value) -> Result<T> {
 
 /// Decodes the items of a list.
 pub fn decode_items<T: DeserializeOwned>(items: &[Box<RawValue>]) -> Result<Vec<T>> {
-    items.iter().map(|item| serde_json::from_str(item.get()).context(UNEXPECTED)).collect()
+    items
+        .iter()
+        .map(|item| serde_json::from_str(item.get()).context(UNEXPECTED))
+        .collect()
 }
 
 /// Prints an answer. `table` makes the form for people.
-pub fn print<T: DeserializeOwned>(format: Format, answer: &Value, table: impl FnOnce(&T) -> String) -> Result<()> {
+pub fn print<T: DeserializeOwned>(
+    format: Format,
+    answer: &Value,
+    table: impl FnOnce(&T) -> String,
+) -> Result<()> {
     match format {
         Format::Table => output::write(table(&decode(answer)?).as_bytes()),
         Format::Yaml => output::write(output::yaml(answer)?.as_bytes()),
@@ -49,7 +58,12 @@ pub fn print<T: DeserializeOwned>(format: Format, answer: &Value, table: impl Fn
 }
 
 /// Prints a complete list. `table` makes the form for people.
-pub fn print_items<T: DeserializeOwned>(total: u64, items: Vec<Box<RawValue>>, format: Format, table: impl Fn(&[T]) -> String) -> Result<()> {
+pub fn print_items<T: DeserializeOwned>(
+    total: u64,
+    items: Vec<Box<RawValue>>,
+    format: Format,
+    table: impl Fn(&[T]) -> String,
+) -> Result<()> {
     if format == Format::Table {
         return output::write(table(&decode_items(&items)?).as_bytes());
     }

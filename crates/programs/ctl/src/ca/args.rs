@@ -7,7 +7,8 @@ use std::{path::PathBuf, time::Duration};
 /// `ca`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A rotation has three steps: start, switch, finish. Each waits until all proxies have acknowledged the previous one, so no request fails.
+    after_help = "A rotation has three steps: start, switch, finish. Each waits until all proxies \
+                  have acknowledged the previous one, so no request fails.
 With several zones, run these commands against the global control plane.
 
 Examples:
@@ -32,7 +33,8 @@ pub enum Command {
     Status(Output),
     /// Rotate the CA by running start, switch and finish
     #[command(
-        after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml"
+        after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem \
+                      --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml"
     )]
     Rotate {
         #[command(flatten)]
@@ -60,13 +62,15 @@ pub struct NewCa {
     /// Name of the new backend [default: that of the old one with the next number]
     #[arg(long)]
     pub name: Option<String>,
-    /// PEM file with the certificate of your own CA, followed by its chain [default: the control plane generates a CA]
+    /// PEM file with the certificate of your own CA, followed by its chain [default: the control
+    /// plane generates a CA]
     #[arg(long, requires = "key_file", value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
     /// File with its private key (PEM)
     #[arg(long, requires = "cert_file", value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// YAML file with the `type` (vault, acmpca or certmanager), the `conf` and optionally the `name` of an external CA
+    /// YAML file with the `type` (vault, acmpca or certmanager), the `conf` and optionally the
+    /// `name` of an external CA
     #[arg(long, conflicts_with = "cert_file", value_name = "FILE")]
     pub backend: Option<PathBuf>,
 }
@@ -77,7 +81,8 @@ pub struct Wait {
     /// Timeout of each step; after it the rotation stays at its current step
     #[arg(long, value_parser = ikada_cli::duration, default_value = "5m", value_name = "DURATION")]
     pub timeout: Duration,
-    /// Do not wait for proxies and zones that are offline: if they still run, their requests fail until they connect
+    /// Do not wait for proxies and zones that are offline: if they still run, their requests fail
+    /// until they connect
     #[arg(long)]
     pub skip_offline: bool,
     /// Do not wait for any proxy: requests fail until all proxies have caught up

@@ -1,4 +1,5 @@
-//! `ca`: the CA of a mesh, and its rotation. The control plane judges every step; this asks until it is taken.
+//! `ca`: the CA of a mesh, and its rotation. The control plane judges every step; this asks until
+//! it is taken.
 
 mod args;
 
@@ -13,7 +14,10 @@ use crate::base::{
 use anyhow::{Context, bail};
 use args::{Command, NewCa, Wait};
 use ikada_api_types::{
-    ca::{CaStatus, CaSummary, ExternalBackend, ProvidedCa, RotationProgress, RotationRequest, RotationSkip, RotationStep},
+    ca::{
+        CaStatus, CaSummary, ExternalBackend, ProvidedCa, RotationProgress, RotationRequest,
+        RotationSkip, RotationStep,
+    },
     common::ErrorBody,
 };
 use reqwest::StatusCode;
@@ -34,7 +38,11 @@ struct MeshCa {
 
 /// Runs the command.
 pub async fn run(root: &Root, args: &Ca) -> anyhow::Result<()> {
-    let ca = MeshCa { client: Client::new(root)?, mesh: args.mesh.clone(), path: format!("/meshes/{}/_ca", encode(&args.mesh)) };
+    let ca = MeshCa {
+        client: Client::new(root)?,
+        mesh: args.mesh.clone(),
+        path: format!("/meshes/{}/_ca", encode(&args.mesh)),
+    };
     match &args.command {
         Command::Status(form) => ca.show(form.output).await,
         Command::Start(new) => ca.start(new).await,
@@ -66,14 +74,30 @@ fn read(file: &Path) -> anyhow::Result<String> {
     ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// Reads an entry of `mtls.backends`, and returns its name and the rest. No error quotes a value, which may be a credential.
+/// Reads an entry of `mtls.backends`, and returns its name and the rest. No error quotes a value,
+/// which may be a credential.
 fn read_backend(file: &Path) -> anyhow::Result<(Option<String>, ExternalBackend)> {
-    let entry = ikada_model::yaml::parse(&read(file)?).with_context(|| format!("cannot read {}", file.display()))?;
-    let has_other = entry.as_object().is_none_or(|fields| fields.keys().any(|field| !["name", "type", "conf"].contains(&field.as_str())));
+    let entry = ikada_model::yaml::parse(&read(file)?)
+        .with_context(|| format!("cannot read {}", file.display()))?;
+    let has_other = entry.as_object().is_none_or(|fields| {
+        fields
+            .keys()
+            .any(|field| !["name", "type", "conf"].contains(&field.as_str()))
+    });
     let Some(kind) = entry["type"].as_str().filter(|_| !has_other) else {
-        bail!("{} must have `type` and `conf`, and may have `name`. The other fields of the backend stay as they are in the Mesh", file.display());
+        bail!(
+            "{} must have `type` and `conf`, and may have `name`. The other fields of the backend \
+             stay as they are in the Mesh",
+            file.display()
+        );
     };
-    Ok((entry["name"].as_str().map(str::to_owned), ExternalBackend { kind: kind.to_owned(), conf: entry["conf"].clone() }))
+    Ok((
+        entry["name"].as_str().map(str::to_owned),
+        ExternalBackend {
+            kind: kind.to_owned(),
+            conf: entry["conf"].clone(),
+        },
+    ))
 }
 
 impl MeshCa {
@@ -88,19 +112,45 @@ impl MeshCa {
 
     async fn start(&self, new: &NewCa) -> anyhow::Result<()> {
         let provided = match (&new.cert_file, &new.key_file) {
-            (Some(cert), Some(key)) => Some(ProvidedCa { cert: read(cert)?, key: read(key)? }),
+            (Some(cert), Some(key)) => Some(ProvidedCa {
+                cert: read(cert)?,
+                key: read(key)?,
+            }),
             _ => None,
         };
-        let (name, external) = new.backend.as_deref().map(read_backend).transpose()?.unzip();
-        let request = RotationRequest { step: RotationStep::Start, skip: None, name: new.name.clone().or(name.flatten()), provided, external };
-        let rotation = self.client.post(&self.path, &request).await?.ok()?.decode::<CaStatus>()?.rotation.unwrap_or_default();
-        output::line(&format!("Proxies are told to accept {} beside {}.", shown(&rotation.new), shown(&rotation.old)))
+        let (name, external) = new
+            .backend
+            .as_deref()
+            .map(read_backend)
+            .transpose()?
+            .unzip();
+        let request = RotationRequest {
+            step: RotationStep::Start,
+            skip: None,
+            name: new.name.clone().or(name.flatten()),
+            provided,
+            external,
+        };
+        let rotation = self
+            .client
+            .post(&self.path, &request)
+            .await?
+            .ok()?
+            .decode::<CaStatus>()?
+            .rotation
+            .unwrap_or_default();
+        output::line(&format!(
+            "Proxies are told to accept {} beside {}.",
+            shown(&rotation.new),
+            shown(&rotation.old)
+        ))
     }
 
     async fn switch(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<()> {
         let issuer = self.take(step, wait).await?;
         output::line(&format!(
-            "{issuer} issues the certificates. If you keep the Mesh in a file, copy `mtls` there from `ikadactl get meshes -o yaml`."
+            "{issuer} issues the certificates. If you keep the Mesh in a file, copy `mtls` there \
+             from `ikadactl get meshes -o yaml`."
         ))
     }
 
@@ -111,19 +161,36 @@ impl MeshCa {
 
     /// Takes a step when it can be taken. Gives the name of the CA that issues then.
     async fn take(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<String> {
-        let skip = if wait.force { Some(RotationSkip::All) } else { wait.skip_offline.then_some(RotationSkip::Offline) };
-        let request = RotationRequest { step, skip, name: None, provided: None, external: None };
+        let skip = if wait.force {
+            Some(RotationSkip::All)
+        } else {
+            wait.skip_offline.then_some(RotationSkip::Offline)
+        };
+        let request = RotationRequest {
+            step,
+            skip,
+            name: None,
+            provided: None,
+            external: None,
+        };
         let (began, mut said) = (Instant::now(), String::new());
         loop {
             let answer = self.client.post(&self.path, &request).await?;
             if answer.status != StatusCode::CONFLICT {
-                return Ok(answer.ok()?.decode::<CaStatus>()?.authorities.first().map(|issuer| shown(&issuer.name)).unwrap_or_default());
+                return Ok(answer
+                    .ok()?
+                    .decode::<CaStatus>()?
+                    .authorities
+                    .first()
+                    .map(|issuer| shown(&issuer.name))
+                    .unwrap_or_default());
             }
             let why = shown(&answer.decode::<ErrorBody>()?.detail);
             if began.elapsed() >= wait.timeout {
                 let (step, mesh) = (command(step), &self.mesh);
                 bail!(
-                    "{why}. Both CAs stay trusted. Continue with `ikadactl ca {step} --mesh {mesh}`; its --skip-offline and --force do not wait for these"
+                    "{why}. Both CAs stay trusted. Continue with `ikadactl ca {step} --mesh \
+                     {mesh}`; its --skip-offline and --force do not wait for these"
                 );
             }
             if why != said {
@@ -137,23 +204,57 @@ impl MeshCa {
 
 fn described(status: &CaStatus, mesh: &str) -> String {
     let row = |ca: &CaSummary| {
-        let (role, about) = (if ca.issues { "issues" } else { "accepted" }, if ca.error.is_empty() { &ca.subject } else { &ca.error });
-        vec![shown(&ca.name), shown(&ca.kind), role.to_owned(), shown(&ca.expires), shown(about)]
+        let (role, about) = (
+            if ca.issues { "issues" } else { "accepted" },
+            if ca.error.is_empty() {
+                &ca.subject
+            } else {
+                &ca.error
+            },
+        );
+        vec![
+            shown(&ca.name),
+            shown(&ca.kind),
+            role.to_owned(),
+            shown(&ca.expires),
+            shown(about),
+        ]
     };
     let rows: Vec<_> = status.authorities.iter().map(row).collect();
-    let mut lines = vec![table::render(&["NAME", "TYPE", "ROLE", "EXPIRES", "SUBJECT"], &rows)];
-    lines.extend(status.rotation.as_ref().map_or_else(|| vec!["No rotation is under way.".to_owned()], |rotation| progress(rotation, mesh)));
+    let mut lines = vec![table::render(
+        &["NAME", "TYPE", "ROLE", "EXPIRES", "SUBJECT"],
+        &rows,
+    )];
+    lines.extend(status.rotation.as_ref().map_or_else(
+        || vec!["No rotation is under way.".to_owned()],
+        |rotation| progress(rotation, mesh),
+    ));
     lines.join("\n")
 }
 
 fn progress(rotation: &RotationProgress, mesh: &str) -> Vec<String> {
-    let (done, next) = if rotation.switched { ("switched", "finish") } else { ("started", "switch") };
+    let (done, next) = if rotation.switched {
+        ("switched", "finish")
+    } else {
+        ("started", "switch")
+    };
     let mut lines = vec![
-        format!("Rotation from {} to {}: {done}. Next: ikadactl ca {next} --mesh {mesh}", shown(&rotation.old), shown(&rotation.new)),
+        format!(
+            "Rotation from {} to {}: {done}. Next: ikadactl ca {next} --mesh {mesh}",
+            shown(&rotation.old),
+            shown(&rotation.new)
+        ),
         format!("  acknowledged: {}", rotation.acknowledged),
     ];
-    for (title, group) in [("behind", &rotation.behind), ("offline", &rotation.offline)].into_iter().filter(|(_, group)| group.count != 0) {
-        lines.push(format!("  {title}: {} ({})", group.count, shown(&group.names.join(", "))));
+    for (title, group) in [("behind", &rotation.behind), ("offline", &rotation.offline)]
+        .into_iter()
+        .filter(|(_, group)| group.count != 0)
+    {
+        lines.push(format!(
+            "  {title}: {} ({})",
+            group.count,
+            shown(&group.names.join(", "))
+        ));
     }
     lines
 }

@@ -27,7 +27,13 @@ struct Progress {
 
 impl Progress {
     fn new(what: &'static str, of: Option<u64>) -> Self {
-        Progress { what, bytes: 0, of, shown: None, terminal: std::io::stderr().is_terminal() }
+        Progress {
+            what,
+            bytes: 0,
+            of,
+            shown: None,
+            terminal: std::io::stderr().is_terminal(),
+        }
     }
     fn add(&mut self, bytes: u64) {
         self.bytes += bytes;
@@ -39,7 +45,12 @@ impl Progress {
     fn text(&self) -> String {
         let mib = |n: u64| format!("{:.1}", n as f64 / f64::from(1 << 20));
         match self.of.filter(|of| *of > 0) {
-            Some(of) => format!("{} of {} MiB ({} %)   ", mib(self.bytes), mib(of), self.bytes.saturating_mul(100) / of),
+            Some(of) => format!(
+                "{} of {} MiB ({} %)   ",
+                mib(self.bytes),
+                mib(of),
+                self.bytes.saturating_mul(100) / of
+            ),
             None => format!("{} MiB   ", mib(self.bytes)),
         }
     }
@@ -64,7 +75,8 @@ impl<R: Read> Read for Told<R> {
     }
 }
 
-/// The file beside a file, in which it is written until it is whole. Gone with this value unless it was kept.
+/// The file beside a file, in which it is written until it is whole. Gone with this value unless it
+/// was kept.
 struct Beside {
     path: PathBuf,
     kept: bool,
@@ -73,9 +85,20 @@ struct Beside {
 impl Beside {
     /// Readable by its owner alone.
     fn create(file: &Path) -> anyhow::Result<(Beside, File)> {
-        let name = file.file_name().ok_or_else(|| anyhow!("{} names no file", file.display()))?;
-        let path = file.with_file_name(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
-        let out = File::options().write(true).create_new(true).mode(0o600).open(&path).with_context(|| format!("cannot write {}", path.display()))?;
+        let name = file
+            .file_name()
+            .ok_or_else(|| anyhow!("{} names no file", file.display()))?;
+        let path = file.with_file_name(format!(
+            ".{}.{}.tmp",
+            name.to_string_lossy(),
+            std::process::id()
+        ));
+        let out = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)
+            .with_context(|| format!("cannot write {}", path.display()))?;
         Ok((Beside { path, kept: false }, out))
     }
     /// Gives it its name, durably. Without `overwrite` a file that has it by now is left alone.
@@ -87,7 +110,10 @@ impl Beside {
         } else {
             fs::hard_link(&self.path, file).map_err(to)?;
         }
-        let dir = file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let dir = file
+            .parent()
+            .filter(|d| !d.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         ikada_portable_fs::sync_dir(dir).map_err(to)
     }
 }
@@ -104,16 +130,29 @@ impl Drop for Beside {
 fn check(file: &Path, shown: &Path) -> anyhow::Result<ikada_raft::Contents> {
     let input = File::open(file).with_context(|| format!("cannot read {}", shown.display()))?;
     let size = input.metadata().ok().map(|m| m.len());
-    ikada_raft::inspect(&mut Told(BufReader::new(input), Progress::new("checked", size))).map_err(|e| anyhow!("{}: {e}", shown.display()))
+    ikada_raft::inspect(&mut Told(
+        BufReader::new(input),
+        Progress::new("checked", size),
+    ))
+    .map_err(|e| anyhow!("{}: {e}", shown.display()))
 }
 
 /// `snapshot save`. `idle_timeout` is the longest pause of the transfer.
 ///
 /// # Errors
-/// The cluster cannot make it, it does not arrive whole, or the file cannot be written; then nothing is left behind.
-pub async fn save(client: &Client, idle_timeout: Duration, file: &Path, overwrite: bool) -> anyhow::Result<Value> {
+/// The cluster cannot make it, it does not arrive whole, or the file cannot be written; then
+/// nothing is left behind.
+pub async fn save(
+    client: &Client,
+    idle_timeout: Duration,
+    file: &Path,
+    overwrite: bool,
+) -> anyhow::Result<Value> {
     if !overwrite && file.exists() {
-        bail!("{} exists: choose another name, or --overwrite", file.display());
+        bail!(
+            "{} exists: choose another name, or --overwrite",
+            file.display()
+        );
     }
     // First the file: a directory that cannot be written to is no reason to copy everything.
     let (beside, mut out) = Beside::create(file)?;
@@ -121,25 +160,47 @@ pub async fn save(client: &Client, idle_timeout: Duration, file: &Path, overwrit
     let mut progress = Progress::new("received", response.content_length());
     loop {
         let part = tokio::time::timeout(idle_timeout, response.chunk()).await;
-        let part = part.map_err(|_| anyhow!("the control plane sent nothing for {} s (--api-timeout)", idle_timeout.as_secs()))?;
-        let Some(part) = part.map_err(|e| anyhow!("the backup download did not complete: {}", client.reason(e)))? else { break };
-        out.write_all(&part).with_context(|| format!("cannot write {}", beside.path.display()))?;
+        let part = part.map_err(|_| {
+            anyhow!(
+                "the control plane sent nothing for {} s (--api-timeout)",
+                idle_timeout.as_secs()
+            )
+        })?;
+        let Some(part) = part
+            .map_err(|e| anyhow!("the backup download did not complete: {}", client.reason(e)))?
+        else {
+            break;
+        };
+        out.write_all(&part)
+            .with_context(|| format!("cannot write {}", beside.path.display()))?;
         progress.add(part.len() as u64);
     }
     let bytes = progress.bytes;
     drop(progress);
-    out.sync_all().with_context(|| format!("cannot write {}", beside.path.display()))?;
+    out.sync_all()
+        .with_context(|| format!("cannot write {}", beside.path.display()))?;
     drop(out);
     let contents = check(&beside.path, file).context("the download was discarded")?;
     beside.keep(file, overwrite)?;
-    Ok(json!({"file": file, "bytes": bytes, "index": contents.index, "resources": contents.resources, "cluster": contents.cluster.to_string(),
-        "node": contents.node, "time": contents.time.to_string(), "program": contents.program}))
+    Ok(json!({
+        "file": file,
+        "bytes": bytes,
+        "index": contents.index,
+        "resources": contents.resources,
+        "cluster": contents.cluster.to_string(),
+        "node": contents.node,
+        "time": contents.time.to_string(),
+        "program": contents.program,
+    }))
 }
 
 /// How a directory is opened that no process has open.
 fn options(data_dir: &Path, node: &Node) -> anyhow::Result<Options> {
     let mut options = Options::new(data_dir);
-    options.start = Start::Create { address: node.advertise.clone(), name: node.name.clone() };
+    options.start = Start::Create {
+        address: node.advertise.clone(),
+        name: node.name.clone(),
+    };
     options.is_copy = node.copy;
     options.encryption = keys(node.encryption_key_file.as_deref())?;
     Ok(options)
@@ -148,9 +209,13 @@ fn options(data_dir: &Path, node: &Node) -> anyhow::Result<Options> {
 /// The keys in this file, or else in the service's credential.
 fn keys(file: Option<&Path>) -> anyhow::Result<Option<Keys>> {
     let credential = Keys::credential(std::env::var_os("CREDENTIALS_DIRECTORY").as_deref());
-    let Some(file) = file.map(Path::to_owned).or(credential) else { return Ok(None) };
+    let Some(file) = file.map(Path::to_owned).or(credential) else {
+        return Ok(None);
+    };
     let (keys, warning) = Keys::read(&file)?;
-    warning.iter().for_each(|warning| crate::base::output::note(format_args!("Warning: {warning}\n")));
+    warning
+        .iter()
+        .for_each(|warning| crate::base::output::note(format_args!("Warning: {warning}\n")));
     Ok(Some(keys))
 }
 
@@ -159,7 +224,10 @@ fn read_backup(file: &Path, keys: Option<&Keys>) -> anyhow::Result<Vec<u8>> {
     let failed = || format!("cannot read {}", file.display());
     let (mut input, mut bytes) = (File::open(file).with_context(failed)?, Vec::new());
     // A large file that is no backup is rejected by its first bytes.
-    Read::by_ref(&mut input).take(5).read_to_end(&mut bytes).with_context(failed)?;
+    Read::by_ref(&mut input)
+        .take(5)
+        .read_to_end(&mut bytes)
+        .with_context(failed)?;
     if bytes == b"IKADA" {
         input.read_to_end(&mut bytes).with_context(failed)?;
     }
@@ -172,9 +240,17 @@ fn read_backup(file: &Path, keys: Option<&Keys>) -> anyhow::Result<Vec<u8>> {
 /// The file is damaged, is no backup, or its key is missing.
 pub fn verify(file: &Path, key_file: Option<&Path>) -> anyhow::Result<Value> {
     let bytes = read_backup(file, keys(key_file)?.as_ref())?;
-    let contents = ikada_raft::inspect(&mut bytes.as_slice()).map_err(|e| anyhow!("{}: {e}", file.display()))?;
-    Ok(json!({"file": file, "index": contents.index, "resources": contents.resources, "cluster": contents.cluster.to_string(),
-        "node": contents.node, "time": contents.time.to_string(), "program": contents.program}))
+    let contents = ikada_raft::inspect(&mut bytes.as_slice())
+        .map_err(|e| anyhow!("{}: {e}", file.display()))?;
+    Ok(json!({
+        "file": file,
+        "index": contents.index,
+        "resources": contents.resources,
+        "cluster": contents.cluster.to_string(),
+        "node": contents.node,
+        "time": contents.time.to_string(),
+        "program": contents.program,
+    }))
 }
 
 /// `snapshot restore`.
@@ -184,12 +260,26 @@ pub fn verify(file: &Path, key_file: Option<&Path>) -> anyhow::Result<Value> {
 pub async fn restore(file: &Path, data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
     let options = options(data_dir, node)?;
     let bytes = read_backup(file, options.encryption.as_ref())?;
-    let mut input = Told(bytes.as_slice(), Progress::new("read", Some(bytes.len() as u64)));
-    let made = ikada_raft::restore(&mut input, &options).map_err(|e| anyhow!("{} is not restored: {e}", file.display()))?;
+    let mut input = Told(
+        bytes.as_slice(),
+        Progress::new("read", Some(bytes.len() as u64)),
+    );
+    let made = ikada_raft::restore(&mut input, &options)
+        .map_err(|e| anyhow!("{} is not restored: {e}", file.display()))?;
     drop(input);
     let of = made.from;
-    Ok(json!({"dataDir": data_dir, "cluster": made.cluster.to_string(), "index": made.index, "resources": of.resources,
-        "from": {"cluster": of.cluster.to_string(), "node": of.node, "time": of.time.to_string(), "program": of.program}}))
+    Ok(json!({
+        "dataDir": data_dir,
+        "cluster": made.cluster.to_string(),
+        "index": made.index,
+        "resources": of.resources,
+        "from": {
+            "cluster": of.cluster.to_string(),
+            "node": of.node,
+            "time": of.time.to_string(),
+            "program": of.program,
+        },
+    }))
 }
 
 /// `recover` without `--yes`.
@@ -197,9 +287,17 @@ pub async fn restore(file: &Path, data_dir: &Path, node: &Node) -> anyhow::Resul
 /// # Errors
 /// The directory is in use, damaged or no data directory.
 pub fn remains(data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
-    let found = ikada_raft::remains(&options(data_dir, node)?).map_err(|e| anyhow!("{} cannot be read: {e}", data_dir.display()))?;
-    Ok(json!({"dataDir": data_dir, "cluster": found.owner.cluster.to_string(), "node": found.owner.node, "lastTerm": found.last.term,
-        "lastIndex": found.last.index, "committed": found.committed, "resources": found.resources}))
+    let found = ikada_raft::remains(&options(data_dir, node)?)
+        .map_err(|e| anyhow!("{} cannot be read: {e}", data_dir.display()))?;
+    Ok(json!({
+        "dataDir": data_dir,
+        "cluster": found.owner.cluster.to_string(),
+        "node": found.owner.node,
+        "lastTerm": found.last.term,
+        "lastIndex": found.last.index,
+        "committed": found.committed,
+        "resources": found.resources,
+    }))
 }
 
 /// `recover --yes`.
@@ -208,9 +306,17 @@ pub fn remains(data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
 /// The directory is in use, damaged or no data directory; nothing is changed then.
 pub async fn recover(data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
     let options = options(data_dir, node)?;
-    let made = ikada_raft::recover(&options).map_err(|e| anyhow!("{} is not recovered: {e}", data_dir.display()))?;
-    Ok(json!({"dataDir": data_dir, "cluster": made.cluster.to_string(), "index": made.index, "resources": made.resources,
-        "uncommitted": made.uncommitted, "kept": made.kept, "from": {"cluster": made.former.cluster.to_string(), "node": made.former.node}}))
+    let made = ikada_raft::recover(&options)
+        .map_err(|e| anyhow!("{} is not recovered: {e}", data_dir.display()))?;
+    Ok(json!({
+        "dataDir": data_dir,
+        "cluster": made.cluster.to_string(),
+        "index": made.index,
+        "resources": made.resources,
+        "uncommitted": made.uncommitted,
+        "kept": made.kept,
+        "from": {"cluster": made.former.cluster.to_string(), "node": made.former.node},
+    }))
 }
 
 #[cfg(test)]
@@ -222,7 +328,12 @@ mod tests {
     fn a_file_gets_its_name_when_it_is_whole() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("copy");
-        let names = || fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect::<Vec<_>>();
+        let names = || {
+            fs::read_dir(dir.path())
+                .unwrap()
+                .map(|e| e.unwrap().file_name().into_string().unwrap())
+                .collect::<Vec<_>>()
+        };
         let (beside, mut out) = Beside::create(&file).unwrap();
         out.write_all(b"half").unwrap();
         drop((beside, out));
@@ -230,20 +341,43 @@ mod tests {
         let (beside, mut out) = Beside::create(&file).unwrap();
         out.write_all(b"whole").unwrap();
         beside.keep(&file, false).unwrap();
-        assert_eq!((names(), fs::metadata(&file).unwrap().permissions().mode() & 0o777), (vec!["copy".to_owned()], 0o600));
+        assert_eq!(
+            (
+                names(),
+                fs::metadata(&file).unwrap().permissions().mode() & 0o777
+            ),
+            (vec!["copy".to_owned()], 0o600)
+        );
         let (beside, _) = Beside::create(&file).unwrap();
         assert!(beside.keep(&file, false).is_err());
-        assert_eq!((names(), fs::read(&file).unwrap()), (vec!["copy".to_owned()], b"whole".to_vec()));
+        assert_eq!(
+            (names(), fs::read(&file).unwrap()),
+            (vec!["copy".to_owned()], b"whole".to_vec())
+        );
         let (beside, mut out) = Beside::create(&file).unwrap();
         out.write_all(b"newer").unwrap();
         beside.keep(&file, true).unwrap();
-        assert_eq!((names(), fs::read(&file).unwrap()), (vec!["copy".to_owned()], b"newer".to_vec()));
+        assert_eq!(
+            (names(), fs::read(&file).unwrap()),
+            (vec!["copy".to_owned()], b"newer".to_vec())
+        );
     }
 
     #[test]
     fn progress_for_people() {
-        let p = Progress { bytes: 3 << 20, ..Progress::new("read", Some(4 << 20)) };
+        let p = Progress {
+            bytes: 3 << 20,
+            ..Progress::new("read", Some(4 << 20))
+        };
         assert_eq!(p.text().trim(), "3.0 of 4.0 MiB (75 %)");
-        assert_eq!(Progress { bytes: 1 << 19, ..Progress::new("read", None) }.text().trim(), "0.5 MiB");
+        assert_eq!(
+            Progress {
+                bytes: 1 << 19,
+                ..Progress::new("read", None)
+            }
+            .text()
+            .trim(),
+            "0.5 MiB"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! `cluster`: administration of a cluster of control planes. Most commands ask the REST API; `snapshot restore` and `recover` work on a data
-//! directory.
+//! `cluster`: administration of a cluster of control planes. Most commands ask the REST API;
+//! `snapshot restore` and `recover` work on a data directory.
 
 mod archive;
 mod args;
@@ -8,8 +8,13 @@ mod owner;
 #[cfg(not(unix))]
 mod owner {
     /// Refuses all work on a data directory, because no node runs on this system.
-    pub async fn keep<T>(_: &std::path::Path, _: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-        anyhow::bail!("this command works on a node's data directory: run it on the node's Linux machine")
+    pub async fn keep<T>(
+        _: &std::path::Path,
+        _: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        anyhow::bail!(
+            "this command works on a node's data directory: run it on the node's Linux machine"
+        )
     }
 }
 pub mod show;
@@ -45,19 +50,33 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
             let status = get(&Client::new(root)?, "/cluster").await?;
             typed::print(output.output, &status, show::status)?;
             let healthy = decode::<ClusterStatus>(&status)?.health.healthy;
-            return Ok(if *check && !healthy { ExitCode::from(NOT_HEALTHY) } else { ExitCode::SUCCESS });
+            return Ok(if *check && !healthy {
+                ExitCode::from(NOT_HEALTHY)
+            } else {
+                ExitCode::SUCCESS
+            });
         }
-        What::Members(output) => {
-            typed::print(output.output, &get(&Client::new(root)?, "/cluster/members").await?, |all: &Items<MemberInfo>| show::members(&all.items))?
-        }
+        What::Members(output) => typed::print(
+            output.output,
+            &get(&Client::new(root)?, "/cluster/members").await?,
+            |all: &Items<MemberInfo>| show::members(&all.items),
+        )?,
         What::JoinToken { what } => join_token(&Client::new(root)?, what).await?,
         What::Remove(changed) => {
             let id = change(&Client::new(root)?, changed, "remove").await?;
-            print(changed.output.output, &json!({"id": id, "removed": true}), |_| format!("removed node {id}\n"))?;
+            print(
+                changed.output.output,
+                &json!({"id": id, "removed": true}),
+                |_| format!("removed node {id}\n"),
+            )?;
         }
         What::Promote(changed) => {
             let id = change(&Client::new(root)?, changed, "promote").await?;
-            print(changed.output.output, &json!({"id": id, "voter": true}), |_| format!("node {id} has a vote\n"))?;
+            print(
+                changed.output.output,
+                &json!({"id": id, "voter": true}),
+                |_| format!("node {id} has a vote\n"),
+            )?;
         }
         What::TransferLeader { to, output } => {
             let client = Client::new(root)?;
@@ -65,61 +84,140 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 Some(node) => Some(node_id(&client, node).await?),
                 None => None,
             };
-            let answer = refusable(client.post("/cluster/transfer-leader", &TransferRequest { to }).await?)?.json()?;
-            typed::print(output.output, &answer, |now: &Leader| format!("node {} leads\n", now.leader))?;
+            let answer = refusable(
+                client
+                    .post("/cluster/transfer-leader", &TransferRequest { to })
+                    .await?,
+            )?
+            .json()?;
+            typed::print(output.output, &answer, |now: &Leader| {
+                format!("node {} leads\n", now.leader)
+            })?;
         }
-        What::Snapshot { what: Snapshot::Save { file, overwrite, output } } => {
-            let saved = archive::save(&Client::new(root)?, root.api_timeout, file, *overwrite).await?;
+        What::Snapshot {
+            what:
+                Snapshot::Save {
+                    file,
+                    overwrite,
+                    output,
+                },
+        } => {
+            let saved =
+                archive::save(&Client::new(root)?, root.api_timeout, file, *overwrite).await?;
             print(output.output, &saved, |s| {
-                format!("saved {} resources as of entry {} to {} ({} bytes)\n", s["resources"], s["index"], file.display(), s["bytes"])
+                format!(
+                    "saved {} resources as of entry {} to {} ({} bytes)\n",
+                    s["resources"],
+                    s["index"],
+                    file.display(),
+                    s["bytes"]
+                )
             })?;
         }
-        What::Snapshot { what: Snapshot::Verify { file, encryption_key_file, output } } => {
-            print(output.output, &archive::verify(file, encryption_key_file.as_deref())?, |b| {
-                let time = b["time"].as_str().unwrap_or_default();
-                format!("{} is intact: {} resources as of entry {}, written at {time}\n", file.display(), b["resources"], b["index"])
-            })?;
+        What::Snapshot {
+            what:
+                Snapshot::Verify {
+                    file,
+                    encryption_key_file,
+                    output,
+                },
+        } => {
+            print(
+                output.output,
+                &archive::verify(file, encryption_key_file.as_deref())?,
+                |b| {
+                    let time = b["time"].as_str().unwrap_or_default();
+                    format!(
+                        "{} is intact: {} resources as of entry {}, written at {time}\n",
+                        file.display(),
+                        b["resources"],
+                        b["index"]
+                    )
+                },
+            )?;
         }
-        What::Snapshot { what: Snapshot::Restore { file, data_dir, node, output } } => {
+        What::Snapshot {
+            what:
+                Snapshot::Restore {
+                    file,
+                    data_dir,
+                    node,
+                    output,
+                },
+        } => {
             let restored = owner::keep(data_dir, archive::restore(file, data_dir, node)).await?;
             print(output.output, &restored, |r| show::restored(r, data_dir))?;
         }
-        What::Recover { data_dir, node, yes, output } => {
+        What::Recover {
+            data_dir,
+            node,
+            yes,
+            output,
+        } => {
             if *yes {
                 let recovered = owner::keep(data_dir, archive::recover(data_dir, node)).await?;
                 print(output.output, &recovered, |r| show::recovered(r, data_dir))?;
             } else {
-                let remains = owner::keep(data_dir, async { archive::remains(data_dir, node) }).await?;
+                let remains =
+                    owner::keep(data_dir, async { archive::remains(data_dir, node) }).await?;
                 print(output.output, &remains, |r| show::remains(r, data_dir))?;
             }
         }
-        What::Tune { reset: true, output, .. } => {
-            refusable(Client::new(root)?.call(Method::DELETE, "/cluster/tune", None).await?)?;
-            let done = "reset: after its next restart every node uses the settings of its configuration\n";
+        What::Tune {
+            reset: true,
+            output,
+            ..
+        } => {
+            refusable(
+                Client::new(root)?
+                    .call(Method::DELETE, "/cluster/tune", None)
+                    .await?,
+            )?;
+            let done =
+                "reset: after its next restart every node uses the settings of its configuration\n";
             print(output.output, &json!({"reset": true}), |_| done.to_owned())?;
         }
         What::Tune { apply, output, .. } => {
             let client = Client::new(root)?;
-            let report = refusable(client.post("/cluster/tune", &TuneRequest { apply: *apply }).await?)?.json()?;
+            let report = refusable(
+                client
+                    .post("/cluster/tune", &TuneRequest { apply: *apply })
+                    .await?,
+            )?
+            .json()?;
             typed::print(output.output, &report, show::tune)?;
         }
         What::AdoptCa(output) => {
-            let answer = refusable(Client::new(root)?.post("/cluster/adopt-ca", &Empty {}).await?)?.json()?;
-            typed::print(output.output, &answer, |adopted: &ServerCa| adopted.ca.clone())?;
+            let answer = refusable(
+                Client::new(root)?
+                    .post("/cluster/adopt-ca", &Empty {})
+                    .await?,
+            )?
+            .json()?;
+            typed::print(output.output, &answer, |adopted: &ServerCa| {
+                adopted.ca.clone()
+            })?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Prints a result that this program has made itself.
-fn print(format: Format, value: &Value, table: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
+fn print(
+    format: Format,
+    value: &Value,
+    table: impl FnOnce(&Value) -> String,
+) -> anyhow::Result<()> {
     typed::print(format, value, table)
 }
 
 /// The answer; a refusal that can be forced says how.
 fn refusable(answer: Answer) -> anyhow::Result<Answer> {
     match answer.decode::<ErrorBody>() {
-        Ok(error) if answer.status.is_client_error() && error.invalid_parameters.iter().any(|p| p.field == "force") => {
+        Ok(error)
+            if answer.status.is_client_error()
+                && error.invalid_parameters.iter().any(|p| p.field == "force") =>
+        {
             Err(anyhow!("{}; use --force to do it anyway", error.detail))
         }
         _ => answer.ok(),
@@ -129,7 +227,10 @@ fn refusable(answer: Answer) -> anyhow::Result<Answer> {
 async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
     let answer = client.get(path).await?;
     if answer.status == reqwest::StatusCode::NOT_FOUND && !answer.is_absent() {
-        bail!("{} has no /cluster: it is not an Ikada control plane, or it runs an older version", client.address());
+        bail!(
+            "{} has no /cluster: it is not an Ikada control plane, or it runs an older version",
+            client.address()
+        );
     }
     answer.ok()?.json()
 }
@@ -140,38 +241,76 @@ async fn node_id(client: &Client, node: &str) -> anyhow::Result<u64> {
         return Ok(id);
     }
     let members: Items<MemberInfo> = decode(&get(client, "/cluster/members").await?)?;
-    let found: Vec<u64> = members.items.iter().filter(|member| member.name == node).map(|member| member.id).collect();
+    let found: Vec<u64> = members
+        .items
+        .iter()
+        .filter(|member| member.name == node)
+        .map(|member| member.id)
+        .collect();
     match found.as_slice() {
         [id] => Ok(*id),
         [] => bail!("there is no member named {node:?}: see `ikadactl cluster members`"),
-        several => bail!("{} members are named {node:?}: give one of the ids {several:?}", several.len()),
+        several => bail!(
+            "{} members are named {node:?}: give one of the ids {several:?}",
+            several.len()
+        ),
     }
 }
 
 async fn change(client: &Client, changed: &Changed, action: &str) -> anyhow::Result<u64> {
     let id = node_id(client, &changed.node).await?;
-    let answer = client.post(&format!("/cluster/members/{id}:{action}"), &ForceRequest { force: changed.force }).await?;
+    let answer = client
+        .post(
+            &format!("/cluster/members/{id}:{action}"),
+            &ForceRequest {
+                force: changed.force,
+            },
+        )
+        .await?;
     refusable(answer)?;
     Ok(id)
 }
 
 async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
     match what {
-        JoinToken::Create { valid_for, uses, learner, output } => {
-            let body = JoinTokenRequest { valid_for: format!("{}s", valid_for.as_secs()), uses: *uses, voter: !learner };
+        JoinToken::Create {
+            valid_for,
+            uses,
+            learner,
+            output,
+        } => {
+            let body = JoinTokenRequest {
+                valid_for: format!("{}s", valid_for.as_secs()),
+                uses: *uses,
+                voter: !learner,
+            };
             let made = refusable(client.post("/cluster/join-tokens", &body).await?)?.json()?;
             if output.output == Format::Table {
                 // The token alone goes to standard output, so that it can be kept: `> token`.
                 crate::base::output::note(format_args!("{}", show::how_to_join(&decode(&made)?)));
             }
-            typed::print(output.output, &made, |made: &NewToken| format!("{}\n", made.token))
+            typed::print(output.output, &made, |made: &NewToken| {
+                format!("{}\n", made.token)
+            })
         }
-        JoinToken::List(output) => {
-            typed::print(output.output, &get(client, "/cluster/join-tokens").await?, |all: &Items<TokenInfo>| show::tokens(&all.items))
-        }
+        JoinToken::List(output) => typed::print(
+            output.output,
+            &get(client, "/cluster/join-tokens").await?,
+            |all: &Items<TokenInfo>| show::tokens(&all.items),
+        ),
         JoinToken::Revoke { id, output } => {
-            refusable(client.call(Method::DELETE, &format!("/cluster/join-tokens/{}", encode(id)), None).await?)?;
-            print(output.output, &json!({"id": id, "revoked": true}), |_| format!("revoked join token {id}\n"))
+            refusable(
+                client
+                    .call(
+                        Method::DELETE,
+                        &format!("/cluster/join-tokens/{}", encode(id)),
+                        None,
+                    )
+                    .await?,
+            )?;
+            print(output.output, &json!({"id": id, "revoked": true}), |_| {
+                format!("revoked join token {id}\n")
+            })
         }
     }
 }

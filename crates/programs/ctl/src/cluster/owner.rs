@@ -9,21 +9,36 @@ use std::{
 
 const ROOT: u32 = 0;
 
-/// Runs `work`, and then gives the files that root created in `directory` to the user who owned that directory before.
+/// Runs `work`, and then gives the files that root created in `directory` to the user who owned
+/// that directory before.
 ///
 /// A directory that did not exist stays root's. systemd changes its owner when it starts the node.
-pub async fn keep<T>(directory: &Path, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let owner = fs::metadata(directory).ok().map(|found| (found.uid(), found.gid())).filter(|(user, _)| *user != ROOT);
+pub async fn keep<T>(
+    directory: &Path,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let owner = fs::metadata(directory)
+        .ok()
+        .map(|found| (found.uid(), found.gid()))
+        .filter(|(user, _)| *user != ROOT);
     let result = work.await;
-    let Some((user, group)) = owner else { return result };
+    let Some((user, group)) = owner else {
+        return result;
+    };
     // The directory itself may be a link, as it is with systemd's DynamicUser.
     let given = fs::canonicalize(directory).and_then(|real| give(&real, user, group));
     let done = result?;
-    given.with_context(|| format!("the node may be unable to open its files: run `chown -R {user}:{group} {}/`", directory.display()))?;
+    given.with_context(|| {
+        format!(
+            "the node may be unable to open its files: run `chown -R {user}:{group} {}/`",
+            directory.display()
+        )
+    })?;
     Ok(done)
 }
 
-/// Changes the owner of root's files. It follows no links, and skips files that also have a name elsewhere.
+/// Changes the owner of root's files. It follows no links, and skips files that also have a name
+/// elsewhere.
 fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?;
     if found.is_dir() && !path.ends_with("lost+found") {
@@ -31,7 +46,11 @@ fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
     } else if !found.is_file() || found.nlink() > 1 {
         return Ok(());
     }
-    if found.uid() == ROOT { lchown(path, Some(user), Some(group)) } else { Ok(()) }
+    if found.uid() == ROOT {
+        lchown(path, Some(user), Some(group))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -53,9 +72,19 @@ mod tests {
             fs::hard_link(&outside, data.join("hard"))?;
             Err::<(), _>(anyhow::anyhow!("the disk is full"))
         };
-        assert_eq!(keep(&data, work).await.unwrap_err().to_string(), "the disk is full");
-        let owner = |path: &Path| fs::metadata(path).map(|found| (found.uid(), found.gid())).unwrap();
-        assert_eq!([owner(&data.join("log")), owner(&data.join("log/1"))], [(4321, 1234); 2]);
+        assert_eq!(
+            keep(&data, work).await.unwrap_err().to_string(),
+            "the disk is full"
+        );
+        let owner = |path: &Path| {
+            fs::metadata(path)
+                .map(|found| (found.uid(), found.gid()))
+                .unwrap()
+        };
+        assert_eq!(
+            [owner(&data.join("log")), owner(&data.join("log/1"))],
+            [(4321, 1234); 2]
+        );
         assert_eq!([owner(&outside).0, owner(top.path()).0], [ROOT; 2]);
     }
 }

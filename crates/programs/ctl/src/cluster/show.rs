@@ -1,13 +1,19 @@
 //! The results of `cluster` as tables. What is not known is shown as `-`.
 
 use crate::base::table::{self, until};
-use ikada_api_types::cluster_status::{ClusterStatus, Measured, MemberInfo, NewToken, TokenInfo, TuneReport, TunedSetting};
+use ikada_api_types::cluster_status::{
+    ClusterStatus, Measured, MemberInfo, NewToken, TokenInfo, TuneReport, TunedSetting,
+};
 use serde_json::Value;
 use std::{fmt::Write, path::Path};
 use time::OffsetDateTime;
 
 fn cell(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
+    if text.is_empty() {
+        "-".to_owned()
+    } else {
+        text.to_owned()
+    }
 }
 
 fn optional(value: Option<impl ToString>) -> String {
@@ -35,26 +41,53 @@ pub fn status(s: &ClusterStatus) -> String {
     for (name, text) in [
         ("Cluster", cell(&s.cluster)),
         ("Leader", format!("{leader}, term {}", s.term)),
-        ("Writes", if s.health.writable { "accepted".to_owned() } else { "not accepted".to_owned() }),
+        (
+            "Writes",
+            if s.health.writable {
+                "accepted".to_owned()
+            } else {
+                "not accepted".to_owned()
+            },
+        ),
         ("Health", cell(&s.health.summary)),
     ] {
         writeln!(out, "{:<10}{text}", format!("{name}:")).ok();
     }
     for (n, warning) in s.warnings.iter().enumerate() {
-        writeln!(out, "{:<10}{warning}", if n == 0 { "Warnings:" } else { "" }).ok();
+        writeln!(
+            out,
+            "{:<10}{warning}",
+            if n == 0 { "Warnings:" } else { "" }
+        )
+        .ok();
     }
     out.push('\n');
     out + &members(&s.members)
 }
 
-const MEMBERS: [&str; 11] = ["ID", "NAME", "ADDRESS", "ROLE", "VOTER", "APPLIED", "LAG", "LAST CONTACT AGO", "ROUND TRIP", "VERSION", "NOTES"];
+const MEMBERS: [&str; 11] = [
+    "ID",
+    "NAME",
+    "ADDRESS",
+    "ROLE",
+    "VOTER",
+    "APPLIED",
+    "LAG",
+    "LAST CONTACT AGO",
+    "ROUND TRIP",
+    "VERSION",
+    "NOTES",
+];
 
 /// `cluster members`.
 pub fn members(items: &[MemberInfo]) -> String {
     let row = |m: &MemberInfo| {
         let mut notes = m.alarms.clone();
         if !m.reachable {
-            notes.insert(0, format!("does not answer: {}", optional(m.error.as_ref())));
+            notes.insert(
+                0,
+                format!("does not answer: {}", optional(m.error.as_ref())),
+            );
         }
         let voter = match (m.voter, m.wants_vote) {
             (true, _) => "yes",
@@ -65,7 +98,11 @@ pub fn members(items: &[MemberInfo]) -> String {
             m.id.to_string(),
             cell(&m.name),
             cell(&m.address),
-            cell(if m.reachable { m.role.as_str() } else { "unreachable" }),
+            cell(if m.reachable {
+                m.role.as_str()
+            } else {
+                "unreachable"
+            }),
             voter.to_owned(),
             optional(m.applied),
             optional(m.lag),
@@ -83,28 +120,76 @@ pub fn tokens(items: &[TokenInfo]) -> String {
     let now = OffsetDateTime::now_utc();
     let row = |t: &TokenInfo| {
         let joined: Vec<String> = t.joined.iter().map(u64::to_string).collect();
-        let expires = if t.spent { "spent".to_owned() } else { until(Some(t.expires.as_str()), now) };
-        vec![cell(&t.id), expires, cell(if t.voter { "yes" } else { "no" }), t.uses.to_string(), cell(&joined.join(",")), cell(&t.created)]
+        let expires = if t.spent {
+            "spent".to_owned()
+        } else {
+            until(Some(t.expires.as_str()), now)
+        };
+        vec![
+            cell(&t.id),
+            expires,
+            cell(if t.voter { "yes" } else { "no" }),
+            t.uses.to_string(),
+            cell(&joined.join(",")),
+            cell(&t.created),
+        ]
     };
-    table::render(&["ID", "EXPIRES IN", "VOTER", "USES", "JOINED", "CREATED"], &items.iter().map(row).collect::<Vec<_>>())
+    table::render(
+        &["ID", "EXPIRES IN", "VOTER", "USES", "JOINED", "CREATED"],
+        &items.iter().map(row).collect::<Vec<_>>(),
+    )
 }
 
 /// What to do with a new token.
 pub fn how_to_join(made: &NewToken) -> String {
-    format!("On the new node (until {}):\n  ikada-cp run --join {} --join-token-file FILE\n", cell(&made.info.expires), made.addresses.join(","))
+    format!(
+        "On the new node (until {}):\n  ikada-cp run --join {} --join-token-file FILE\n",
+        cell(&made.info.expires),
+        made.addresses.join(",")
+    )
 }
 
 /// `cluster tune`.
 pub fn tune(report: &TuneReport) -> String {
     let measured = |m: &Measured| {
-        let times = [m.round_trip_p50_ms, m.round_trip_p99_ms, m.fsync_p50_ms, m.fsync_p99_ms].map(millis);
-        [m.id.to_string(), cell(&m.name)].into_iter().chain(times).chain([m.error.clone().unwrap_or_default()]).collect::<Vec<_>>()
+        let times = [
+            m.round_trip_p50_ms,
+            m.round_trip_p99_ms,
+            m.fsync_p50_ms,
+            m.fsync_p99_ms,
+        ]
+        .map(millis);
+        [m.id.to_string(), cell(&m.name)]
+            .into_iter()
+            .chain(times)
+            .chain([m.error.clone().unwrap_or_default()])
+            .collect::<Vec<_>>()
     };
-    let header = ["ID", "NAME", "ROUND TRIP P50", "P99", "FSYNC P50", "P99", "NOTES"];
-    let mut out = table::render(&header, &report.measured.iter().map(measured).collect::<Vec<_>>());
+    let header = [
+        "ID",
+        "NAME",
+        "ROUND TRIP P50",
+        "P99",
+        "FSYNC P50",
+        "P99",
+        "NOTES",
+    ];
+    let mut out = table::render(
+        &header,
+        &report.measured.iter().map(measured).collect::<Vec<_>>(),
+    );
     out.push('\n');
-    let setting = |s: &TunedSetting| vec![format!("raft.{}", s.name), cell(&s.current), cell(&s.proposed)];
-    out += &table::render(&["SETTING", "NOW", "PROPOSED"], &report.settings.iter().map(setting).collect::<Vec<_>>());
+    let setting = |s: &TunedSetting| {
+        vec![
+            format!("raft.{}", s.name),
+            cell(&s.current),
+            cell(&s.proposed),
+        ]
+    };
+    out += &table::render(
+        &["SETTING", "NOW", "PROPOSED"],
+        &report.settings.iter().map(setting).collect::<Vec<_>>(),
+    );
     out.push('\n');
     for reason in &report.reasons {
         writeln!(out, "- {reason}").ok();
@@ -118,8 +203,9 @@ pub fn tune(report: &TuneReport) -> String {
 /// `cluster snapshot restore`.
 pub fn restored(r: &Value, dir: &Path) -> String {
     format!(
-        "restored {} resources into {}: cluster {}, this node alone; revisions go on after {}\nNext: start ikada-cp on it; on the other nodes move the data \
-         directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
+        "restored {} resources into {}: cluster {}, this node alone; revisions go on after \
+         {}\nNext: start ikada-cp on it; on the other nodes move the data directory away and run \
+         `ikada-cp join` with a token from `ikadactl enroll --node`\n",
         r["resources"],
         dir.display(),
         optional(r["cluster"].as_str()),
@@ -130,9 +216,10 @@ pub fn restored(r: &Value, dir: &Path) -> String {
 /// `cluster recover` without `--yes`.
 pub fn remains(r: &Value, dir: &Path) -> String {
     format!(
-        "{} has node {} of cluster {}: nothing was changed\n\nLast entry:     term {}, index {}\nKnown commits:  up to index {}\nResources:      {}\n\n\
-         If several nodes are left, choose the one whose last entry has the highest term, and among those the highest index. There, --yes makes \
-         a new cluster of it alone; writes that it never got are lost\n",
+        "{} has node {} of cluster {}: nothing was changed\n\nLast entry:     term {}, index \
+         {}\nKnown commits:  up to index {}\nResources:      {}\n\nIf several nodes are left, \
+         choose the one whose last entry has the highest term, and among those the highest index. \
+         There, --yes makes a new cluster of it alone; writes that it never got are lost\n",
         dir.display(),
         r["node"],
         optional(r["cluster"].as_str()),
@@ -146,8 +233,9 @@ pub fn remains(r: &Value, dir: &Path) -> String {
 /// `cluster recover --yes`.
 pub fn recovered(r: &Value, dir: &Path) -> String {
     format!(
-        "{} is now cluster {} of this node alone, with {} resources; revisions go on after {}; the old data is in {}\nNext: start ikada-cp on it; on the \
-         other nodes move the data directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
+        "{} is now cluster {} of this node alone, with {} resources; revisions go on after {}; \
+         the old data is in {}\nNext: start ikada-cp on it; on the other nodes move the data \
+         directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
         dir.display(),
         optional(r["cluster"].as_str()),
         r["resources"],
@@ -163,8 +251,22 @@ mod tests {
     use serde_json::json;
 
     fn member(id: u64, role: &str) -> Value {
-        json!({"id": id, "name": format!("cp-{id}"), "address": format!("192.0.2.{id}:5690"), "role": role, "voter": true, "wantsVote": true, "reachable": true,
-            "applied": 41, "lag": 0, "lastContactMs": 31, "roundTripMs": 0.4, "version": "0.1.0", "format": 2, "alarms": []})
+        json!({
+            "id": id,
+            "name": format!("cp-{id}"),
+            "address": format!("192.0.2.{id}:5690"),
+            "role": role,
+            "voter": true,
+            "wantsVote": true,
+            "reachable": true,
+            "applied": 41,
+            "lag": 0,
+            "lastContactMs": 31,
+            "roundTripMs": 0.4,
+            "version": "0.1.0",
+            "format": 2,
+            "alarms": [],
+        })
     }
 
     #[test]
@@ -173,8 +275,15 @@ mod tests {
         third["reachable"] = false.into();
         third["error"] = "connection refused".into();
         third["alarms"] = json!(["no space left"]);
-        let status_of = json!({"cluster": "c-1", "node": 2, "leader": 1, "term": 7, "warnings": ["w1", "w2"], "members": [member(1, "leader"), third],
-            "health": {"healthy": false, "writable": true, "summary": "2 of 3 voters answer"}});
+        let status_of = json!({
+            "cluster": "c-1",
+            "node": 2,
+            "leader": 1,
+            "term": 7,
+            "warnings": ["w1", "w2"],
+            "members": [member(1, "leader"), third],
+            "health": {"healthy": false, "writable": true, "summary": "2 of 3 voters answer"},
+        });
         assert_eq!(
             status(&example(status_of)),
             "Cluster:  c-1\nLeader:   node 1 (cp-1), term 7\nWrites:   accepted\nHealth:   2 of 3 voters answer\nWarnings: w1\n          w2\n\n\
@@ -183,7 +292,10 @@ mod tests {
              3    cp-3   192.0.2.3:5690   unreachable   yes     41        0     31ms               0.40ms       0.1.0     does not answer: connection refused; no space left\n"
         );
         let none = status(&example(json!({"leader": null, "members": []})));
-        assert!(none.contains("Leader:   none, term 0") && none.contains("Writes:   not accepted"), "{none}");
+        assert!(
+            none.contains("Leader:   none, term 0") && none.contains("Writes:   not accepted"),
+            "{none}"
+        );
     }
 
     #[test]
@@ -197,19 +309,47 @@ mod tests {
 
     #[test]
     fn tokens_and_how_to_use_one() {
-        let t = json!({"id": "a1", "voter": true, "uses": 2, "joined": [4, 5], "spent": true, "created": "2026-01-01T00:00:00Z", "expires": "2026-01-01T01:00:00Z"});
+        let t = json!({
+            "id": "a1",
+            "voter": true,
+            "uses": 2,
+            "joined": [4, 5],
+            "spent": true,
+            "created": "2026-01-01T00:00:00Z",
+            "expires": "2026-01-01T01:00:00Z",
+        });
         assert_eq!(
             tokens(&[example(t)]),
-            "ID   EXPIRES IN   VOTER   USES   JOINED   CREATED\na1   spent        yes     2      4,5      2026-01-01T00:00:00Z\n"
+            "ID   EXPIRES IN   VOTER   USES   JOINED   CREATED\na1   spent        yes     2      \
+             4,5      2026-01-01T00:00:00Z\n"
         );
-        let text = how_to_join(&example(json!({"addresses": ["a:1", "b:2"], "expires": "2026-01-01T01:00:00Z", "token": "secret"})));
-        assert!(text.contains("--join a:1,b:2") && !text.contains("secret"), "{text}");
+        let text = how_to_join(&example(json!({
+            "addresses": ["a:1", "b:2"],
+            "expires": "2026-01-01T01:00:00Z",
+            "token": "secret",
+        })));
+        assert!(
+            text.contains("--join a:1,b:2") && !text.contains("secret"),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_proposal() {
-        let report = json!({"measured": [{"id": 1, "name": "cp-1", "roundTripP50Ms": 35.2, "roundTripP99Ms": 40.0, "fsyncP50Ms": 1.5, "fsyncP99Ms": 12345.0, "error": null}],
-            "settings": [{"name": "heartbeat", "current": "100ms", "proposed": "250ms"}], "reasons": ["slow disk"], "apply": "put it into cp.yaml"});
+        let report = json!({
+            "measured": [{
+                "id": 1,
+                "name": "cp-1",
+                "roundTripP50Ms": 35.2,
+                "roundTripP99Ms": 40.0,
+                "fsyncP50Ms": 1.5,
+                "fsyncP99Ms": 12345.0,
+                "error": null,
+            }],
+            "settings": [{"name": "heartbeat", "current": "100ms", "proposed": "250ms"}],
+            "reasons": ["slow disk"],
+            "apply": "put it into cp.yaml",
+        });
         assert_eq!(
             tune(&example(report)),
             "ID   NAME   ROUND TRIP P50   P99    FSYNC P50   P99   NOTES\n1    cp-1   35ms             40ms   1.50ms      12s\n\n\

@@ -14,7 +14,8 @@ pub struct Get {
     /// Type, singular or plural (mesh, dataplanes, meshtimeouts, ...), or TYPE/NAME
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone; without it all resources of the type are listed
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a
+    /// zone; without it all resources of the type are listed
     pub name: Option<String>,
     /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
@@ -31,7 +32,8 @@ pub struct Get {
     /// Output format: table, wide, yaml, json, name, or jsonpath=TEMPLATE
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: GetFormat,
-    /// List only resources with these labels: a=b, a!=b, "a in (b,c)", "a notin (b,c)", a or !a, joined by commas
+    /// List only resources with these labels: a=b, a!=b, "a in (b,c)", "a notin (b,c)", a or !a,
+    /// joined by commas
     #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with_all = ["name", "size", "offset"])]
     pub selector: Option<Selector>,
     /// Keep running, and print each change
@@ -47,11 +49,16 @@ pub struct Get {
 
 impl Get {
     pub(super) fn layout(&self) -> Layout {
-        Layout { is_wide: matches!(self.output, GetFormat::Wide), has_labels: self.show_labels, keeps_empty: self.watch }
+        Layout {
+            is_wide: matches!(self.output, GetFormat::Wide),
+            has_labels: self.show_labels,
+            keeps_empty: self.watch,
+        }
     }
 }
 
-const GET_HELP: &str = "Without --size and --offset the command fetches all pages. Columns after AGE are shown only if a row has a value.
+const GET_HELP: &str = "Without --size and --offset the command fetches all pages. Columns after \
+                        AGE are shown only if a row has a value.
 
 Examples:
   ikadactl get meshes
@@ -93,7 +100,11 @@ impl std::str::FromStr for GetFormat {
             "yaml" => GetFormat::Yaml,
             "json" => GetFormat::Json,
             "name" => GetFormat::Name,
-            _ => GetFormat::JsonPath(text.strip_prefix("jsonpath=").ok_or(FormatError::Unknown)?.parse()?),
+            _ => GetFormat::JsonPath(
+                text.strip_prefix("jsonpath=")
+                    .ok_or(FormatError::Unknown)?
+                    .parse()?,
+            ),
         })
     }
 }

@@ -1,5 +1,6 @@
-//! The JSONPath templates of kubectl: text with `{.field}`, `{['field']}`, `{[0]}`, `{[*]}`, `{[?(@.field=="value")]}`, `{"\n"}` and
-//! `{range PATH}…{end}`. A path that finds nothing prints nothing.
+//! The JSONPath templates of kubectl: text with `{.field}`, `{['field']}`, `{[0]}`, `{[*]}`,
+//! `{[?(@.field=="value")]}`, `{"\n"}` and `{range PATH}…{end}`. A path that finds nothing prints
+//! nothing.
 
 use serde_json::Value;
 use std::str::FromStr;
@@ -71,15 +72,25 @@ fn until(text: &str, end: char) -> Result<(&str, &str), TemplateError> {
 /// A JSON value, or a string in single quotes.
 fn literal(text: &str) -> Option<Value> {
     let text = text.trim();
-    text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).map(Value::from).or_else(|| serde_json::from_str(text).ok())
+    text.strip_prefix('\'')
+        .and_then(|rest| rest.strip_suffix('\''))
+        .map(Value::from)
+        .or_else(|| serde_json::from_str(text).ok())
 }
 
 fn filter(text: &str) -> Option<Step> {
     let (left, right) = text.split_once('=')?;
-    let (left, right, is_equal) = left.strip_suffix('!').map(|left| (left, right, false)).or_else(|| Some((left, right.strip_prefix('=')?, true)))?;
+    let (left, right, is_equal) = left
+        .strip_suffix('!')
+        .map(|left| (left, right, false))
+        .or_else(|| Some((left, right.strip_prefix('=')?, true)))?;
     // Filters do not nest, which bounds the recursion.
     let left = Some(left).filter(|left| !left.contains("?("))?;
-    Some(Step::Filter { path: path(left.trim()).ok()?, value: literal(right)?, is_equal })
+    Some(Step::Filter {
+        path: path(left.trim()).ok()?,
+        value: literal(right)?,
+        is_equal,
+    })
 }
 
 fn path(text: &str) -> Result<Vec<Step>, TemplateError> {
@@ -87,7 +98,9 @@ fn path(text: &str) -> Result<Vec<Step>, TemplateError> {
     while !rest.is_empty() {
         if let Some(inside) = rest.strip_prefix("[?(") {
             let (condition, after) = until(inside, ')')?;
-            steps.push(filter(condition).ok_or_else(|| TemplateError::Filter(condition.to_owned()))?);
+            steps.push(
+                filter(condition).ok_or_else(|| TemplateError::Filter(condition.to_owned()))?,
+            );
             rest = after.strip_prefix(']').ok_or(TemplateError::Missing(']'))?;
         } else if let Some(inside) = rest.strip_prefix('[') {
             let (subscript, after) = until(inside, ']')?;
@@ -98,9 +111,18 @@ fn path(text: &str) -> Result<Vec<Step>, TemplateError> {
                 _ => return Err(TemplateError::Subscript(subscript.to_owned())),
             });
             rest = after;
-        } else if let Some(after) = rest.strip_prefix('.').filter(|after| !after.starts_with('.')) {
-            let is_end = |(at, c): &(usize, char)| matches!(c, '.' | '[') && !after[..*at].ends_with('\\');
-            let (name, after) = after.split_at(after.char_indices().find(is_end).map_or(after.len(), |(at, _)| at));
+        } else if let Some(after) = rest
+            .strip_prefix('.')
+            .filter(|after| !after.starts_with('.'))
+        {
+            let is_end =
+                |(at, c): &(usize, char)| matches!(c, '.' | '[') && !after[..*at].ends_with('\\');
+            let (name, after) = after.split_at(
+                after
+                    .char_indices()
+                    .find(is_end)
+                    .map_or(after.len(), |(at, _)| at),
+            );
             match name {
                 "" => {}
                 "*" => steps.push(Step::All),
@@ -143,12 +165,26 @@ impl FromStr for Template {
             }
         }
         parts.push(Part::Text(text.to_owned()));
-        if outer.is_empty() { Ok(Template(parts)) } else { Err(TemplateError::RangeWithoutEnd) }
+        if outer.is_empty() {
+            Ok(Template(parts))
+        } else {
+            Err(TemplateError::RangeWithoutEnd)
+        }
     }
 }
 
 fn children(value: &Value) -> Vec<&Value> {
-    value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(|fields| fields.values())).collect()
+    value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain(
+            value
+                .as_object()
+                .into_iter()
+                .flat_map(|fields| fields.values()),
+        )
+        .collect()
 }
 
 fn find<'v>(steps: &[Step], root: &'v Value) -> Vec<&'v Value> {
@@ -157,12 +193,23 @@ fn find<'v>(steps: &[Step], root: &'v Value) -> Vec<&'v Value> {
         let next = |value: &'v Value| -> Vec<&'v Value> {
             match step {
                 Step::Field(name) => value.get(name).into_iter().collect(),
-                Step::Index(index) if *index >= 0 => value.get(index.unsigned_abs()).into_iter().collect(),
-                Step::Index(index) => value.as_array().and_then(|items| items.iter().nth_back(index.unsigned_abs() - 1)).into_iter().collect(),
-                Step::All => children(value),
-                Step::Filter { path, value: wanted, is_equal } => {
-                    children(value).into_iter().filter(|item| find(path, item).contains(&wanted) == *is_equal).collect()
+                Step::Index(index) if *index >= 0 => {
+                    value.get(index.unsigned_abs()).into_iter().collect()
                 }
+                Step::Index(index) => value
+                    .as_array()
+                    .and_then(|items| items.iter().nth_back(index.unsigned_abs() - 1))
+                    .into_iter()
+                    .collect(),
+                Step::All => children(value),
+                Step::Filter {
+                    path,
+                    value: wanted,
+                    is_equal,
+                } => children(value)
+                    .into_iter()
+                    .filter(|item| find(path, item).contains(&wanted) == *is_equal)
+                    .collect(),
             }
         };
         found = found.into_iter().flat_map(next).collect();
@@ -175,10 +222,15 @@ fn render(parts: &[Part], value: &Value, out: &mut String) {
         match part {
             Part::Text(text) => out.push_str(text),
             Part::Path(steps) => {
-                let texts: Vec<String> = find(steps, value).into_iter().map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned)).collect();
+                let texts: Vec<String> = find(steps, value)
+                    .into_iter()
+                    .map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned))
+                    .collect();
                 out.push_str(&texts.join(" "));
             }
-            Part::Range(steps, body) => find(steps, value).into_iter().for_each(|item| render(body, item, out)),
+            Part::Range(steps, body) => find(steps, value)
+                .into_iter()
+                .for_each(|item| render(body, item, out)),
         }
     }
 }
@@ -199,33 +251,75 @@ mod tests {
     use serde_json::json;
 
     fn list() -> Value {
-        json!({"total": 2, "items": [{"name": "a", "labels": {"kuma.io/zone": "west"}, "ports": [1, 2]}, {"name": "b", "ports": []}]})
+        json!({
+            "total": 2,
+            "items": [
+                {"name": "a", "labels": {"kuma.io/zone": "west"}, "ports": [1, 2]},
+                {"name": "b", "ports": []},
+            ],
+        })
     }
 
     #[test]
     fn templates_print_what_kubectl_prints() {
         for (template, expected) in [
             ("{.items[*].name}", "a b"),
-            ("n={$.total}, last={.items[-1].name}{.missing}{.items[7]}", "n=2, last=b"),
-            (r"{.items[0].labels.kuma\.io/zone} {.items[0].labels['kuma.io/zone']}", "west west"),
-            (r#"{range .items[*]}{.name}{"\t}"}{.ports}{"\n"}{end}"#, "a\t}[1,2]\nb\t}[]\n"),
-            (r#"{.items[?(@.name!="a")].name}{.items[?(@.ports[1] == 2)].name}"#, "ba"),
-            ("{range .items[*]}{range .ports[*]}<{@}>{end}{end}", "<1><2>"),
+            (
+                "n={$.total}, last={.items[-1].name}{.missing}{.items[7]}",
+                "n=2, last=b",
+            ),
+            (
+                r"{.items[0].labels.kuma\.io/zone} {.items[0].labels['kuma.io/zone']}",
+                "west west",
+            ),
+            (
+                r#"{range .items[*]}{.name}{"\t}"}{.ports}{"\n"}{end}"#,
+                "a\t}[1,2]\nb\t}[]\n",
+            ),
+            (
+                r#"{.items[?(@.name!="a")].name}{.items[?(@.ports[1] == 2)].name}"#,
+                "ba",
+            ),
+            (
+                "{range .items[*]}{range .ports[*]}<{@}>{end}{end}",
+                "<1><2>",
+            ),
         ] {
-            assert_eq!(template.parse::<Template>().unwrap().render(&list()), expected, "{template}");
+            assert_eq!(
+                template.parse::<Template>().unwrap().render(&list()),
+                expected,
+                "{template}"
+            );
         }
-        for template in [".name", "{.name", "{name}", "{..name}", "{.items[1:2]}", "{range .items[*]}", "{end}", "{.items[?(@.a>1)]}"] {
+        for template in [
+            ".name",
+            "{.name",
+            "{name}",
+            "{..name}",
+            "{.items[1:2]}",
+            "{range .items[*]}",
+            "{end}",
+            "{.items[?(@.a>1)]}",
+        ] {
             assert!(template.parse::<Template>().is_err(), "{template}");
         }
     }
 
     #[test]
     fn no_template_panics() {
-        let parts = ["{", "}", ".", "items", "[", "]", "*", "-1", "?(", ")", "@", "==", "\"", "'", "\\", "ä", "range ", "{end}"];
+        let parts = [
+            "{", "}", ".", "items", "[", "]", "*", "-1", "?(", ")", "@", "==", "\"", "'", "\\",
+            "ä", "range ", "{end}",
+        ];
         let mut random = StdRng::seed_from_u64(ikada_testkit::seed());
         for _ in 0..5000 {
-            let text: String = (0..random.random_range(0..12)).map(|_| parts[random.random_range(0..parts.len())]).collect();
-            format!("{{{text}}}").parse::<Template>().map(|template| template.render(&list())).ok();
+            let text: String = (0..random.random_range(0..12))
+                .map(|_| parts[random.random_range(0..parts.len())])
+                .collect();
+            format!("{{{text}}}")
+                .parse::<Template>()
+                .map(|template| template.render(&list()))
+                .ok();
         }
     }
 }

@@ -18,7 +18,8 @@ use std::{
 };
 use time::OffsetDateTime;
 
-/// The control plane sends a comment every 15 s, so a longer silence means that the connection is dead.
+/// The control plane sends a comment every 15 s, so a longer silence means that the connection is
+/// dead.
 const SILENCE: Duration = Duration::from_secs(45);
 const RECONNECT: Duration = Duration::from_secs(1);
 /// The longest line of the stream, in bytes.
@@ -32,8 +33,8 @@ struct Data {
     resource: Option<Value>,
 }
 
-/// Turns the events of any number of connections into one sequence of changes. Every connection starts with the whole state, and only its
-/// difference from what was printed is news.
+/// Turns the events of any number of connections into one sequence of changes. Every connection
+/// starts with the whole state, and only its difference from what was printed is news.
 #[derive(Default)]
 struct Tracker {
     shown: BTreeMap<String, Value>,
@@ -46,25 +47,48 @@ type Change = (&'static str, Value);
 impl Tracker {
     /// `resource` is `None` if it was deleted, or is not selected.
     fn update(&mut self, name: String, resource: Option<Value>) -> Option<Change> {
-        let Some(resource) = resource else { return Some(("DELETED", self.shown.remove(&name)?)) };
+        let Some(resource) = resource else {
+            return Some(("DELETED", self.shown.remove(&name)?));
+        };
         match self.shown.insert(name, resource.clone()) {
             None => Some(("ADDED", resource)),
             Some(before) => (before != resource).then_some(("MODIFIED", resource)),
         }
     }
 
-    fn event(&mut self, event: &str, data: &str, is_wanted: &dyn Fn(&Value) -> bool) -> Result<Vec<Change>> {
+    fn event(
+        &mut self,
+        event: &str,
+        data: &str,
+        is_wanted: &dyn Fn(&Value) -> bool,
+    ) -> Result<Vec<Change>> {
         match event {
             "sync" | "put" | "delete" => {
-                let Data { mesh, name, resource } = serde_json::from_str(data).context("the control plane sent an event that cannot be read")?;
+                let Data {
+                    mesh,
+                    name,
+                    resource,
+                } = serde_json::from_str(data)
+                    .context("the control plane sent an event that cannot be read")?;
                 let name = format!("{mesh}/{name}");
                 self.synced.extend((event == "sync").then(|| name.clone()));
-                Ok(Vec::from_iter(self.update(name, resource.filter(|resource| event != "delete" && is_wanted(resource)))))
+                Ok(Vec::from_iter(self.update(
+                    name,
+                    resource.filter(|resource| event != "delete" && is_wanted(resource)),
+                )))
             }
             "synced" => {
                 let present = std::mem::take(&mut self.synced);
-                let gone: Vec<String> = self.shown.keys().filter(|name| !present.contains(*name)).cloned().collect();
-                Ok(gone.into_iter().filter_map(|name| self.update(name, None)).collect())
+                let gone: Vec<String> = self
+                    .shown
+                    .keys()
+                    .filter(|name| !present.contains(*name))
+                    .cloned()
+                    .collect();
+                Ok(gone
+                    .into_iter()
+                    .filter_map(|name| self.update(name, None))
+                    .collect())
             }
             "resync" => {
                 self.synced.clear();
@@ -79,17 +103,33 @@ impl Tracker {
 fn print(kind: Kind, args: &Get, changes: &[Change], is_first: bool) -> Result<()> {
     let (format, mut out) = (&args.output, String::new());
     if format.is_table() {
-        let resources: Vec<Value> = changes.iter().map(|(_, resource)| resource.clone()).collect();
-        let events = ["EVENT"].into_iter().chain(changes.iter().map(|(event, _)| *event));
+        let resources: Vec<Value> = changes
+            .iter()
+            .map(|(_, resource)| resource.clone())
+            .collect();
+        let events = ["EVENT"]
+            .into_iter()
+            .chain(changes.iter().map(|(event, _)| *event));
         let table = resources_table(kind, &resources, args.layout(), OffsetDateTime::now_utc());
-        out.extend(events.zip(table.lines()).skip(usize::from(!is_first || args.no_headers)).map(|(event, line)| format!("{event:<11}{line}\n")));
+        out.extend(
+            events
+                .zip(table.lines())
+                .skip(usize::from(!is_first || args.no_headers))
+                .map(|(event, line)| format!("{event:<11}{line}\n")),
+        );
     }
     for (event, resource) in changes {
         let document = json!({"event": event, "resource": resource});
         out.push_str(&match format {
             GetFormat::Table | GetFormat::Wide => String::new(),
-            GetFormat::Name => format!("{event} {}\n", resource["name"].as_str().unwrap_or_default()),
-            GetFormat::Json => format!("{}\n", ikada_model::escape::escape_json(&document.to_string())),
+            GetFormat::Name => format!(
+                "{event} {}\n",
+                resource["name"].as_str().unwrap_or_default()
+            ),
+            GetFormat::Json => format!(
+                "{}\n",
+                ikada_model::escape::escape_json(&document.to_string())
+            ),
             GetFormat::Yaml => format!("---\n{}", output::yaml(&document)?),
             GetFormat::JsonPath(template) => template.render(&document),
         });
@@ -102,18 +142,38 @@ fn print(kind: Kind, args: &Get, changes: &[Change], is_first: bool) -> Result<(
 /// # Errors
 /// The first connection fails, or a later one is denied.
 pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) -> Result<()> {
-    let mesh = if kind.is_mesh_scoped() && !args.all_meshes { format!("&mesh={}", encode(&args.mesh)) } else { String::new() };
+    let mesh = if kind.is_mesh_scoped() && !args.all_meshes {
+        format!("&mesh={}", encode(&args.mesh))
+    } else {
+        String::new()
+    };
     let path = format!("/_watch?kinds={kind}{mesh}");
-    let is_wanted = |resource: &Value| name.is_none_or(|name| resource["name"] == name) && args.selector.as_ref().is_none_or(|s| s.matches(resource));
-    let mut response = client.stream(&path).await.context("cannot watch (Kuma has no watches)")?;
+    let is_wanted = |resource: &Value| {
+        name.is_none_or(|name| resource["name"] == name)
+            && args.selector.as_ref().is_none_or(|s| s.matches(resource))
+    };
+    let mut response = client
+        .stream(&path)
+        .await
+        .context("cannot watch (Kuma has no watches)")?;
     let (mut tracker, mut changes, mut is_first) = (Tracker::default(), Vec::new(), true);
     loop {
         let (mut buffer, mut event, mut is_synced) = (Vec::new(), String::new(), false);
         tracker.synced.clear();
         while let Ok(Ok(Some(chunk))) = tokio::time::timeout(SILENCE, response.chunk()).await {
             buffer.extend_from_slice(&chunk);
-            ensure!(buffer.len() <= MAX_LINE, "the control plane sent an event of more than {MAX_LINE} bytes");
-            let complete: Vec<u8> = buffer.drain(..buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)).collect();
+            ensure!(
+                buffer.len() <= MAX_LINE,
+                "the control plane sent an event of more than {MAX_LINE} bytes"
+            );
+            let complete: Vec<u8> = buffer
+                .drain(
+                    ..buffer
+                        .iter()
+                        .rposition(|byte| *byte == b'\n')
+                        .map_or(0, |at| at + 1),
+                )
+                .collect();
             for line in String::from_utf8_lossy(&complete).lines() {
                 if let Some(name) = line.strip_prefix("event:") {
                     name.trim().clone_into(&mut event);
@@ -124,7 +184,12 @@ pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) ->
             }
             // The first state is printed at once, so that its columns line up.
             if is_synced && (is_first || !changes.is_empty()) {
-                print(kind, args, &std::mem::take(&mut changes), std::mem::take(&mut is_first))?;
+                print(
+                    kind,
+                    args,
+                    &std::mem::take(&mut changes),
+                    std::mem::take(&mut is_first),
+                )?;
             }
         }
         response = reconnect(client, &path).await?;
@@ -140,11 +205,17 @@ async fn reconnect(client: &Client, path: &str) -> Result<reqwest::Response> {
             Err(error) => error,
         };
         // An expired token does not heal.
-        if client.get("/who-am-i").await.is_ok_and(|answer| answer.status == reqwest::StatusCode::UNAUTHORIZED) {
+        if client
+            .get("/who-am-i")
+            .await
+            .is_ok_and(|answer| answer.status == reqwest::StatusCode::UNAUTHORIZED)
+        {
             return Err(error);
         }
         if !std::mem::replace(&mut has_warned, true) {
-            output::warn(&format!("the watch is interrupted, and resumes by itself: {error:#}"));
+            output::warn(&format!(
+                "the watch is interrupted, and resumes by itself: {error:#}"
+            ));
         }
     }
 }
@@ -160,16 +231,37 @@ mod tests {
             let mut all = Vec::new();
             for (event, name, n) in events {
                 let data = json!({"name": name, "resource": {"name": name, "n": n}}).to_string();
-                let changes = tracker.event(event, &data, &|resource| resource["n"] != -1).unwrap();
-                all.extend(changes.into_iter().map(|(event, resource)| format!("{event} {}", resource["name"].as_str().unwrap())));
+                let changes = tracker
+                    .event(event, &data, &|resource| resource["n"] != -1)
+                    .unwrap();
+                all.extend(changes.into_iter().map(|(event, resource)| {
+                    format!("{event} {}", resource["name"].as_str().unwrap())
+                }));
             }
             all.join(", ")
         };
         assert_eq!(
-            feed(&[("sync", "a", 1), ("sync", "b", 1), ("sync", "other", -1), ("synced", "", 0), ("put", "c", 1)]),
+            feed(&[
+                ("sync", "a", 1),
+                ("sync", "b", 1),
+                ("sync", "other", -1),
+                ("synced", "", 0),
+                ("put", "c", 1)
+            ]),
             "ADDED a, ADDED b, ADDED c"
         );
-        assert_eq!(feed(&[("resync", "", 0), ("sync", "a", 1), ("sync", "c", 2), ("synced", "", 0)]), "MODIFIED c, DELETED b");
-        assert_eq!(feed(&[("put", "a", -1), ("delete", "a", 0), ("delete", "c", 0)]), "DELETED a, DELETED c");
+        assert_eq!(
+            feed(&[
+                ("resync", "", 0),
+                ("sync", "a", 1),
+                ("sync", "c", 2),
+                ("synced", "", 0)
+            ]),
+            "MODIFIED c, DELETED b"
+        );
+        assert_eq!(
+            feed(&[("put", "a", -1), ("delete", "a", 0), ("delete", "c", 0)]),
+            "DELETED a, DELETED c"
+        );
     }
 }

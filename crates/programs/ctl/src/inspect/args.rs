@@ -16,7 +16,10 @@ pub struct Inspect {
 #[derive(Debug, Subcommand)]
 pub enum Inspected {
     /// List data plane proxies with their connections and certificates
-    #[command(after_help = "Examples:\n  ikadactl inspect dataplanes -m demo\n  ikadactl inspect dataplanes --tag kuma.io/service=web -o json")]
+    #[command(
+        after_help = "Examples:\n  ikadactl inspect dataplanes -m demo\n  ikadactl inspect \
+                      dataplanes --tag kuma.io/service=web -o json"
+    )]
     Dataplanes {
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -34,7 +37,8 @@ pub enum Inspected {
     /// Show the policies or the configuration of one data plane proxy
     #[command(after_help = DATAPLANE_EXAMPLES)]
     Dataplane {
-        /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
+        /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a
+        /// zone
         name: String,
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -44,15 +48,20 @@ pub enum Inspected {
         part: Aspect,
         #[command(flatten)]
         eds: Eds,
-        /// Show the configuration as if policies labelled kuma.io/effect=shadow were in force (config)
+        /// Show the configuration as if policies labelled kuma.io/effect=shadow were in force
+        /// (config)
         #[arg(long)]
         shadow: bool,
         /// Also show the difference from the active configuration (config)
         #[arg(long, value_name = "WHAT", value_parser = ["diff"], value_delimiter = ',')]
         include: Vec<String>,
     },
-    /// List policies without effect: they select no proxy, name no destination, or are overridden in every field
-    #[command(after_help = "Examples:\n  ikadactl inspect idle-policies\n  ikadactl inspect idle-policies -m demo -o json")]
+    /// List policies without effect: they select no proxy, name no destination, or are overridden
+    /// in every field
+    #[command(
+        after_help = "Examples:\n  ikadactl inspect idle-policies\n  ikadactl inspect \
+                      idle-policies -m demo -o json"
+    )]
     IdlePolicies {
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -72,7 +81,8 @@ pub enum Inspected {
     },
     /// List zones with the status, lag and rejected resources of their KDS connections
     Zones {
-        /// Exit with code 3 unless every enabled zone is connected and nothing waits for an operator
+        /// Exit with code 3 unless every enabled zone is connected and nothing waits for an
+        /// operator
         #[arg(long)]
         check: bool,
         #[command(flatten)]
@@ -88,7 +98,8 @@ pub enum Inspected {
     Zoneingress(ZoneProxy),
     /// Show the Envoy state of one zone egress
     Zoneegress(ZoneProxy),
-    /// Show the latest changes: the affected proxies, the time of each stage, and the proxies that have not ACKed
+    /// Show the latest changes: the affected proxies, the time of each stage, and the proxies that
+    /// have not ACKed
     #[command(after_help = PROPAGATION_HELP)]
     Propagation {
         /// How many changes, latest first (1 to 128)
@@ -144,7 +155,8 @@ pub struct Eds {
 /// A zone ingress or egress.
 #[derive(Debug, Args)]
 pub struct ZoneProxy {
-    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a
+    /// zone
     pub name: String,
     /// What to show
     #[arg(long = "type", value_enum, default_value_t = ZonePart::ConfigDump, value_name = "WHAT")]
@@ -153,7 +165,8 @@ pub struct ZoneProxy {
     pub eds: Eds,
 }
 
-/// `inspect KIND NAME` for every kind whose resources hold for proxies: the commands come from the registry of kinds.
+/// `inspect KIND NAME` for every kind whose resources hold for proxies: the commands come from the
+/// registry of kinds.
 #[derive(Debug)]
 pub struct Holders {
     /// Kind.
@@ -183,9 +196,18 @@ fn holding() -> impl Iterator<Item = Kind> {
 
 impl FromArgMatches for Holders {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let chosen = matches.subcommand().and_then(|(name, matches)| Some((holding().find(|k| k.descriptor().singular == name)?, matches)));
-        let (kind, matches) = chosen.ok_or_else(|| clap::Error::new(clap::error::ErrorKind::MissingSubcommand))?;
-        Ok(Holders { kind, holder: Holder::from_arg_matches(matches)? })
+        let chosen = matches.subcommand().and_then(|(name, matches)| {
+            Some((
+                holding().find(|k| k.descriptor().singular == name)?,
+                matches,
+            ))
+        });
+        let (kind, matches) =
+            chosen.ok_or_else(|| clap::Error::new(clap::error::ErrorKind::MissingSubcommand))?;
+        Ok(Holders {
+            kind,
+            holder: Holder::from_arg_matches(matches)?,
+        })
     }
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         *self = Holders::from_arg_matches(matches)?;
@@ -202,7 +224,11 @@ impl Subcommand for Holders {
             aliases.sort_unstable();
             aliases.dedup();
             let about = format!("List the data plane proxies that a {} applies to", d.name);
-            command.subcommand(Holder::augment_args(Command::new(d.singular)).about(about).aliases(aliases))
+            command.subcommand(
+                Holder::augment_args(Command::new(d.singular))
+                    .about(about)
+                    .aliases(aliases),
+            )
         })
     }
     fn augment_subcommands_for_update(command: Command) -> Command {

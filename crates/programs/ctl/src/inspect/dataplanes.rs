@@ -31,22 +31,38 @@ const HEADER: [&str; 17] = [
 ];
 
 fn or_dash(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
+    if text.is_empty() {
+        "-".to_owned()
+    } else {
+        text.to_owned()
+    }
 }
 
-/// Status and notes: a gateway is online with its stream; others count their ready inbounds and listeners.
+/// Status and notes: a gateway is online with its stream; others count their ready inbounds and
+/// listeners.
 fn status(overview: &Overview) -> (&'static str, Vec<String>) {
     let (networking, online) = (&overview.dataplane.networking, overview.insight.is_online());
     if networking.gateway.is_some() {
         return (if online { "Online" } else { "Offline" }, Vec::new());
     }
     let (inbounds, listeners, mut notes) = (&networking.inbound, &networking.listeners, Vec::new());
-    for inbound in inbounds.iter().filter(|i| i.state == State::NotReady || i.health.as_ref().is_some_and(|health| !health.ready)) {
+    for inbound in inbounds.iter().filter(|i| {
+        i.state == State::NotReady || i.health.as_ref().is_some_and(|health| !health.ready)
+    }) {
         let service = inbound.tags.get(TAG_SERVICE).map_or("", String::as_str);
-        notes.push(format!("inbound[port={},svc={service}] is not ready", inbound.port));
+        notes.push(format!(
+            "inbound[port={},svc={service}] is not ready",
+            inbound.port
+        ));
     }
-    for listener in listeners.iter().filter(|listener| listener.state == State::NotReady) {
-        notes.push(format!("listener[port={},type={}] is not ready", listener.port, listener.kind));
+    for listener in listeners
+        .iter()
+        .filter(|listener| listener.state == State::NotReady)
+    {
+        notes.push(format!(
+            "listener[port={},type={}] is not ready",
+            listener.port, listener.kind
+        ));
     }
     let ready = inbounds.len() + listeners.len() - notes.len();
     let status = match ready {
@@ -67,19 +83,35 @@ pub fn table(items: &[Overview], now: OffsetDateTime) -> String {
 /// The tags of all inbounds and of the gateway, each with all its values.
 fn tags(networking: &Networking) -> String {
     let mut all: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (tag, value) in networking.inbound.iter().map(|i| &i.tags).chain(networking.gateway.iter().map(|g| &g.tags)).flat_map(|tags| tags.iter()) {
+    for (tag, value) in networking
+        .inbound
+        .iter()
+        .map(|i| &i.tags)
+        .chain(networking.gateway.iter().map(|g| &g.tags))
+        .flat_map(|tags| tags.iter())
+    {
         all.entry(tag).or_default().insert(value);
     }
-    all.into_iter().map(|(tag, values)| format!("{tag}={}", Vec::from_iter(values).join(","))).collect::<Vec<_>>().join(" ")
+    all.into_iter()
+        .map(|(tag, values)| format!("{tag}={}", Vec::from_iter(values).join(",")))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn row(overview: &Overview, now: OffsetDateTime) -> Vec<String> {
     let (insight, mtls) = (&overview.insight, &overview.insight.mtls);
     let version = connections::last(insight).version;
     let [connected, updated, updates, errors] = connections::cells(insight, now);
-    let expiration = mtls.certificate_expiration_time.as_deref().and_then(|t| OffsetDateTime::parse(t, &Rfc3339).ok());
+    let expiration = mtls
+        .certificate_expiration_time
+        .as_deref()
+        .and_then(|t| OffsetDateTime::parse(t, &Rfc3339).ok());
     let day = format_description!("[year]-[month]-[day] [hour]:[minute]:[second]");
-    let dependencies: Vec<_> = version.dependencies.iter().map(|(name, version)| format!("{name}: {version}")).collect();
+    let dependencies: Vec<_> = version
+        .dependencies
+        .iter()
+        .map(|(name, version)| format!("{name}: {version}"))
+        .collect();
     let (status, mut notes) = status(overview);
     notes.extend(insight.last_error.iter().chain(&insight.warnings).cloned());
     vec![
@@ -92,7 +124,9 @@ fn row(overview: &Overview, now: OffsetDateTime) -> Vec<String> {
         updates,
         errors,
         age(mtls.last_certificate_regeneration.as_deref(), now),
-        expiration.and_then(|t| t.format(day).ok()).unwrap_or_else(|| "-".to_owned()),
+        expiration
+            .and_then(|t| t.format(day).ok())
+            .unwrap_or_else(|| "-".to_owned()),
         mtls.certificate_regenerations.to_string(),
         or_dash(&mtls.issued_backend),
         or_dash(&mtls.supported_backends.join(",")),
@@ -112,28 +146,70 @@ mod tests {
     #[test]
     fn statuses() {
         let overview = |inbound: Value, online: bool| {
-            let disconnect = if online { Value::Null } else { json!("2026-01-01T00:00:00Z") };
-            example::<Overview>(json!({"dataplane": {"networking": {"inbound": inbound}}, "dataplaneInsight": {"subscriptions": [
-                {"connectTime": "2026-01-01T00:00:00Z", "disconnectTime": disconnect}]}}))
+            let disconnect = if online {
+                Value::Null
+            } else {
+                json!("2026-01-01T00:00:00Z")
+            };
+            example::<Overview>(json!({
+                "dataplane": {"networking": {"inbound": inbound}},
+                "dataplaneInsight": {
+                    "subscriptions": [{
+                        "connectTime": "2026-01-01T00:00:00Z",
+                        "disconnectTime": disconnect,
+                    }],
+                },
+            }))
         };
         let good = json!({"port": 80, "tags": {"kuma.io/service": "web"}});
         let bad = json!({"port": 81, "state": "NotReady", "tags": {"kuma.io/service": "web"}});
         assert_eq!(status(&overview(json!([good]), true)).0, "Online");
         assert_eq!(status(&overview(json!([good]), false)).0, "Offline");
         let (degraded, notes) = status(&overview(json!([good, bad]), true));
-        assert_eq!((degraded, notes.as_slice()), ("Partially degraded", ["inbound[port=81,svc=web] is not ready".to_owned()].as_slice()));
+        assert_eq!(
+            (degraded, notes.as_slice()),
+            (
+                "Partially degraded",
+                ["inbound[port=81,svc=web] is not ready".to_owned()].as_slice()
+            )
+        );
         assert_eq!(status(&overview(json!([bad]), true)).0, "Offline");
-        assert_eq!(status(&example(json!({"dataplane": {"networking": {"gateway": {}}}}))).0, "Offline");
+        assert_eq!(
+            status(&example(
+                json!({"dataplane": {"networking": {"gateway": {}}}})
+            ))
+            .0,
+            "Offline"
+        );
     }
 
     #[test]
     fn a_row_per_proxy() {
         let now = OffsetDateTime::parse("2026-11-24T02:00:00Z", &Rfc3339).unwrap();
-        let overview = json!({"mesh": "default", "name": "cli", "dataplane": {"networking": {"inbound": [{"port": 1, "tags": {"kuma.io/service": "cli"}}]}},
-            "dataplaneInsight": {"subscriptions": [{"connectTime": "2026-11-24T01:49:57Z", "status": {"lastUpdateTime": "2026-11-24T01:59:30Z",
-                "total": {"responsesSent": "6", "responsesRejected": "1"}}, "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}}}],
-                "mTLS": {"certificateExpirationTime": "2026-11-25T01:49:58Z", "lastCertificateRegeneration": "2026-11-24T01:00:00Z",
-                    "certificateRegenerations": 1, "issuedBackend": "ca-1", "supportedBackends": ["ca-1"]}}});
+        let overview = json!({
+            "mesh": "default",
+            "name": "cli",
+            "dataplane": {
+                "networking": {"inbound": [{"port": 1, "tags": {"kuma.io/service": "cli"}}]},
+            },
+            "dataplaneInsight": {
+                "subscriptions": [{
+                    "connectTime": "2026-11-24T01:49:57Z",
+                    "status": {
+                        "lastUpdateTime": "2026-11-24T01:59:30Z",
+                        "total": {"responsesSent": "6", "responsesRejected": "1"},
+                    },
+                    "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}},
+                }],
+                "mTLS": {
+                    "certificateExpirationTime": "2026-11-25T01:49:58Z",
+                    "lastCertificateRegeneration": "2026-11-24T01:00:00Z",
+                    "certificateRegenerations": 1,
+                    "issuedBackend": "ca-1",
+                    "supportedBackends": ["ca-1"],
+                },
+            },
+        });
         assert_eq!(
             row(&example(overview), now)[1..],
             [

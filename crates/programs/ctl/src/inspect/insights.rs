@@ -21,14 +21,31 @@ const COUNTED: [Kind; 10] = [
 /// MeshInsights.
 pub fn meshes(items: &[Named<MeshInsight>]) -> String {
     let titles = COUNTED.map(|k| k.descriptor().display_plural.to_uppercase());
-    let header: Vec<&str> = ["MESH", "DATAPLANES"].into_iter().chain(titles.iter().map(String::as_str)).collect();
+    let header: Vec<&str> = ["MESH", "DATAPLANES"]
+        .into_iter()
+        .chain(titles.iter().map(String::as_str))
+        .collect();
     let row = |Named { name, spec }: &Named<MeshInsight>| {
         let proxies = spec.dataplanes.clone().unwrap_or_default();
         // An ExternalService is no policy: newer control planes count it among the resources alone.
-        let count = |kind: Kind| spec.policies.get(kind.name()).map_or(0, |n| n.total).max(spec.resources.get(kind.name()).map_or(0, |n| n.total));
-        [name.clone(), format!("{}/{}", proxies.online, proxies.total)].into_iter().chain(COUNTED.map(|kind| count(kind).to_string())).collect()
+        let count = |kind: Kind| {
+            spec.policies
+                .get(kind.name())
+                .map_or(0, |n| n.total)
+                .max(spec.resources.get(kind.name()).map_or(0, |n| n.total))
+        };
+        [
+            name.clone(),
+            format!("{}/{}", proxies.online, proxies.total),
+        ]
+        .into_iter()
+        .chain(COUNTED.map(|kind| count(kind).to_string()))
+        .collect()
     };
-    table::render(&header, &items.iter().map(row).collect::<Vec<Vec<String>>>())
+    table::render(
+        &header,
+        &items.iter().map(row).collect::<Vec<Vec<String>>>(),
+    )
 }
 
 /// ServiceInsights, one for each service.
@@ -39,8 +56,17 @@ pub fn services(items: &[ServiceInsight]) -> String {
         "not_available" => "Not available",
         _ => "Offline",
     };
-    let rows = items.iter().map(|i| vec![i.name.clone(), status(i).to_owned(), format!("{}/{}", i.dataplanes.online, i.dataplanes.total)]);
-    table::render(&["SERVICE", "STATUS", "DATAPLANES"], &rows.collect::<Vec<_>>())
+    let rows = items.iter().map(|i| {
+        vec![
+            i.name.clone(),
+            status(i).to_owned(),
+            format!("{}/{}", i.dataplanes.online, i.dataplanes.total),
+        ]
+    });
+    table::render(
+        &["SERVICE", "STATUS", "DATAPLANES"],
+        &rows.collect::<Vec<_>>(),
+    )
 }
 
 #[cfg(test)]
@@ -51,8 +77,12 @@ mod tests {
 
     #[test]
     fn tables_have_kumactls_columns() {
-        let mesh = json!({"name": "default", "dataplanes": {"total": 100, "online": 90}, "policies": {"TrafficRoute": {"total": 2}},
-            "resources": {"TrafficRoute": {"total": 2}, "ExternalService": {"total": 9}}});
+        let mesh = json!({
+            "name": "default",
+            "dataplanes": {"total": 100, "online": 90},
+            "policies": {"TrafficRoute": {"total": 2}},
+            "resources": {"TrafficRoute": {"total": 2}, "ExternalService": {"total": 9}},
+        });
         assert_eq!(
             meshes(&[example(mesh)]),
             "MESH      DATAPLANES   TRAFFIC PERMISSIONS   TRAFFIC ROUTES   CIRCUIT BREAKERS   HEALTH CHECKS   FAULT INJECTIONS   \
@@ -60,7 +90,11 @@ mod tests {
              default   90/100       0                     2                0                  0               0                  \
              9                   0                0              0                 0\n"
         );
-        let service = json!({"name": "web", "status": "partially_degraded", "dataplanes": {"online": 5, "total": 10}});
+        let service = json!({
+            "name": "web",
+            "status": "partially_degraded",
+            "dataplanes": {"online": 5, "total": 10},
+        });
         assert_eq!(
             services(&[service, json!({"name": "db", "dataplanes": {}})].map(example)),
             "SERVICE   STATUS               DATAPLANES\nweb       Partially degraded   5/10\ndb        Offline              0/0\n"

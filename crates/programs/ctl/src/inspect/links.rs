@@ -14,20 +14,33 @@ const NOT_SYNCING: u8 = 3;
 
 /// Whether a zone is connected, and nothing waits for an operator's decision.
 fn is_syncing(zone: &Overview) -> bool {
-    let waits = |sync: &ZoneSync| sync.held.is_some() || sync.held_by_peer.is_some() || sync.withheld.is_some();
+    let waits = |sync: &ZoneSync| {
+        sync.held.is_some() || sync.held_by_peer.is_some() || sync.withheld.is_some()
+    };
     zone.insight.is_online() && !zone.insight.sync.as_ref().is_some_and(waits)
 }
 
 /// The exit code of `--check`. A zone that is disabled does not count.
 pub fn check(zones: &[Overview]) -> ExitCode {
-    if zones.iter().all(|zone| zone.is_disabled() || is_syncing(zone)) { ExitCode::SUCCESS } else { ExitCode::from(NOT_SYNCING) }
+    if zones
+        .iter()
+        .all(|zone| zone.is_disabled() || is_syncing(zone))
+    {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(NOT_SYNCING)
+    }
 }
 
 /// The resources that are not synced: how they are shown, the examples, and their number.
 fn unsynced(sync: &ZoneSync) -> [(&'static str, &Vec<String>, u64); 3] {
     let all = [
         ("refused here", &sync.refused, sync.refused_count),
-        ("refused on the other side", &sync.refused_by_peer, sync.refused_count_by_peer),
+        (
+            "refused on the other side",
+            &sync.refused_by_peer,
+            sync.refused_count_by_peer,
+        ),
         ("not sent", &sync.not_sent, sync.not_sent_count),
     ];
     // Earlier versions list examples and do not count.
@@ -36,7 +49,8 @@ fn unsynced(sync: &ZoneSync) -> [(&'static str, &Vec<String>, u64); 3] {
 
 /// A time of an insight, in whole seconds.
 fn time(text: &str) -> String {
-    text.split_once('.').map_or_else(|| text.to_owned(), |(seconds, _)| format!("{seconds}Z"))
+    text.split_once('.')
+        .map_or_else(|| text.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }
 
 fn row(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
@@ -48,27 +62,68 @@ fn row(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
     };
     vec![
         zone.name.clone(),
-        if is_online { time(&connections::last(&zone.insight).connect_time.unwrap_or_default()) } else { "-".to_owned() },
+        if is_online {
+            time(
+                &connections::last(&zone.insight)
+                    .connect_time
+                    .unwrap_or_default(),
+            )
+        } else {
+            "-".to_owned()
+        },
         behind,
-        unsynced(sync).iter().map(|(.., count)| *count).fold(0, u64::saturating_add).to_string(),
-        sync.held.iter().chain(&sync.held_by_peer).map(|held| held.count).fold(0, u64::saturating_add).to_string(),
+        unsynced(sync)
+            .iter()
+            .map(|(.., count)| *count)
+            .fold(0, u64::saturating_add)
+            .to_string(),
+        sync.held
+            .iter()
+            .chain(&sync.held_by_peer)
+            .map(|held| held.count)
+            .fold(0, u64::saturating_add)
+            .to_string(),
     ]
 }
 
 fn held_back(zone: &str, held: &HeldChanges, side: &str) -> Vec<String> {
     let (count, reason, examples) = (held.count, &held.reason, &held.examples);
-    let frozen = if held.frozen == Some(true) { "FROZEN: the zone takes no meshes, keys or policies from the global. " } else { "" };
-    let changes = if count == 1 { "change is" } else { "changes are" };
-    let mut all = vec![format!("{frozen}{count} {changes} held back {side}: {reason}")];
+    let frozen = if held.frozen == Some(true) {
+        "FROZEN: the zone takes no meshes, keys or policies from the global. "
+    } else {
+        ""
+    };
+    let changes = if count == 1 {
+        "change is"
+    } else {
+        "changes are"
+    };
+    let mut all = vec![format!(
+        "{frozen}{count} {changes} held back {side}: {reason}"
+    )];
     all.extend(examples.iter().map(|example| format!("  {example}")));
     if held.frozen == Some(true) {
-        all.push("to compare both sides, run against the zone: ikadactl zone diff --global GLOBAL".to_owned());
-        all.push("to keep the state of the zone, run against the zone: ikadactl zone restore-global --global GLOBAL".to_owned());
-        all.push(format!("to take the state of the global, run against the zone: ikadactl zone confirm {zone}"));
+        all.push(
+            "to compare both sides, run against the zone: ikadactl zone diff --global GLOBAL"
+                .to_owned(),
+        );
+        all.push(
+            "to keep the state of the zone, run against the zone: ikadactl zone restore-global \
+             --global GLOBAL"
+                .to_owned(),
+        );
+        all.push(format!(
+            "to take the state of the global, run against the zone: ikadactl zone confirm {zone}"
+        ));
     } else if held.claimant.is_some() {
-        all.push(format!("to move the name to that cluster, whose resources then replace these, run {side}: ikadactl zone confirm {zone}"));
+        all.push(format!(
+            "to move the name to that cluster, whose resources then replace these, run {side}: \
+             ikadactl zone confirm {zone}"
+        ));
     } else {
-        all.push(format!("to let them happen, run {side}: ikadactl zone confirm {zone}"));
+        all.push(format!(
+            "to let them happen, run {side}: ikadactl zone confirm {zone}"
+        ));
     }
     all
 }
@@ -78,13 +133,27 @@ fn remarks(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
     if zone.is_disabled() {
         all.push("disabled: other zones do not call it".to_owned());
     }
-    let since = sync.error_since.as_ref().map(|at| format!(" (since {})", time(at))).unwrap_or_default();
+    let since = sync
+        .error_since
+        .as_ref()
+        .map(|at| format!(" (since {})", time(at)))
+        .unwrap_or_default();
     all.extend(sync.error.as_ref().map(|why| format!("link: {why}{since}")));
-    for (said, what) in [(&sync.withheld, "waiting"), (&sync.name_conflict, "two clusters have this name"), (&sync.former_name, "was called")] {
+    for (said, what) in [
+        (&sync.withheld, "waiting"),
+        (&sync.name_conflict, "two clusters have this name"),
+        (&sync.former_name, "was called"),
+    ] {
         all.extend(said.as_ref().map(|said| format!("{what}: {said}")));
     }
-    for (held, side) in [(&sync.held, "here"), (&sync.held_by_peer, "on the other side")] {
-        all.extend(held.iter().flat_map(|held| held_back(&zone.name, held, side)));
+    for (held, side) in [
+        (&sync.held, "here"),
+        (&sync.held_by_peer, "on the other side"),
+    ] {
+        all.extend(
+            held.iter()
+                .flat_map(|held| held_back(&zone.name, held, side)),
+        );
     }
     for (what, examples, count) in unsynced(sync) {
         all.extend(examples.iter().map(|why| format!("{what}: {why}")));
@@ -96,15 +165,30 @@ fn remarks(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
 
 /// A table and remarks after an empty line; nothing for overviews that Kuma made.
 pub fn links(zones: &[Overview]) -> String {
-    let known: Vec<(&Overview, &ZoneSync)> = zones.iter().filter_map(|zone| Some((zone, zone.insight.sync.as_ref()?))).collect();
+    let known: Vec<(&Overview, &ZoneSync)> = zones
+        .iter()
+        .filter_map(|zone| Some((zone, zone.insight.sync.as_ref()?)))
+        .collect();
     if known.is_empty() {
         return String::new();
     }
     let rows: Vec<_> = known.iter().map(|(zone, sync)| row(zone, sync)).collect();
-    let mut out = format!("\n{}", table::render(&["NAME", "CONNECTED SINCE", "BEHIND", "REFUSED", "HELD BACK"], &rows));
-    for (zone, remarks) in known.iter().map(|(zone, sync)| (zone, remarks(zone, sync))).filter(|(_, remarks)| !remarks.is_empty()) {
+    let mut out = format!(
+        "\n{}",
+        table::render(
+            &["NAME", "CONNECTED SINCE", "BEHIND", "REFUSED", "HELD BACK"],
+            &rows
+        )
+    );
+    for (zone, remarks) in known
+        .iter()
+        .map(|(zone, sync)| (zone, remarks(zone, sync)))
+        .filter(|(_, remarks)| !remarks.is_empty())
+    {
         out.push_str(&format!("\n{}:\n", escape(&zone.name)));
-        remarks.iter().for_each(|remark| out.push_str(&format!("  {}\n", escape(remark))));
+        remarks
+            .iter()
+            .for_each(|remark| out.push_str(&format!("  {}\n", escape(remark))));
     }
     out
 }
@@ -117,29 +201,74 @@ mod tests {
 
     #[test]
     fn all_unsynced_resources_are_counted_and_the_error_has_its_time() {
-        let sync = json!({"refused": ["a"], "refusedCount": 30, "notSent": ["b"], "notSentCount": 1, "error": "gone", "errorSince": "T2.5Z"});
+        let sync = json!({
+            "refused": ["a"],
+            "refusedCount": 30,
+            "notSent": ["b"],
+            "notSentCount": 1,
+            "error": "gone",
+            "errorSince": "T2.5Z",
+        });
         let shown = links(&[json!({"name": "west", "zoneInsight": {"sync": sync}})].map(example));
-        assert!([" 31 ", "refused here: 29 more", "not sent: b", "link: gone (since T2Z)"].iter().all(|part| shown.contains(part)), "{shown}");
+        assert!(
+            [
+                " 31 ",
+                "refused here: 29 more",
+                "not sent: b",
+                "link: gone (since T2Z)"
+            ]
+            .iter()
+            .all(|part| shown.contains(part)),
+            "{shown}"
+        );
     }
 
     #[test]
     fn the_check_fails_for_an_enabled_zone_that_is_offline_or_waits() {
-        let zone = |connection: Value, sync: Value| json!({"zoneInsight": {"subscriptions": [connection], "sync": sync}});
+        let zone = |connection: Value, sync: Value| {
+            json!({
+                "zoneInsight": {"subscriptions": [connection], "sync": sync},
+            })
+        };
         let open = json!({"connectTime": "T1"});
-        assert_eq!(check(&[zone(open.clone(), json!({"refused": ["a"]})), json!({"zone": {"enabled": false}})].map(example)), ExitCode::SUCCESS);
-        for zone in
-            [zone(json!({"connectTime": "T1", "disconnectTime": "T2"}), json!({})), zone(open, json!({"heldByPeer": {"count": 1}})), json!({})]
-        {
+        assert_eq!(
+            check(
+                &[
+                    zone(open.clone(), json!({"refused": ["a"]})),
+                    json!({"zone": {"enabled": false}})
+                ]
+                .map(example)
+            ),
+            ExitCode::SUCCESS
+        );
+        for zone in [
+            zone(
+                json!({"connectTime": "T1", "disconnectTime": "T2"}),
+                json!({}),
+            ),
+            zone(open, json!({"heldByPeer": {"count": 1}})),
+            json!({}),
+        ] {
             assert_eq!(check(&[example(zone)]), ExitCode::from(NOT_SYNCING));
         }
     }
 
     #[test]
     fn sync_problems_are_named_and_a_zone_cannot_forge_lines() {
-        let sync =
-            json!({"behind": 3, "behindSince": "T2", "refusedByPeer": ["Secret a\nb"], "held": {"count": 2, "reason": "new", "examples": ["web"]}});
+        let sync = json!({
+            "behind": 3,
+            "behindSince": "T2",
+            "refusedByPeer": ["Secret a\nb"],
+            "held": {"count": 2, "reason": "new", "examples": ["web"]},
+        });
         assert_eq!(
-            links(&[json!({"name": "west", "zoneInsight": {"subscriptions": [{"connectTime": "T1"}], "sync": sync}})].map(example)),
+            links(
+                &[json!({
+                    "name": "west",
+                    "zoneInsight": {"subscriptions": [{"connectTime": "T1"}], "sync": sync},
+                })]
+                .map(example)
+            ),
             "\nNAME   CONNECTED SINCE   BEHIND       REFUSED   HELD BACK\nwest   T1                3 since T2   1         2\n\nwest:\n  \
              2 changes are held back here: new\n    web\n  to let them happen, run here: ikadactl zone confirm west\n  \
              refused on the other side: Secret a\\nb\n"

@@ -1,4 +1,5 @@
-//! `install`: prints manifests for Kubernetes. It renders the Helm chart in `deploy/helm`, and contacts no cluster.
+//! `install`: prints manifests for Kubernetes. It renders the Helm chart in `deploy/helm`, and
+//! contacts no cluster.
 
 mod template;
 mod values;
@@ -42,11 +43,15 @@ pub struct Install {
 enum Part {
     /// Print the Helm chart's manifests, with the namespace and the custom resource definitions
     #[command(after_help = "Examples:
-  ikadactl install control-plane --set global.image.registry=registry.example.org | kubectl apply --server-side -f -
+  ikadactl install control-plane --set global.image.registry=registry.example.org | kubectl apply \
+                            --server-side -f -
   ikadactl install control-plane --dump-values > values.yaml")]
     ControlPlane(ControlPlane),
     /// Print the custom resource definitions, which Helm does not upgrade
-    #[command(after_help = "Examples:\n  ikadactl install crds | kubectl apply --server-side --force-conflicts -f -")]
+    #[command(
+        after_help = "Examples:\n  ikadactl install crds | kubectl apply --server-side \
+                      --force-conflicts -f -"
+    )]
     Crds,
 }
 
@@ -69,35 +74,62 @@ struct ControlPlane {
 impl ControlPlane {
     fn manifests(&self) -> Result<String> {
         let namespace = &self.namespace;
-        let is_label = regex::Regex::new("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")?.is_match(namespace);
-        ensure!(is_label, "{namespace:?} is not a namespace: use at most 63 lower-case letters, digits and hyphens");
+        let is_label =
+            regex::Regex::new("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")?.is_match(namespace);
+        ensure!(
+            is_label,
+            "{namespace:?} is not a namespace: use at most 63 lower-case letters, digits and \
+             hyphens"
+        );
         let mut all = yaml::parse(chart!("values.yaml"))?;
         for file in &self.values {
             let named = || format!("cannot read {}", file.display());
-            let given = yaml::parse(&ikada_model::text::read(file).with_context(named)?).with_context(named)?;
-            ensure!(given.is_object() || given.is_null(), "{} must be a YAML mapping", file.display());
+            let given = yaml::parse(&ikada_model::text::read(file).with_context(named)?)
+                .with_context(named)?;
+            ensure!(
+                given.is_object() || given.is_null(),
+                "{} must be a YAML mapping",
+                file.display()
+            );
             if given.is_object() {
                 values::merge(&mut all, given);
             }
         }
-        self.set.iter().try_for_each(|assignments| values::set(&mut all, assignments))?;
-        values::validate(&serde_json::from_str(chart!("values.schema.json"))?, &all, "")?;
+        self.set
+            .iter()
+            .try_for_each(|assignments| values::set(&mut all, assignments))?;
+        values::validate(
+            &serde_json::from_str(chart!("values.schema.json"))?,
+            &all,
+            "",
+        )?;
 
-        let mut parts = vec![format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: \"{namespace}\"")];
+        let mut parts = vec![format!(
+            "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: \"{namespace}\""
+        )];
         parts.extend((all["controlPlane"]["mode"] == "zone").then(crds::yaml));
-        let data = json!({"Values": all, "Release": {"Namespace": namespace}, "Chart": {"AppVersion": env!("CARGO_PKG_VERSION")}});
+        let data = json!({
+            "Values": all,
+            "Release": {"Namespace": namespace},
+            "Chart": {"AppVersion": env!("CARGO_PKG_VERSION")},
+        });
         let mut templates = template::Templates::default();
         for source in TEMPLATES {
             parts.push(templates.render(source, &data)?);
         }
-        let parts = parts.iter().map(|part| part.trim().trim_start_matches("---\n")).filter(|part| !part.is_empty());
+        let parts = parts
+            .iter()
+            .map(|part| part.trim().trim_start_matches("---\n"))
+            .filter(|part| !part.is_empty());
         Ok(parts.map(|part| format!("---\n{part}\n")).collect())
     }
 }
 
 pub fn run(args: &Install) -> Result<()> {
     match &args.part {
-        Part::ControlPlane(args) if args.dump_values => output::write(chart!("values.yaml").as_bytes()),
+        Part::ControlPlane(args) if args.dump_values => {
+            output::write(chart!("values.yaml").as_bytes())
+        }
         Part::ControlPlane(args) => output::write(args.manifests()?.as_bytes()),
         Part::Crds => output::write(crds::yaml().as_bytes()),
     }
@@ -109,31 +141,55 @@ mod tests {
     use rand::{Rng, SeedableRng, rngs::StdRng};
 
     fn manifests(set: &str) -> Result<String> {
-        ControlPlane { namespace: "mesh".into(), values: Vec::new(), set: vec![set.into()], dump_values: false }.manifests()
+        ControlPlane {
+            namespace: "mesh".into(),
+            values: Vec::new(),
+            set: vec![set.into()],
+            dump_values: false,
+        }
+        .manifests()
     }
 
     #[test]
     fn the_chart_has_the_version_of_the_programs() {
         let chart = yaml::parse(chart!("Chart.yaml")).unwrap();
-        assert_eq!([&chart["version"], &chart["appVersion"]], [env!("CARGO_PKG_VERSION"); 2]);
+        assert_eq!(
+            [&chart["version"], &chart["appVersion"]],
+            [env!("CARGO_PKG_VERSION"); 2]
+        );
     }
 
     #[test]
     fn a_global_has_nothing_outside_its_namespace() {
-        let objects = yaml::parse_documents(&manifests("controlPlane.mode=global").unwrap()).unwrap();
+        let objects =
+            yaml::parse_documents(&manifests("controlPlane.mode=global").unwrap()).unwrap();
         assert!(objects.iter().any(|object| object["kind"] == "StatefulSet"));
-        assert!(objects.iter().all(|object| object["metadata"]["namespace"] == "mesh" || object["kind"] == "Namespace"));
+        assert!(objects.iter().all(
+            |object| object["metadata"]["namespace"] == "mesh" || object["kind"] == "Namespace"
+        ));
     }
 
     #[test]
     fn wrong_values_are_named() {
         for (set, error) in [
-            ("controlPlane.replica=3", "the chart has no value controlPlane.replica;"),
-            ("controlPlane.replicas=2", "controlPlane.replicas must be one of [1,3,5,7]"),
+            (
+                "controlPlane.replica=3",
+                "the chart has no value controlPlane.replica;",
+            ),
+            (
+                "controlPlane.replicas=2",
+                "controlPlane.replicas must be one of [1,3,5,7]",
+            ),
             ("ingress.replicas=0", "ingress.replicas must be at least 1"),
-            ("ingress.enabled=yes", "ingress.enabled must be of type \"boolean\""),
+            (
+                "ingress.enabled=yes",
+                "ingress.enabled must be of type \"boolean\"",
+            ),
             ("ingress", "KEY=VALUE"),
-            ("controlPlane.mode=global,egress.enabled=true", "A global cannot have"),
+            (
+                "controlPlane.mode=global,egress.enabled=true",
+                "A global cannot have",
+            ),
         ] {
             let found = manifests(set).unwrap_err().to_string();
             assert!(found.contains(error), "{set}: {found}");
@@ -143,13 +199,26 @@ mod tests {
     #[test]
     fn assignments_are_read_as_helm_reads_them() {
         let mut all = json!({"gone": 1});
-        values::set(&mut all, r"a.b\.c=x\,y,list={1,b},zero=01,is=true,url=a=b,gone=null").unwrap();
-        assert_eq!(all, json!({"a": {"b.c": "x,y"}, "list": [1, "b"], "zero": "01", "is": true, "url": "a=b"}));
+        values::set(
+            &mut all,
+            r"a.b\.c=x\,y,list={1,b},zero=01,is=true,url=a=b,gone=null",
+        )
+        .unwrap();
+        assert_eq!(
+            all,
+            json!({"a": {"b.c": "x,y"}, "list": [1, "b"], "zero": "01", "is": true, "url": "a=b"})
+        );
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..2000 {
-            let text: String = (0..12).map(|_| ['a', 'é', '1', '.', ',', '=', '\\', '{', '}'][random.random_range(0..9)]).collect();
+            let text: String = (0..12)
+                .map(|_| ['a', 'é', '1', '.', ',', '=', '\\', '{', '}'][random.random_range(0..9)])
+                .collect();
             let mut all = json!({});
-            assert!(values::set(&mut all, &text).is_err() || all.as_object().is_some_and(|all| !all.is_empty()), "{text}");
+            assert!(
+                values::set(&mut all, &text).is_err()
+                    || all.as_object().is_some_and(|all| !all.is_empty()),
+                "{text}"
+            );
         }
     }
 }

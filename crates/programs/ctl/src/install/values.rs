@@ -35,26 +35,44 @@ fn split(text: &str, separator: char) -> Vec<&str> {
 }
 
 fn unescape(text: &str) -> String {
-    text.split("\\\\").map(|part| part.replace('\\', "")).collect::<Vec<_>>().join("\\")
+    text.split("\\\\")
+        .map(|part| part.replace('\\', ""))
+        .collect::<Vec<_>>()
+        .join("\\")
 }
 
 fn scalar(text: &str) -> Value {
-    let typed = serde_json::from_str(text).ok().filter(|value: &Value| value.is_boolean() || value.is_null() || value.is_i64());
+    let typed = serde_json::from_str(text)
+        .ok()
+        .filter(|value: &Value| value.is_boolean() || value.is_null() || value.is_i64());
     typed.unwrap_or_else(|| unescape(text).into())
 }
 
 /// Applies `a.b=1,c={x,y}`.
 pub fn set(values: &mut Value, assignments: &str) -> Result<()> {
     for assignment in split(assignments, ',') {
-        let (path, value) = assignment.split_once('=').with_context(|| format!("--set {assignment}: write it as KEY=VALUE"))?;
-        ensure!(!path.contains('['), "--set {path}: write a list as KEY={{A,B}}, or put it into a file for --values");
-        let value = match value.strip_prefix('{').and_then(|list| list.strip_suffix('}')) {
+        let (path, value) = assignment
+            .split_once('=')
+            .with_context(|| format!("--set {assignment}: write it as KEY=VALUE"))?;
+        ensure!(
+            !path.contains('['),
+            "--set {path}: write a list as KEY={{A,B}}, or put it into a file for --values"
+        );
+        let value = match value
+            .strip_prefix('{')
+            .and_then(|list| list.strip_suffix('}'))
+        {
             Some(list) => split(list, ',').into_iter().map(scalar).collect(),
             None => scalar(value),
         };
         let keys = split(path, '.');
         ensure!(keys.len() <= 32, "--set: a key has more than 32 parts");
-        merge(values, keys.into_iter().rev().fold(value, |value, key| json!({ unescape(key): value })));
+        merge(
+            values,
+            keys.into_iter()
+                .rev()
+                .fold(value, |value, key| json!({ unescape(key): value })),
+        );
     }
     Ok(())
 }
@@ -69,14 +87,34 @@ pub fn validate(schema: &Value, value: &Value, path: &str) -> Result<()> {
         Some("integer") => value.is_i64(),
         _ => true,
     };
-    ensure!(has_type, "the value {path} must be of type {}", schema["type"]);
-    ensure!(schema["enum"].as_array().is_none_or(|allowed| allowed.contains(value)), "the value {path} must be one of {}", schema["enum"]);
-    ensure!(schema["minimum"].is_null() || value.as_i64() >= schema["minimum"].as_i64(), "the value {path} must be at least {}", schema["minimum"]);
+    ensure!(
+        has_type,
+        "the value {path} must be of type {}",
+        schema["type"]
+    );
+    ensure!(
+        schema["enum"]
+            .as_array()
+            .is_none_or(|allowed| allowed.contains(value)),
+        "the value {path} must be one of {}",
+        schema["enum"]
+    );
+    ensure!(
+        schema["minimum"].is_null() || value.as_i64() >= schema["minimum"].as_i64(),
+        "the value {path} must be at least {}",
+        schema["minimum"]
+    );
     for (key, field) in value.as_object().into_iter().flatten() {
-        let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+        let path = if path.is_empty() {
+            key.clone()
+        } else {
+            format!("{path}.{key}")
+        };
         match schema["properties"].get(key) {
             Some(schema) => validate(schema, field, &path)?,
-            None if schema["additionalProperties"] == false => bail!("the chart has no value {path}; --dump-values lists those that it has"),
+            None if schema["additionalProperties"] == false => {
+                bail!("the chart has no value {path}; --dump-values lists those that it has")
+            }
             None => {}
         }
     }

@@ -1,4 +1,5 @@
-//! `migrate`: copies a running Kuma, or another Ikada, into this control plane. It only reads from the source.
+//! `migrate`: copies a running Kuma, or another Ikada, into this control plane. It only reads from
+//! the source.
 
 mod differences;
 mod plan;
@@ -60,7 +61,8 @@ pub struct Migrate {
     /// Copy the rest although Ikada cannot store or use some resources
     #[arg(long)]
     skip_invalid: bool,
-    /// Write although proxies or zones are connected to the target, or zones would be cut off from it
+    /// Write although proxies or zones are connected to the target, or zones would be cut off from
+    /// it
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -92,27 +94,52 @@ struct Report {
 }
 
 fn source_client(root: &Root, args: &Migrate) -> Result<Client> {
-    let mut api = ApiServer { url: args.from.clone(), skip_verify: args.from_skip_verify, ..ApiServer::default() };
-    api.ca_cert_file = args.from_ca_cert_file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
+    let mut api = ApiServer {
+        url: args.from.clone(),
+        skip_verify: args.from_skip_verify,
+        ..ApiServer::default()
+    };
+    api.ca_cert_file = args
+        .from_ca_cert_file
+        .as_ref()
+        .map(|file| file.display().to_string())
+        .unwrap_or_default();
     if let Some(file) = &args.from_token_file {
-        let token = ikada_model::text::read(file).with_context(|| format!("cannot read the token file {}", file.display()))?;
+        let token = ikada_model::text::read(file)
+            .with_context(|| format!("cannot read the token file {}", file.display()))?;
         api.auth_type = "tokens".to_owned();
-        api.auth_conf.insert("token".to_owned(), token.trim().to_owned());
+        api.auth_conf
+            .insert("token".to_owned(), token.trim().to_owned());
     }
     Client::to(api, root.api_timeout)
 }
 
 /// Tokens, certificates and the names of synced resources depend on the mode and the zone's name.
 fn check_roles(source: &Side, target: &Side) -> Result<()> {
-    ensure!(source.index.instance_id != target.index.instance_id, "source and target are the same control plane: name the target with --address");
-    ensure!(source.setting("environment") != "kubernetes", "the source runs on Kubernetes, and Ikada replaces only Universal control planes");
+    ensure!(
+        source.index.instance_id != target.index.instance_id,
+        "source and target are the same control plane: name the target with --address"
+    );
+    ensure!(
+        source.setting("environment") != "kubernetes",
+        "the source runs on Kubernetes, and Ikada replaces only Universal control planes"
+    );
     let mode = |side: &Side| if side.is_global() { "global" } else { "zone" };
-    ensure!(mode(source) == mode(target), "the source is a {}, and the target a {}: start the target with the same mode", mode(source), mode(target));
-    let (theirs, ours) = (source.setting("multizone.zone.name"), target.setting("multizone.zone.name"));
+    ensure!(
+        mode(source) == mode(target),
+        "the source is a {}, and the target a {}: start the target with the same mode",
+        mode(source),
+        mode(target)
+    );
+    let (theirs, ours) = (
+        source.setting("multizone.zone.name"),
+        target.setting("multizone.zone.name"),
+    );
     let is_unnamed = theirs.as_str().is_none_or(str::is_empty);
     ensure!(
         source.is_global() || is_unnamed || theirs == ours,
-        "the source is zone {theirs}, and the target {ours}: set the target's multizone.zone.name to {theirs}"
+        "the source is zone {theirs}, and the target {ours}: set the target's multizone.zone.name \
+         to {theirs}"
     );
     Ok(())
 }
@@ -120,20 +147,41 @@ fn check_roles(source: &Side, target: &Side) -> Result<()> {
 impl Report {
     fn new(plan: &Plan, invalid: Vec<String>, differences: Vec<Difference>) -> Report {
         let mut kinds: BTreeMap<&'static str, Counts> = BTreeMap::new();
-        plan.create.iter().for_each(|key| kinds.entry(key.kind.name()).or_default().create += 1);
-        plan.update.iter().for_each(|key| kinds.entry(key.kind.name()).or_default().update += 1);
-        plan.unchanged.iter().for_each(|key| kinds.entry(key.kind.name()).or_default().unchanged += 1);
-        plan.extra.iter().for_each(|key| kinds.entry(key.kind.name()).or_default().only_on_target += 1);
+        plan.create
+            .iter()
+            .for_each(|key| kinds.entry(key.kind.name()).or_default().create += 1);
+        plan.update
+            .iter()
+            .for_each(|key| kinds.entry(key.kind.name()).or_default().update += 1);
+        plan.unchanged
+            .iter()
+            .for_each(|key| kinds.entry(key.kind.name()).or_default().unchanged += 1);
+        plan.extra
+            .iter()
+            .for_each(|key| kinds.entry(key.kind.name()).or_default().only_on_target += 1);
         let names = |keys: &[Key]| keys.iter().map(Key::to_string).collect();
-        Report { kinds, replaced: names(&plan.update), only_on_target: names(&plan.extra), invalid, differences, obstacles: Vec::new() }
+        Report {
+            kinds,
+            replaced: names(&plan.update),
+            only_on_target: names(&plan.extra),
+            invalid,
+            differences,
+            obstacles: Vec::new(),
+        }
     }
 
     fn text(&self) -> String {
         let row = |(kind, c): (&&str, &Counts)| {
-            [(*kind).to_owned()].into_iter().chain([c.create, c.update, c.unchanged, c.only_on_target].map(|n| n.to_string())).collect()
+            [(*kind).to_owned()]
+                .into_iter()
+                .chain([c.create, c.update, c.unchanged, c.only_on_target].map(|n| n.to_string()))
+                .collect()
         };
         let rows: Vec<Vec<String>> = self.kinds.iter().map(row).collect();
-        let mut out = table::render(&["TYPE", "CREATE", "REPLACE", "UNCHANGED", "ONLY ON TARGET"], &rows);
+        let mut out = table::render(
+            &["TYPE", "CREATE", "REPLACE", "UNCHANGED", "ONLY ON TARGET"],
+            &rows,
+        );
         let mut section = |title: &str, lines: &[String]| {
             if !lines.is_empty() {
                 writeln!(out, "\n{}:", escape(title)).ok();
@@ -142,13 +190,23 @@ impl Report {
                 writeln!(out, "  {}", escape(line)).ok();
             }
             if lines.len() > LISTED {
-                writeln!(out, "  and {} more; -o json lists all", lines.len() - LISTED).ok();
+                writeln!(
+                    out,
+                    "  and {} more; -o json lists all",
+                    lines.len() - LISTED
+                )
+                .ok();
             }
         };
         section("Replaced on the target", &self.replaced);
         section("Only on the target", &self.only_on_target);
         section("Ikada cannot store or use", &self.invalid);
-        self.differences.iter().for_each(|difference| section(&format!("Differs: {}", difference.message), &difference.subjects));
+        self.differences.iter().for_each(|difference| {
+            section(
+                &format!("Differs: {}", difference.message),
+                &difference.subjects,
+            )
+        });
         out
     }
 }
@@ -163,21 +221,46 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
     let mut source = Side::open(&from).await.context(as_admin)?;
     let mut target = Side::open(&to).await.context("cannot read the target")?;
     check_roles(&source, &target)?;
-    output::note(format_args!("Reading {} (version {})\n", from.address(), escape(&source.index.version)));
+    output::note(format_args!(
+        "Reading {} (version {})\n",
+        from.address(),
+        escape(&source.index.version)
+    ));
     source.read(&from).await.context(as_admin)?;
     target.read(&to).await.context("cannot read the target")?;
 
     let plan = Plan::of(&source, &target);
-    let world = differences::world(&plan, if source.is_global() { Mode::Global } else { Mode::Zone { federated: false } })?;
-    let mut invalid: Vec<String> = plan.invalid.iter().map(|(key, why)| format!("{key}: {why}")).collect();
+    let world = differences::world(
+        &plan,
+        if source.is_global() {
+            Mode::Global
+        } else {
+            Mode::Zone { federated: false }
+        },
+    )?;
+    let mut invalid: Vec<String> = plan
+        .invalid
+        .iter()
+        .map(|(key, why)| format!("{key}: {why}"))
+        .collect();
     invalid.extend(differences::unusable_cas(&world));
-    invalid.extend(source.foreign_kinds(&from).await?.iter().map(|(kind, count)| format!("{count} of type {kind}: Ikada does not have this type")));
+    invalid.extend(
+        source
+            .foreign_kinds(&from)
+            .await?
+            .iter()
+            .map(|(kind, count)| format!("{count} of type {kind}: Ikada does not have this type")),
+    );
     let mut found = differences::all(&source, &target, &plan, &world);
     let vips = source.vips(&from).await;
     if !vips.incomplete.is_empty() {
-        let message =
-            "Services and host names of these meshes may get other virtual IPs, because not all could be read from the source's proxies".to_owned();
-        found.push(Difference { message, subjects: vips.incomplete });
+        let message = "Services and host names of these meshes may get other virtual IPs, because \
+                       not all could be read from the source's proxies"
+            .to_owned();
+        found.push(Difference {
+            message,
+            subjects: vips.incomplete,
+        });
     }
 
     let mut report = Report::new(&plan, invalid, found);
@@ -186,50 +269,99 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
     let obstacles = [
         (
             !report.invalid.is_empty() && !args.skip_invalid,
-            "Ikada cannot store or use some resources: correct them on the source, or pass --skip-invalid",
+            "Ikada cannot store or use some resources: correct them on the source, or pass \
+             --skip-invalid",
         ),
-        (!plan.extra.is_empty() && !args.prune && !args.keep_extra, "some resources are only on the target: pass --prune or --keep-extra"),
+        (
+            !plan.extra.is_empty() && !args.prune && !args.keep_extra,
+            "some resources are only on the target: pass --prune or --keep-extra",
+        ),
         (
             changes > 0 && target.connected > 0 && !args.force,
-            "proxies or zones already use the target, whose keys and policies would be replaced: pass --force",
+            "proxies or zones already use the target, whose keys and policies would be replaced: \
+             pass --force",
         ),
     ];
-    report.obstacles = obstacles.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect();
-    report.obstacles.extend(settings::cut_off_zones(&source, &target).filter(|_| !args.force));
+    report.obstacles = obstacles
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, text)| text.to_owned())
+        .collect();
+    report
+        .obstacles
+        .extend(settings::cut_off_zones(&source, &target).filter(|_| !args.force));
     match args.output.output {
         Format::Table => output::write(report.text().as_bytes())?,
         Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&report)?))?,
         Format::Yaml => output::write(output::yaml(&serde_json::to_value(&report)?)?.as_bytes())?,
     }
     if args.dry_run {
-        report.obstacles.iter().for_each(|obstacle| output::warn(obstacle));
+        report
+            .obstacles
+            .iter()
+            .for_each(|obstacle| output::warn(obstacle));
         output::note(format_args!("\nThis was a dry run. Nothing was written.\n"));
         return Ok(());
     }
-    ensure!(report.obstacles.is_empty(), "nothing was written: {}", report.obstacles.join("; "));
+    ensure!(
+        report.obstacles.is_empty(),
+        "nothing was written: {}",
+        report.obstacles.join("; ")
+    );
     if changes == 0 && target.connected > 0 {
-        output::note(format_args!("\nThe target is up to date. Nothing was written.\n"));
+        output::note(format_args!(
+            "\nThe target is up to date. Nothing was written.\n"
+        ));
         return Ok(());
     }
 
     let mut requests = plan.requests(&source, args.prune);
     if let Some(last) = requests.last_mut() {
-        // The controller drops the address of a service that has no Dataplane yet, so these come after all resources.
+        // The controller drops the address of a service that has no Dataplane yet, so these come
+        // after all resources.
         last.service_vips = vips.services;
         last.host_vips = vips.hosts;
         last.cluster_id = Some(source.index.cluster_id.clone()).filter(|id| !id.is_empty());
     }
     for (done, request) in requests.iter().enumerate() {
-        let answer = to.call(Method::POST, "/_import", Some(&serde_json::to_value(request)?)).await;
-        if answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::NOT_FOUND) {
-            bail!("the target cannot import: is {} an Ikada of this version?", to.address());
+        let answer = to
+            .call(
+                Method::POST,
+                "/_import",
+                Some(&serde_json::to_value(request)?),
+            )
+            .await;
+        if answer
+            .as_ref()
+            .is_ok_and(|answer| answer.status == StatusCode::NOT_FOUND)
+        {
+            bail!(
+                "the target cannot import: is {} an Ikada of this version?",
+                to.address()
+            );
         }
-        let failed = || format!("the migration stopped after {done} of {} writes; run the command again to continue", requests.len());
-        answer.and_then(crate::base::client::Answer::ok).with_context(failed)?;
+        let failed = || {
+            format!(
+                "the migration stopped after {done} of {} writes; run the command again to \
+                 continue",
+                requests.len()
+            )
+        };
+        answer
+            .and_then(crate::base::client::Answer::ok)
+            .with_context(failed)?;
         if requests.len() > 10 && (done + 1).is_multiple_of(10) {
-            output::note(format_args!("{} of {} writes done\n", done + 1, requests.len()));
+            output::note(format_args!(
+                "{} of {} writes done\n",
+                done + 1,
+                requests.len()
+            ));
         }
     }
-    output::note(format_args!("\nCreated {}, replaced {} and deleted {deleted} resources.\n", plan.create.len(), plan.update.len()));
+    output::note(format_args!(
+        "\nCreated {}, replaced {} and deleted {deleted} resources.\n",
+        plan.create.len(),
+        plan.update.len()
+    ));
     Ok(())
 }

@@ -10,7 +10,8 @@ use ikada_api_types::import::{ImportRequest, ImportedName};
 use ikada_model::{Key, Kind, Labels, Resource, labels};
 use serde_json::Value;
 
-/// The most JSON in one request, unless one resource is larger. A Raft entry holds nearly twice as much.
+/// The most JSON in one request, unless one resource is larger. A Raft entry holds nearly twice as
+/// much.
 const REQUEST_BYTES: usize = 512 << 10;
 /// The most resources in one request.
 const REQUEST_ITEMS: usize = 500;
@@ -32,10 +33,13 @@ pub struct Plan {
 }
 
 fn is_generated(document: &Value) -> bool {
-    document["labels"][labels::MANAGED_BY].as_str().is_some_and(|by| by.ends_with("-generator"))
+    document["labels"][labels::MANAGED_BY]
+        .as_str()
+        .is_some_and(|by| by.ends_with("-generator"))
 }
 
-/// What must be equal on both sides. It leaves out what each control plane computes from its own proxies.
+/// What must be equal on both sides. It leaves out what each control plane computes from its own
+/// proxies.
 fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
     let (mut labels, mut spec) = (Labels::clone(&resource.labels), resource.spec.parsed());
     labels.remove(labels::GRACE_PERIOD);
@@ -47,26 +51,42 @@ fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
     if let Some(fields) = spec.as_object_mut() {
         fields.retain(|name, _| !computed.contains(&name.as_str()));
     }
-    (labels, spec, vip(resource.status.value()).map(str::to_owned))
+    (
+        labels,
+        spec,
+        vip(resource.status.value()).map(str::to_owned),
+    )
 }
 
-/// Replacing it may invalidate the caller's own credential on the target, so it goes into the last request.
+/// Replacing it may invalidate the caller's own credential on the target, so it goes into the last
+/// request.
 fn controls_access(key: &Key) -> bool {
-    key.kind == Kind::GlobalSecret && key.name.contains("user-token") || key.kind.name().starts_with("AccessRole")
+    key.kind == Kind::GlobalSecret && key.name.contains("user-token")
+        || key.kind.name().starts_with("AccessRole")
 }
 
 impl Plan {
     pub fn of(source: &Side, target: &Side) -> Plan {
         let mut plan = Plan::default();
         // A Workload has no state worth keeping, and is generated again from its Dataplanes.
-        let mut documents: Vec<(&Key, &Value)> = source.documents.iter().filter(|(key, d)| key.kind != Kind::Workload || !is_generated(d)).collect();
+        let mut documents: Vec<(&Key, &Value)> = source
+            .documents
+            .iter()
+            .filter(|(key, d)| key.kind != Kind::Workload || !is_generated(d))
+            .collect();
         documents.sort_by_key(|(key, _)| write_order(key.kind));
         for (key, document) in documents {
-            let is_orphan = key.kind.is_mesh_scoped() && plan.invalid.iter().any(|(mesh, _)| mesh.kind == Kind::Mesh && mesh.name == key.mesh);
+            let is_orphan = key.kind.is_mesh_scoped()
+                && plan
+                    .invalid
+                    .iter()
+                    .any(|(mesh, _)| mesh.kind == Kind::Mesh && mesh.name == key.mesh);
             match import::read(Context::offline(), document) {
                 _ if is_orphan => {}
                 read if key.kind == Kind::DataplaneInsight => {
-                    plan.insights.extend((read.is_ok() && !target.documents.contains_key(key)).then(|| key.clone()));
+                    plan.insights.extend(
+                        (read.is_ok() && !target.documents.contains_key(key)).then(|| key.clone()),
+                    );
                 }
                 Err(e) => plan.invalid.push((key.clone(), e.to_string())),
                 Ok(resource) => {
@@ -74,7 +94,9 @@ impl Plan {
                         let (labels, spec, vip) = essence(&resource);
                         import::read(Context::offline(), stored)
                             .map(|stored| essence(&stored))
-                            .is_ok_and(|s| s.0 == labels && s.1 == spec && (vip.is_none() || s.2 == vip))
+                            .is_ok_and(|s| {
+                                s.0 == labels && s.1 == spec && (vip.is_none() || s.2 == vip)
+                            })
                     };
                     match target.documents.get(key).map(is_same) {
                         None => plan.create.push(key.clone()),
@@ -85,39 +107,74 @@ impl Plan {
                 }
             }
         }
-        let is_own = |key: &Key, document: &Value| is_generated(document) || key.kind == Kind::Zone && !target.is_global();
-        let is_extra = |(key, document): &(&Key, &Value)| {
-            import::is_copied(key.kind) && source.kinds.contains(&key.kind) && !source.documents.contains_key(*key) && !is_own(key, document)
+        let is_own = |key: &Key, document: &Value| {
+            is_generated(document) || key.kind == Kind::Zone && !target.is_global()
         };
-        plan.extra = target.documents.iter().filter(is_extra).map(|(key, _)| key.clone()).collect();
+        let is_extra = |(key, document): &(&Key, &Value)| {
+            import::is_copied(key.kind)
+                && source.kinds.contains(&key.kind)
+                && !source.documents.contains_key(*key)
+                && !is_own(key, document)
+        };
+        plan.extra = target
+            .documents
+            .iter()
+            .filter(is_extra)
+            .map(|(key, _)| key.clone())
+            .collect();
         plan
     }
 
     /// The requests that carry out the plan. There is at least one.
     pub fn requests(&self, source: &Side, prune: bool) -> Vec<ImportRequest> {
-        let mut writes: Vec<&Key> = self.create.iter().chain(&self.update).chain(&self.insights).collect();
+        let mut writes: Vec<&Key> = self
+            .create
+            .iter()
+            .chain(&self.update)
+            .chain(&self.insights)
+            .collect();
         writes.sort_by_key(|key| write_order(key.kind));
-        let (mut requests, mut last, mut bytes) = (Vec::<ImportRequest>::new(), ImportRequest::default(), 0);
-        for (key, document) in writes.into_iter().filter_map(|key| source.documents.get_key_value(key)) {
+        let (mut requests, mut last, mut bytes) =
+            (Vec::<ImportRequest>::new(), ImportRequest::default(), 0);
+        for (key, document) in writes
+            .into_iter()
+            .filter_map(|key| source.documents.get_key_value(key))
+        {
             if controls_access(key) {
                 last.resources.push(document.clone());
                 continue;
             }
             let size = document.to_string().len();
-            match requests.last_mut().filter(|request| bytes + size <= REQUEST_BYTES && request.resources.len() < REQUEST_ITEMS) {
+            match requests.last_mut().filter(|request| {
+                bytes + size <= REQUEST_BYTES && request.resources.len() < REQUEST_ITEMS
+            }) {
                 Some(request) => {
                     request.resources.push(document.clone());
                     bytes += size;
                 }
                 None => {
-                    requests.push(ImportRequest { resources: vec![document.clone()], ..ImportRequest::default() });
+                    requests.push(ImportRequest {
+                        resources: vec![document.clone()],
+                        ..ImportRequest::default()
+                    });
                     bytes = size;
                 }
             }
         }
-        let name = |key: &Key| ImportedName { kind: key.kind.name().to_owned(), mesh: key.mesh.to_string(), name: key.name.to_string() };
-        let (late, early): (Vec<&Key>, Vec<&Key>) = self.extra.iter().filter(|_| prune).partition(|key| controls_access(key));
-        let deletion = |keys: &[&Key]| ImportRequest { delete: keys.iter().copied().map(name).collect(), ..ImportRequest::default() };
+        let name = |key: &Key| ImportedName {
+            kind: key.kind.name().to_owned(),
+            mesh: key.mesh.to_string(),
+            name: key.name.to_string(),
+        };
+        let (late, early): (Vec<&Key>, Vec<&Key>) = self
+            .extra
+            .iter()
+            .filter(|_| prune)
+            .partition(|key| controls_access(key));
+        let deletion = |keys: &[&Key]| ImportRequest {
+            delete: keys.iter().copied().map(name).collect(),
+            ..ImportRequest::default()
+        };
         requests.extend(early.chunks(REQUEST_ITEMS).map(deletion));
         last.delete = late.into_iter().map(name).collect();
         requests.push(last);

@@ -26,8 +26,13 @@ use std::{
 /// The most bytes that are taken from the end of a log.
 const LOG_BYTES: u64 = 16 << 20;
 /// File names, and the paths of the API that fill them.
-const PAGES: [(&str, &str); 5] =
-    [("version", "/"), ("config", "/config"), ("cluster", "/cluster"), ("zone", "/zone"), ("propagation", "/_propagation")];
+const PAGES: [(&str, &str); 5] = [
+    ("version", "/"),
+    ("config", "/config"),
+    ("cluster", "/cluster"),
+    ("zone", "/zone"),
+    ("propagation", "/_propagation"),
+];
 
 /// `support-bundle`.
 #[derive(Debug, Args)]
@@ -64,7 +69,11 @@ impl Bundle {
         header.set_size(clean.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(ikada_model::now().seconds().try_into().unwrap_or(0));
-        Ok(self.archive.append_data(&mut header, format!("ikada-support/{name}"), clean.as_bytes())?)
+        Ok(self.archive.append_data(
+            &mut header,
+            format!("ikada-support/{name}"),
+            clean.as_bytes(),
+        )?)
     }
 
     fn text(&mut self, name: &str, content: Result<String>) -> Result<()> {
@@ -107,9 +116,14 @@ impl Bundle {
             Err(e) => return self.json("resources", Err(e)),
         };
         for kind in Kind::all().filter(|kind| !kind.descriptor().path.is_empty()) {
-            let items = inventory::of_kind(client, kind, &meshes).await.map(Option::unwrap_or_default);
+            let items = inventory::of_kind(client, kind, &meshes)
+                .await
+                .map(Option::unwrap_or_default);
             if !items.as_ref().is_ok_and(Vec::is_empty) {
-                self.json(&format!("resources/{}", kind.descriptor().path), items.map(Value::Array))?;
+                self.json(
+                    &format!("resources/{}", kind.descriptor().path),
+                    items.map(Value::Array),
+                )?;
             }
         }
         Ok(())
@@ -120,18 +134,40 @@ impl Bundle {
         self.text("check.txt", Ok(check::text(&report)))?;
         self.json("check", Ok(serde_json::to_value(&report)?))?;
         let mut api = config::target(root)?;
-        api.headers.push(Header { key: "ikada-read".to_owned(), value: root.read.clone().unwrap_or_else(|| "stale".to_owned()) });
-        let trust = ApiServer { ca_cert_file: api.ca_cert_file.clone(), skip_verify: api.skip_verify, ..ApiServer::default() };
+        api.headers.push(Header {
+            key: "ikada-read".to_owned(),
+            value: root.read.clone().unwrap_or_else(|| "stale".to_owned()),
+        });
+        let trust = ApiServer {
+            ca_cert_file: api.ca_cert_file.clone(),
+            skip_verify: api.skip_verify,
+            ..ApiServer::default()
+        };
         self.add_api(&Client::to(api, root.api_timeout)?).await?;
         for (number, url) in (1..).zip(&args.diagnostics) {
-            let client = Client::to(ApiServer { url: url.clone(), ..trust.clone() }, root.api_timeout)?;
+            let client = Client::to(
+                ApiServer {
+                    url: url.clone(),
+                    ..trust.clone()
+                },
+                root.api_timeout,
+            )?;
             for page in ["ready", "metrics"] {
                 let answer = client.get(&format!("/{page}")).await;
-                self.text(&format!("diagnostics/{number}-{page}.txt"), answer.map(|answer| format!("# {url}: {}\n{}", answer.status, answer.body)))?;
+                self.text(
+                    &format!("diagnostics/{number}-{page}.txt"),
+                    answer.map(|answer| format!("# {url}: {}\n{}", answer.status, answer.body)),
+                )?;
             }
         }
         for (number, path) in (1..).zip(&args.log) {
-            self.text(&format!("logs/{number}-{}", path.file_name().unwrap_or_default().to_string_lossy()), tail(path))?;
+            self.text(
+                &format!(
+                    "logs/{number}-{}",
+                    path.file_name().unwrap_or_default().to_string_lossy()
+                ),
+                tail(path),
+            )?;
         }
         if !self.errors.is_empty() {
             self.text("errors.txt", Ok(self.errors.join("\n") + "\n"))?;
@@ -140,7 +176,8 @@ impl Bundle {
     }
 }
 
-/// The end of a log. A cut may fall into a secret, so the text then starts at the first line that has a space, which no line of a key has.
+/// The end of a log. A cut may fall into a secret, so the text then starts at the first line that
+/// has a space, which no line of a key has.
 fn tail(path: &Path) -> Result<String> {
     let mut file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let skipped = file.metadata()?.len().saturating_sub(LOG_BYTES);
@@ -150,7 +187,14 @@ fn tail(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    Ok(if skipped == 0 { text.into_owned() } else { text.split_inclusive('\n').skip(1).skip_while(|line| !line.contains(' ')).collect() })
+    Ok(if skipped == 0 {
+        text.into_owned()
+    } else {
+        text.split_inclusive('\n')
+            .skip(1)
+            .skip_while(|line| !line.contains(' '))
+            .collect()
+    })
 }
 
 /// `ikadactl support-bundle`.
@@ -158,18 +202,41 @@ fn tail(path: &Path) -> Result<String> {
 /// # Errors
 /// The file exists or cannot be written. What cannot be collected is only noted in the archive.
 pub async fn run(root: &Root, args: &SupportBundle) -> Result<()> {
-    let time: String = ikada_model::now().to_string().chars().take(19).filter(|c| !matches!(c, '-' | ':')).collect();
-    let path = args.file.clone().unwrap_or_else(|| format!("ikada-support-{time}Z.tar.gz").into());
-    ensure!(!path.exists(), "{} exists: choose another name", path.display());
+    let time: String = ikada_model::now()
+        .to_string()
+        .chars()
+        .take(19)
+        .filter(|c| !matches!(c, '-' | ':'))
+        .collect();
+    let path = args
+        .file
+        .clone()
+        .unwrap_or_else(|| format!("ikada-support-{time}Z.tar.gz").into());
+    ensure!(
+        !path.exists(),
+        "{} exists: choose another name",
+        path.display()
+    );
     let failed = || format!("cannot write {}", path.display());
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&path).with_context(failed)?;
-    let mut bundle = Bundle { archive: tar::Builder::new(GzEncoder::new(file, Compression::fast())), errors: Vec::new() };
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)
+        .with_context(failed)?;
+    let mut bundle = Bundle {
+        archive: tar::Builder::new(GzEncoder::new(file, Compression::fast())),
+        errors: Vec::new(),
+    };
     let collected = bundle.collect(root, args).await;
     let Bundle { archive, errors } = bundle;
     if let Err(e) = collected.and_then(|()| Ok(archive.into_inner()?.finish()?.sync_all()?)) {
         std::fs::remove_file(&path).ok();
         return Err(e).with_context(failed);
     }
-    errors.iter().take(5).for_each(|error| output::warn(&format!("not collected: {error}")));
+    errors
+        .iter()
+        .take(5)
+        .for_each(|error| output::warn(&format!("not collected: {error}")));
     output::line(&format!("wrote {}", path.display()))
 }

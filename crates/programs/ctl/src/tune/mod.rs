@@ -1,4 +1,5 @@
-//! `tune`: measures what the tuning page is about, and proposes changes. Only `tune permissions` can write them.
+//! `tune`: measures what the tuning page is about, and proposes changes. Only `tune permissions`
+//! can write them.
 
 mod concurrency;
 mod permissions;
@@ -26,18 +27,22 @@ const MAX_ROWS: usize = 20;
 
 /// `tune`.
 #[derive(Debug, Args)]
-#[command(after_help = "The report covers reachable services, replication, the xDS refresh interval and Envoy's concurrency.
+#[command(
+    after_help = "The report covers reachable services, replication, the xDS refresh interval and \
+                  Envoy's concurrency.
 It reads the statistics of every connected Envoy, and changes nothing.
 
 Examples:
   ikadactl tune
   ikadactl tune --mesh shop -o json
   ikadactl tune reachable web
-  ikadactl tune permissions")]
+  ikadactl tune permissions"
+)]
 pub struct Tune {
     #[command(subcommand)]
     what: Option<What>,
-    /// Look only at the proxies of this mesh [default: all meshes, or for permissions the mesh default]
+    /// Look only at the proxies of this mesh [default: all meshes, or for permissions the mesh
+    /// default]
     #[arg(short, long, global = true)]
     mesh: Option<String>,
     /// Trust the observed calls of a workload only when one of its Envoys has run for this long
@@ -54,15 +59,20 @@ pub struct Tune {
 #[derive(Debug, Subcommand)]
 enum What {
     /// Propose each workload's reachable services from the calls that its Envoys have seen
-    #[command(after_help = "A workload's list has every service that any of its Envoys has called since it started.
-Add the services that it calls less often than that, for example in a monthly job or only after a failure.
+    #[command(
+        after_help = "A workload's list has every service that any of its Envoys has called since \
+                      it started.
+Add the services that it calls less often than that, for example in a monthly job or only after a \
+                      failure.
 
 Examples:
   ikadactl tune reachable
   ikadactl tune reachable web checkout --min-observed 168h
-  ikadactl tune reachable web --print-dataplanes | ikadactl apply -f -")]
+  ikadactl tune reachable web --print-dataplanes | ikadactl apply -f -"
+    )]
     Reachable(Reachable),
-    /// Replace the permissions that allow every client by ones that allow the calls that the Envoys have seen
+    /// Replace the permissions that allow every client by ones that allow the calls that the Envoys
+    /// have seen
     Permissions(permissions::Permissions),
 }
 
@@ -71,7 +81,8 @@ struct Reachable {
     /// Workloads, by their kuma.io/workload label or else their service [default: all]
     #[arg(value_name = "WORKLOAD")]
     workloads: Vec<String>,
-    /// Also propose a list if some of the workload's proxies cannot be asked. Their calls are then missing from it
+    /// Also propose a list if some of the workload's proxies cannot be asked. Their calls are then
+    /// missing from it
     #[arg(long)]
     partial: bool,
     /// Print only the changed Dataplanes, as YAML for apply
@@ -79,7 +90,8 @@ struct Reachable {
     print_dataplanes: bool,
 }
 
-/// A part of the report. One that fails, for example for lack of a permission, does not hide the others.
+/// A part of the report. One that fails, for example for lack of a permission, does not hide the
+/// others.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Section<T> {
@@ -89,7 +101,12 @@ enum Section<T> {
 
 impl<T> Section<T> {
     fn of(result: Result<T>) -> Section<T> {
-        result.map_or_else(|error| Section::Failed { error: format!("{error:#}") }, Section::Done)
+        result.map_or_else(
+            |error| Section::Failed {
+                error: format!("{error:#}"),
+            },
+            Section::Done,
+        )
     }
 
     fn text(&self, title: &str, text: impl FnOnce(&T) -> String) -> String {
@@ -125,7 +142,10 @@ pub async fn run(root: &Root, args: &Tune) -> Result<ExitCode> {
 async fn report(client: Client, args: &Tune) -> Result<()> {
     let all_meshes = inventory::meshes(&client).await?;
     let meshes = match &args.mesh {
-        Some(mesh) if !all_meshes.contains(mesh) => bail!("there is no mesh {mesh:?}{}", ikada_model::spelling::suggestion(mesh, &all_meshes)),
+        Some(mesh) if !all_meshes.contains(mesh) => bail!(
+            "there is no mesh {mesh:?}{}",
+            ikada_model::spelling::suggestion(mesh, &all_meshes)
+        ),
         Some(mesh) => vec![mesh.clone()],
         None => all_meshes,
     };
@@ -133,9 +153,23 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
     let mut workloads = survey::workloads(&client, &meshes).await?;
     let Some(What::Reachable(wanted)) = &args.what else {
         survey::ask(&client, &mut workloads, args.time_limit).await;
-        let reachable = reachable::Report::new(&client, &workloads, args.min_observed, false, settings.as_ref().ok()).await;
+        let reachable = reachable::Report::new(
+            &client,
+            &workloads,
+            args.min_observed,
+            false,
+            settings.as_ref().ok(),
+        )
+        .await;
         output::note(format_args!("Measuring replication\n"));
-        let replication = async { client.post("/cluster/tune", &TuneRequest { apply: false }).await?.ok()?.decode::<TuneReport>() }.await;
+        let replication = async {
+            client
+                .post("/cluster/tune", &TuneRequest { apply: false })
+                .await?
+                .ok()?
+                .decode::<TuneReport>()
+        }
+        .await;
         let report = Report {
             reachable_services: Section::of(reachable),
             replication: Section::of(replication),
@@ -144,34 +178,67 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
         };
         return print(args.output, &report, || report.text());
     };
-    if let Some(name) = wanted.workloads.iter().find(|name| workloads.iter().all(|workload| workload.name != **name)) {
-        bail!("there is no workload {name:?}: a workload is named by its kuma.io/workload label, or else by its service");
+    if let Some(name) = wanted
+        .workloads
+        .iter()
+        .find(|name| workloads.iter().all(|workload| workload.name != **name))
+    {
+        bail!(
+            "there is no workload {name:?}: a workload is named by its kuma.io/workload label, or \
+             else by its service"
+        );
     }
     if wanted.print_dataplanes && settings.as_ref().is_ok_and(|settings| settings.is_global) {
-        bail!("Dataplanes cannot be changed on a global: run this command against the zone's control plane");
+        bail!(
+            "Dataplanes cannot be changed on a global: run this command against the zone's \
+             control plane"
+        );
     }
-    workloads.retain(|workload| workload.is_transparent() && (wanted.workloads.is_empty() || wanted.workloads.contains(&workload.name)));
+    workloads.retain(|workload| {
+        workload.is_transparent()
+            && (wanted.workloads.is_empty() || wanted.workloads.contains(&workload.name))
+    });
     survey::ask(&client, &mut workloads, args.time_limit).await;
-    let report = reachable::Report::new(&client, &workloads, args.min_observed, wanted.partial, settings.as_ref().ok()).await?;
+    let report = reachable::Report::new(
+        &client,
+        &workloads,
+        args.min_observed,
+        wanted.partial,
+        settings.as_ref().ok(),
+    )
+    .await?;
     if wanted.print_dataplanes {
         return report.print_dataplanes(&client).await;
     }
     let changes = report.changes()?;
-    print(args.output, &report, || report.summary(usize::MAX) + &changes)
+    print(args.output, &report, || {
+        report.summary(usize::MAX) + &changes
+    })
 }
 
 fn print(format: Format, report: &impl Serialize, text: impl FnOnce() -> String) -> Result<()> {
-    typed::print(format, &serde_json::to_value(report)?, |_: &serde::de::IgnoredAny| text())
+    typed::print(
+        format,
+        &serde_json::to_value(report)?,
+        |_: &serde::de::IgnoredAny| text(),
+    )
 }
 
 impl Report {
     fn text(&self) -> String {
         let more = "`ikadactl tune reachable` prints the lists.\n";
         let sections = [
-            self.reachable_services.text("Reachable services", |report| report.summary(MAX_ROWS) + if report.has_changes() { more } else { "" }),
+            self.reachable_services
+                .text("Reachable services", |report| {
+                    report.summary(MAX_ROWS) + if report.has_changes() { more } else { "" }
+                }),
             self.replication.text("Replication", cluster::show::tune),
-            self.refresh_interval.text("xDS refresh interval", |interval| format!("{}\n", interval.advice)),
-            Section::Done(&self.concurrency).text("Envoy concurrency", |report| report.text(MAX_ROWS)),
+            self.refresh_interval
+                .text("xDS refresh interval", |interval| {
+                    format!("{}\n", interval.advice)
+                }),
+            Section::Done(&self.concurrency)
+                .text("Envoy concurrency", |report| report.text(MAX_ROWS)),
         ];
         sections.join("\n")
     }
@@ -181,5 +248,10 @@ impl Report {
 fn bounded_table(header: &[&str], mut rows: Vec<Vec<String>>, limit: usize) -> String {
     let more = rows.len().saturating_sub(limit);
     rows.truncate(limit);
-    crate::base::table::render(header, &rows) + &if more == 0 { String::new() } else { format!("and {more} more, which -o json lists\n") }
+    crate::base::table::render(header, &rows)
+        + &if more == 0 {
+            String::new()
+        } else {
+            format!("and {more} more, which -o json lists\n")
+        }
 }

@@ -1,4 +1,5 @@
-//! `tune permissions`. The control plane proposes the write of each step, and this prints it, saves it or sends it.
+//! `tune permissions`. The control plane proposes the write of each step, and this prints it, saves
+//! it or sends it.
 
 use super::{MAX_ROWS, Tune, bounded_table, span};
 use crate::base::{
@@ -13,7 +14,9 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
 use ikada_api_types::{
     batch::{BatchRequest, ResourceId},
-    observed_permissions::{CallStatus, ObservedCall, ObservedProxy, PermissionPlan, PermissionStage},
+    observed_permissions::{
+        CallStatus, ObservedCall, ObservedProxy, PermissionPlan, PermissionStage,
+    },
 };
 use reqwest::Method;
 use std::{
@@ -31,7 +34,8 @@ const MAX_CALLS: usize = 200;
 #[command(
     group(ArgGroup::new("step")),
     after_help = "Each step is one atomic write. Without a step it only reports.
-The report exits with 2 if a call would be denied, and with 3 if it has other risks, such as a proxy that was not observed.
+The report exits with 2 if a call would be denied, and with 3 if it has other risks, such as a \
+                  proxy that was not observed.
 An Envoy knows only the calls since it started. Denials and permissions for single clients stay.
 
 Examples:
@@ -42,7 +46,8 @@ Examples:
   ikadactl tune permissions --rollback"
 )]
 pub struct Permissions {
-    /// Store the proposal as shadow policies, which no proxy gets. Repeat it to add the calls that were seen since
+    /// Store the proposal as shadow policies, which no proxy gets. Repeat it to add the calls that
+    /// were seen since
     #[arg(long, group = "step")]
     shadow: bool,
     /// Put the stored permissions in force, and remove what allows every client
@@ -75,35 +80,84 @@ fn call_row(call: &ObservedCall) -> Vec<String> {
         (CallStatus::Denied, _) => "denied now",
         (CallStatus::Allowed, _) => "allowed",
     };
-    vec![call.client.clone(), call.service.clone(), call.count.to_string(), status.to_owned()]
+    vec![
+        call.client.clone(),
+        call.service.clone(),
+        call.count.to_string(),
+        status.to_owned(),
+    ]
 }
 
 fn proxy_row(proxy: &ObservedProxy) -> Vec<String> {
-    let observed = proxy.observed_seconds.map_or_else(|| format!("no: {}", proxy.error.as_deref().unwrap_or_default()), span);
-    vec![proxy.name.clone(), proxy.service.clone(), proxy.zone.clone(), observed]
+    let observed = proxy.observed_seconds.map_or_else(
+        || format!("no: {}", proxy.error.as_deref().unwrap_or_default()),
+        span,
+    );
+    vec![
+        proxy.name.clone(),
+        proxy.service.clone(),
+        proxy.zone.clone(),
+        observed,
+    ]
 }
 
 fn list(title: &str, items: impl Iterator<Item = String>) -> String {
-    let lines: String = items.map(|item| format!("* {}\n", output::shown(&item))).collect();
-    if lines.is_empty() { lines } else { format!("\n{title}\n{lines}") }
+    let lines: String = items
+        .map(|item| format!("* {}\n", output::shown(&item)))
+        .collect();
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\n{title}\n{lines}")
+    }
 }
 
 fn report(plan: &PermissionPlan) -> String {
     let next = match (plan.stage, &plan.refusal) {
         (PermissionStage::NotStarted, Some(refusal)) => refusal.clone(),
-        (PermissionStage::NotStarted, None) => "Nothing is stored yet. --shadow stores the proposal without any effect on traffic.".to_owned(),
+        (PermissionStage::NotStarted, None) => "Nothing is stored yet. --shadow stores the \
+                                                proposal without any effect on traffic."
+            .to_owned(),
         (PermissionStage::Shadow, _) => {
-            format!("The proposal has been in shadow for {}. --enforce puts it in force.", span(plan.shadow_seconds.unwrap_or_default()))
+            format!(
+                "The proposal has been in shadow for {}. --enforce puts it in force.",
+                span(plan.shadow_seconds.unwrap_or_default())
+            )
         }
-        (PermissionStage::Enforced, _) => "The proposal is enforced. --rollback undoes that.".to_owned(),
+        (PermissionStage::Enforced, _) => {
+            "The proposal is enforced. --rollback undoes that.".to_owned()
+        }
     };
-    let more_kept = (plan.kept.len() > MAX_ROWS).then(|| format!("and {} more, which -o json lists", plan.kept.len() - MAX_ROWS));
+    let more_kept = (plan.kept.len() > MAX_ROWS).then(|| {
+        format!(
+            "and {} more, which -o json lists",
+            plan.kept.len() - MAX_ROWS
+        )
+    });
     [
-        bounded_table(&["CLIENT", "SERVICE", "CALLS", "WHEN ENFORCED"], plan.calls.iter().map(call_row).collect(), MAX_CALLS),
+        bounded_table(
+            &["CLIENT", "SERVICE", "CALLS", "WHEN ENFORCED"],
+            plan.calls.iter().map(call_row).collect(),
+            MAX_CALLS,
+        ),
         "\n".to_owned(),
-        bounded_table(&["PROXY", "SERVICE", "ZONE", "OBSERVED"], plan.proxies.iter().map(proxy_row).collect(), MAX_ROWS),
-        list("Enforcing removes what allows every client from:", plan.replaced.iter().map(ToString::to_string)),
-        list("These permissions stay:", plan.kept.iter().take(MAX_ROWS).map(ToString::to_string).chain(more_kept)),
+        bounded_table(
+            &["PROXY", "SERVICE", "ZONE", "OBSERVED"],
+            plan.proxies.iter().map(proxy_row).collect(),
+            MAX_ROWS,
+        ),
+        list(
+            "Enforcing removes what allows every client from:",
+            plan.replaced.iter().map(ToString::to_string),
+        ),
+        list(
+            "These permissions stay:",
+            plan.kept
+                .iter()
+                .take(MAX_ROWS)
+                .map(ToString::to_string)
+                .chain(more_kept),
+        ),
         list("Risks:", plan.risks.iter().cloned()),
         list("Notes:", plan.notes.iter().cloned()),
         format!("\n{}\n", output::shown(&next)),
@@ -114,30 +168,44 @@ fn report(plan: &PermissionPlan) -> String {
 /// The control plane chooses the names, so they must not lead out of the folder.
 fn file_of(folder: &Path, id: &ResourceId) -> Result<PathBuf> {
     let file = format!("{}_{}_{}.yaml", id.kind.to_lowercase(), id.mesh, id.name);
-    ensure!(file.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)), "{file:?} is not a safe name for a file");
+    ensure!(
+        file.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
+        "{file:?} is not a safe name for a file"
+    );
     Ok(folder.join(file))
 }
 
-/// Writes one file for each permission. Only the files of deleted permissions that this command would have written are removed.
+/// Writes one file for each permission. Only the files of deleted permissions that this command
+/// would have written are removed.
 fn save(folder: &Path, request: &BatchRequest) -> Result<()> {
-    std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    std::fs::create_dir_all(folder)
+        .with_context(|| format!("cannot create {}", folder.display()))?;
     for resource in &request.resources {
         let mut resource = resource.clone();
         // The control plane computes its other labels at each write.
         if let Some(labels) = resource["labels"].as_object_mut() {
-            labels.retain(|label, _| !label.starts_with("kuma.io/") || ["kuma.io/effect", "kuma.io/origin"].contains(&label.as_str()));
+            labels.retain(|label, _| {
+                !label.starts_with("kuma.io/")
+                    || ["kuma.io/effect", "kuma.io/origin"].contains(&label.as_str())
+            });
         }
         let file = file_of(folder, &typed::decode::<ResourceId>(&resource)?)?;
-        std::fs::write(&file, output::resource_yaml(&resource)?).with_context(|| format!("cannot write {}", file.display()))?;
+        std::fs::write(&file, output::resource_yaml(&resource)?)
+            .with_context(|| format!("cannot write {}", file.display()))?;
         output::line(&format!("Wrote {}.", file.display()))?;
     }
     for id in &request.delete {
         let file = file_of(folder, id)?;
         if file.exists() {
-            std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
+            std::fs::remove_file(&file)
+                .with_context(|| format!("cannot remove {}", file.display()))?;
             output::line(&format!("Removed {}.", file.display()))?;
         }
-        output::line(&output::shown(&format!("Delete {id} in the same write: remove it from your repository, and apply with --prune.")))?;
+        output::line(&output::shown(&format!(
+            "Delete {id} in the same write: remove it from your repository, and apply with \
+             --prune."
+        )))?;
     }
     Ok(())
 }
@@ -145,10 +213,22 @@ fn save(folder: &Path, request: &BatchRequest) -> Result<()> {
 /// `ikadactl tune permissions`.
 pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<ExitCode> {
     let has_step = args.shadow || args.enforce || args.rollback;
-    ensure!(has_step || !(args.write.wait || args.write.message.is_some()), "--wait and --message need --shadow, --enforce or --rollback");
-    ensure!(!has_step || tune.output == Format::Table, "--output applies only to the report: leave the step out");
-    let step = [("enforce", args.enforce), ("rollback", args.rollback)].into_iter().find(|(_, is)| *is).map_or("shadow", |(step, _)| step);
-    let (mesh, time_limit) = (tune.mesh.as_deref().unwrap_or("default"), tune.time_limit.min(MAX_TIME_LIMIT));
+    ensure!(
+        has_step || !(args.write.wait || args.write.message.is_some()),
+        "--wait and --message need --shadow, --enforce or --rollback"
+    );
+    ensure!(
+        !has_step || tune.output == Format::Table,
+        "--output applies only to the report: leave the step out"
+    );
+    let step = [("enforce", args.enforce), ("rollback", args.rollback)]
+        .into_iter()
+        .find(|(_, is)| *is)
+        .map_or("shadow", |(step, _)| step);
+    let (mesh, time_limit) = (
+        tune.mesh.as_deref().unwrap_or("default"),
+        tune.time_limit.min(MAX_TIME_LIMIT),
+    );
     names::require_mesh(client, mesh).await?;
     let path = format!(
         "/meshes/{}/_permissions?step={step}&minObserved={}&timeLimit={}&acceptRisks={}{}",
@@ -156,30 +236,62 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         tune.min_observed.as_secs(),
         time_limit.as_secs(),
         args.accept_risks,
-        args.keep.iter().map(|name| format!("&keep={}", encode(name))).collect::<String>()
+        args.keep
+            .iter()
+            .map(|name| format!("&keep={}", encode(name)))
+            .collect::<String>()
     );
-    let answer = client.answer(client.slow_call(Method::GET, &path, None, 2 * time_limit).await?).await?.json()?;
+    let answer = client
+        .answer(
+            client
+                .slow_call(Method::GET, &path, None, 2 * time_limit)
+                .await?,
+        )
+        .await?
+        .json()?;
     let plan: PermissionPlan = typed::decode(&answer)?;
     if !has_step {
         typed::print(tune.output, &answer, report)?;
-        let would_deny = plan.calls.iter().any(|call| call.status == CallStatus::WouldBeDenied);
+        let would_deny = plan
+            .calls
+            .iter()
+            .any(|call| call.status == CallStatus::WouldBeDenied);
         return Ok(match (would_deny, plan.risks.is_empty()) {
             (true, _) => ExitCode::from(exit::NO),
             (false, false) => ExitCode::from(exit::UNKNOWN),
             (false, true) => ExitCode::SUCCESS,
         });
     }
-    plan.notes.iter().filter(|_| !args.shadow).for_each(|text| output::note(format_args!("{}\n", output::shown(text))));
-    plan.risks.iter().filter(|_| args.enforce).for_each(|text| warn(text));
+    plan.notes
+        .iter()
+        .filter(|_| !args.shadow)
+        .for_each(|text| output::note(format_args!("{}\n", output::shown(text))));
+    plan.risks
+        .iter()
+        .filter(|_| args.enforce)
+        .for_each(|text| warn(text));
     let Some(mut request) = plan.batch else {
-        let can_accept = args.enforce && !args.accept_risks && !plan.risks.is_empty() && plan.stage == PermissionStage::Shadow;
-        let hint = if can_accept { " --accept-risks accepts them." } else { "" };
-        bail!("nothing was written. {}{hint}", output::shown(&plan.refusal.unwrap_or_default()));
+        let can_accept = args.enforce
+            && !args.accept_risks
+            && !plan.risks.is_empty()
+            && plan.stage == PermissionStage::Shadow;
+        let hint = if can_accept {
+            " --accept-risks accepts them."
+        } else {
+            ""
+        };
+        bail!(
+            "nothing was written. {}{hint}",
+            output::shown(&plan.refusal.unwrap_or_default())
+        );
     };
     match &args.output_dir {
         Some(folder) => save(folder, &request)?,
         None => {
-            (request.dry_run, request.message) = (args.dry_run, args.write.message.clone().unwrap_or(request.message));
+            (request.dry_run, request.message) = (
+                args.dry_run,
+                args.write.message.clone().unwrap_or(request.message),
+            );
             batch::write(client, "/_batch", &request, args.dry_run, &args.write).await?;
         }
     }

@@ -12,13 +12,16 @@ use crate::base::{
     output,
 };
 use anyhow::{Result, ensure};
-use ikada_api_types::reachable::{ConfigSize, ObservedWorkload, ReachableLists, ReachableProposals, ReachableRequest};
+use ikada_api_types::reachable::{
+    ConfigSize, ObservedWorkload, ReachableLists, ReachableProposals, ReachableRequest,
+};
 use ikada_model::Kind;
 use serde::Serialize;
 use serde_json::json;
 use std::{cmp::Reverse, fmt::Write, time::Duration};
 
-/// Envoy's resident memory for one service, that is a listener, a cluster and an endpoint. `make bench-envoy` measures it.
+/// Envoy's resident memory for one service, that is a listener, a cluster and an endpoint.
+/// `make bench-envoy` measures it.
 const BYTES_PER_SERVICE: u64 = 162 << 10;
 /// A request gets no further workload once it has this many names of Dataplanes and clusters.
 const NAMES_PER_REQUEST: usize = 2000;
@@ -44,7 +47,8 @@ struct Entry {
     dataplanes: Vec<String>,
     /// Whether some of the Dataplanes come from files on their machines.
     from_files: bool,
-    /// The number of its proxies that load services at their first use. A list saves no memory in their Envoys.
+    /// The number of its proxies that load services at their first use. A list saves no memory in
+    /// their Envoys.
     on_first_use: usize,
     not_asked: Vec<NotAsked>,
     /// The shortest and the longest uptime of the Envoys that were asked.
@@ -74,9 +78,14 @@ struct Proposal {
 impl Entry {
     fn new(workload: &Workload, min_observed: Duration, is_partial: bool) -> Entry {
         let proxies = || workload.proxies.iter().filter(|proxy| proxy.is_transparent);
-        let uptimes = || proxies().filter_map(|proxy| Some(proxy.reading.as_ref().ok()?.uptime_seconds));
-        let not_asked =
-            proxies().filter_map(|proxy| Some(NotAsked { dataplane: proxy.name.clone(), reason: proxy.reading.as_ref().err()?.to_string() }));
+        let uptimes =
+            || proxies().filter_map(|proxy| Some(proxy.reading.as_ref().ok()?.uptime_seconds));
+        let not_asked = proxies().filter_map(|proxy| {
+            Some(NotAsked {
+                dataplane: proxy.name.clone(),
+                reason: proxy.reading.as_ref().err()?.to_string(),
+            })
+        });
         let mut entry = Entry {
             mesh: workload.mesh.clone(),
             zone: workload.zone.clone(),
@@ -91,30 +100,51 @@ impl Entry {
         };
         entry.withheld = match entry.observed_seconds {
             None => Some(entry.missing()),
-            _ if !entry.not_asked.is_empty() && !is_partial => {
-                Some(format!("{} `tune reachable --partial` proposes a list anyway.", entry.missing()))
-            }
-            Some([_, longest]) if longest < min_observed.as_secs() => {
-                Some(format!("Its Envoys have observed for only {}, and --min-observed is {}.", span(longest), span(min_observed.as_secs())))
-            }
+            _ if !entry.not_asked.is_empty() && !is_partial => Some(format!(
+                "{} `tune reachable --partial` proposes a list anyway.",
+                entry.missing()
+            )),
+            Some([_, longest]) if longest < min_observed.as_secs() => Some(format!(
+                "Its Envoys have observed for only {}, and --min-observed is {}.",
+                span(longest),
+                span(min_observed.as_secs())
+            )),
             _ => None,
         };
         entry
     }
 
     fn missing(&self) -> String {
-        let named: Vec<String> = self.not_asked.iter().take(NAMED).map(|proxy| format!("{} ({})", proxy.dataplane, proxy.reason)).collect();
-        let more = if self.not_asked.len() > NAMED { format!(" and {} more", self.not_asked.len() - NAMED) } else { String::new() };
-        format!("These proxies could not be asked: {}{more}.", named.join(", "))
+        let named: Vec<String> = self
+            .not_asked
+            .iter()
+            .take(NAMED)
+            .map(|proxy| format!("{} ({})", proxy.dataplane, proxy.reason))
+            .collect();
+        let more = if self.not_asked.len() > NAMED {
+            format!(" and {} more", self.not_asked.len() - NAMED)
+        } else {
+            String::new()
+        };
+        format!(
+            "These proxies could not be asked: {}{more}.",
+            named.join(", ")
+        )
     }
 
     /// The proposal, unless it would leave the configuration as it is.
     fn change(&self) -> Option<&Proposal> {
-        self.proposal.as_ref().filter(|proposal| proposal.after.listeners < proposal.before.listeners)
+        self.proposal
+            .as_ref()
+            .filter(|proposal| proposal.after.listeners < proposal.before.listeners)
     }
 
     fn configuration_saving(&self) -> u64 {
-        self.change().map_or(0, |proposal| proposal.before.bytes.saturating_sub(proposal.after.bytes)).saturating_mul(self.dataplanes.len() as u64)
+        self.change()
+            .map_or(0, |proposal| {
+                proposal.before.bytes.saturating_sub(proposal.after.bytes)
+            })
+            .saturating_mul(self.dataplanes.len() as u64)
     }
 
     /// The number of its Envoys that have every service, used or not.
@@ -123,7 +153,9 @@ impl Entry {
     }
 
     fn memory_saving(&self) -> u64 {
-        self.change().map_or(0, |proposal| proposal.estimated_memory_saving_bytes).saturating_mul(self.loading_all())
+        self.change()
+            .map_or(0, |proposal| proposal.estimated_memory_saving_bytes)
+            .saturating_mul(self.loading_all())
     }
 
     fn observed(&self) -> String {
@@ -135,28 +167,68 @@ impl Entry {
     }
 
     fn title(&self) -> String {
-        let zone = if self.zone.is_empty() { String::new() } else { format!(", zone {}", self.zone) };
+        let zone = if self.zone.is_empty() {
+            String::new()
+        } else {
+            format!(", zone {}", self.zone)
+        };
         format!("{} (mesh {}{zone})", self.workload, self.mesh)
     }
 
     fn row(&self) -> Vec<String> {
-        let asked = format!("{}/{}", self.dataplanes.len() - self.not_asked.len(), self.dataplanes.len());
+        let asked = format!(
+            "{}/{}",
+            self.dataplanes.len() - self.not_asked.len(),
+            self.dataplanes.len()
+        );
         let figures = match self.change() {
-            Some(Proposal { before, after, estimated_memory_saving_bytes, .. }) => [
+            Some(Proposal {
+                before,
+                after,
+                estimated_memory_saving_bytes,
+                ..
+            }) => [
                 format!("{} -> {}", before.clusters, after.clusters),
                 format!("{} -> {}", size(before.bytes), size(after.bytes)),
-                if self.loading_all() == 0 { "nothing (on first use)".to_owned() } else { size(*estimated_memory_saving_bytes) },
+                if self.loading_all() == 0 {
+                    "nothing (on first use)".to_owned()
+                } else {
+                    size(*estimated_memory_saving_bytes)
+                },
             ],
-            None => ["-", "-", if self.withheld.is_some() { "no proposal" } else { "nothing" }].map(str::to_owned),
+            None => [
+                "-",
+                "-",
+                if self.withheld.is_some() {
+                    "no proposal"
+                } else {
+                    "nothing"
+                },
+            ]
+            .map(str::to_owned),
         };
-        [self.mesh.clone(), self.zone.clone(), self.workload.clone(), asked, self.observed()].into_iter().chain(figures).collect()
+        [
+            self.mesh.clone(),
+            self.zone.clone(),
+            self.workload.clone(),
+            asked,
+            self.observed(),
+        ]
+        .into_iter()
+        .chain(figures)
+        .collect()
     }
 
     /// What the reader must know before applying the proposal.
     fn cautions(&self) -> Vec<String> {
-        let missing = (!self.not_asked.is_empty()).then(|| format!("{} Their calls are missing from the list.", self.missing()));
-        let files = "Put the list into the file that the proxy is started with. Otherwise that file replaces it when the proxy reconnects.";
-        missing.into_iter().chain(self.from_files.then(|| files.to_owned())).collect()
+        let missing = (!self.not_asked.is_empty())
+            .then(|| format!("{} Their calls are missing from the list.", self.missing()));
+        let files = "Put the list into the file that the proxy is started with. Otherwise that \
+                     file replaces it when the proxy reconnects.";
+        missing
+            .into_iter()
+            .chain(self.from_files.then(|| files.to_owned()))
+            .collect()
     }
 }
 
@@ -177,34 +249,72 @@ impl Report {
         is_partial: bool,
         settings: Option<&Settings>,
     ) -> Result<Report> {
-        let workloads: Vec<&Workload> = workloads.iter().filter(|workload| workload.is_transparent()).collect();
-        let mut entries: Vec<Entry> = workloads.iter().map(|workload| Entry::new(workload, min_observed, is_partial)).collect();
-        let pending: Vec<usize> = (0..entries.len()).filter(|at| entries[*at].withheld.is_none()).collect();
+        let workloads: Vec<&Workload> = workloads
+            .iter()
+            .filter(|workload| workload.is_transparent())
+            .collect();
+        let mut entries: Vec<Entry> = workloads
+            .iter()
+            .map(|workload| Entry::new(workload, min_observed, is_partial))
+            .collect();
+        let pending: Vec<usize> = (0..entries.len())
+            .filter(|at| entries[*at].withheld.is_none())
+            .collect();
         let (mut done, mut progress) = (0, Progress::new());
         while let Some(first) = pending.get(done) {
-            let (mesh, mut request, mut names) = (&workloads[*first].mesh, ReachableRequest::default(), 0);
-            for at in pending[done..].iter().take_while(|at| workloads[**at].mesh == *mesh) {
-                let (dataplanes, clusters) = (entries[*at].dataplanes.clone(), Vec::from_iter(workloads[*at].clusters.iter().cloned()));
+            let (mesh, mut request, mut names) =
+                (&workloads[*first].mesh, ReachableRequest::default(), 0);
+            for at in pending[done..]
+                .iter()
+                .take_while(|at| workloads[**at].mesh == *mesh)
+            {
+                let (dataplanes, clusters) = (
+                    entries[*at].dataplanes.clone(),
+                    Vec::from_iter(workloads[*at].clusters.iter().cloned()),
+                );
                 names += dataplanes.len() + clusters.len();
-                request.workloads.push(ObservedWorkload { dataplanes, clusters });
+                request.workloads.push(ObservedWorkload {
+                    dataplanes,
+                    clusters,
+                });
                 if names >= NAMES_PER_REQUEST {
                     break;
                 }
             }
-            let answer: ReachableProposals = client.post(&format!("/meshes/{}/_reachable", encode(mesh)), &request).await?.ok()?.decode()?;
-            ensure!((1..=request.workloads.len()).contains(&answer.items.len()), "the control plane's answer does not fit the request");
+            let answer: ReachableProposals = client
+                .post(&format!("/meshes/{}/_reachable", encode(mesh)), &request)
+                .await?
+                .ok()?
+                .decode()?;
+            ensure!(
+                (1..=request.workloads.len()).contains(&answer.items.len()),
+                "the control plane's answer does not fit the request"
+            );
             for item in answer.items {
                 let entry = &mut entries[pending[done]];
-                let unused = if entry.loading_all() == 0 { 0 } else { item.before.clusters.saturating_sub(item.after.clusters) };
+                let unused = if entry.loading_all() == 0 {
+                    0
+                } else {
+                    item.before.clusters.saturating_sub(item.after.clusters)
+                };
                 let estimated_memory_saving_bytes = unused.saturating_mul(BYTES_PER_SERVICE);
-                let proposal = Proposal { transparent_proxying: item.lists, before: item.before, after: item.after, estimated_memory_saving_bytes };
-                (entry.proposal, entry.withheld) = (item.error.is_none().then_some(proposal), item.error);
+                let proposal = Proposal {
+                    transparent_proxying: item.lists,
+                    before: item.before,
+                    after: item.after,
+                    estimated_memory_saving_bytes,
+                };
+                (entry.proposal, entry.withheld) =
+                    (item.error.is_none().then_some(proposal), item.error);
                 done += 1;
             }
             progress.report("Computing lists", done, pending.len());
         }
         entries.sort_by_key(|entry| Reverse(entry.memory_saving()));
-        Ok(Report { auto_reachable_services: settings.map(|settings| settings.auto_reachable_services), workloads: entries })
+        Ok(Report {
+            auto_reachable_services: settings.map(|settings| settings.auto_reachable_services),
+            workloads: entries,
+        })
     }
 
     pub fn has_changes(&self) -> bool {
@@ -214,28 +324,70 @@ impl Report {
     /// The table, the total, and the reasons for missing proposals, each with at most `limit` rows.
     pub fn summary(&self, limit: usize) -> String {
         if self.workloads.is_empty() {
-            return "None of these proxies is transparent. A proxy with explicit outbounds needs no list.\n".to_owned();
+            return "None of these proxies is transparent. A proxy with explicit outbounds needs \
+                    no list.\n"
+                .to_owned();
         }
-        let header = ["MESH", "ZONE", "WORKLOAD", "ASKED", "OBSERVED", "CLUSTERS", "CONFIGURATION", "SAVES PER ENVOY"];
-        let mut out = bounded_table(&header, self.workloads.iter().map(Entry::row).collect(), limit) + "\n";
-        let withheld: Vec<(&Entry, &String)> = self.workloads.iter().filter_map(|entry| Some((entry, entry.withheld.as_ref()?))).collect();
+        let header = [
+            "MESH",
+            "ZONE",
+            "WORKLOAD",
+            "ASKED",
+            "OBSERVED",
+            "CLUSTERS",
+            "CONFIGURATION",
+            "SAVES PER ENVOY",
+        ];
+        let mut out = bounded_table(
+            &header,
+            self.workloads.iter().map(Entry::row).collect(),
+            limit,
+        ) + "\n";
+        let withheld: Vec<(&Entry, &String)> = self
+            .workloads
+            .iter()
+            .filter_map(|entry| Some((entry, entry.withheld.as_ref()?)))
+            .collect();
         for (entry, reason) in withheld.iter().take(limit) {
             writeln!(out, "No proposal for {}. {reason}", entry.title()).ok();
         }
         if withheld.len() > limit {
-            writeln!(out, "There is no proposal for {} more workloads.", withheld.len() - limit).ok();
+            writeln!(
+                out,
+                "There is no proposal for {} more workloads.",
+                withheld.len() - limit
+            )
+            .ok();
         }
         if self.has_changes() {
-            let total = |of_workload: fn(&Entry) -> u64| size(self.workloads.iter().map(of_workload).fold(0, u64::saturating_add));
-            let (bytes, memory) = (total(Entry::configuration_saving), total(Entry::memory_saving));
-            writeln!(out, "In all, the lists save up to {bytes} of configuration and about {memory} of Envoy's memory.").ok();
-            out += "A list lacks any service that the workload has not called in the observed time.\n";
+            let total = |of_workload: fn(&Entry) -> u64| {
+                size(
+                    self.workloads
+                        .iter()
+                        .map(of_workload)
+                        .fold(0, u64::saturating_add),
+                )
+            };
+            let (bytes, memory) = (
+                total(Entry::configuration_saving),
+                total(Entry::memory_saving),
+            );
+            writeln!(
+                out,
+                "In all, the lists save up to {bytes} of configuration and about {memory} of \
+                 Envoy's memory."
+            )
+            .ok();
+            out +=
+                "A list lacks any service that the workload has not called in the observed time.\n";
             if self.workloads.iter().any(|entry| entry.memory_saving() > 0) {
-                out += "`ikada-dp run --load-services on-first-use` saves that memory without a list.\n";
+                out += "`ikada-dp run --load-services on-first-use` saves that memory without a \
+                        list.\n";
             }
         }
         if self.auto_reachable_services == Some(false) {
-            out += "To derive the lists from MeshTrafficPermissions instead, set experimental.autoReachableServices.\n";
+            out += "To derive the lists from MeshTrafficPermissions instead, set \
+                    experimental.autoReachableServices.\n";
         }
         out
     }
@@ -243,31 +395,65 @@ impl Report {
     /// The fields to put into each workload's Dataplanes.
     pub fn changes(&self) -> Result<String> {
         let mut out = String::new();
-        for (entry, proposal) in self.workloads.iter().filter_map(|entry| Some((entry, entry.change()?))) {
-            writeln!(out, "\n# {}, observed for {}", entry.title(), entry.observed())?;
-            entry.cautions().iter().try_for_each(|caution| writeln!(out, "# {caution}"))?;
-            out += &output::yaml(&json!({"networking": {"transparentProxying": proposal.transparent_proxying}}))?;
+        for (entry, proposal) in self
+            .workloads
+            .iter()
+            .filter_map(|entry| Some((entry, entry.change()?)))
+        {
+            writeln!(
+                out,
+                "\n# {}, observed for {}",
+                entry.title(),
+                entry.observed()
+            )?;
+            entry
+                .cautions()
+                .iter()
+                .try_for_each(|caution| writeln!(out, "# {caution}"))?;
+            out += &output::yaml(
+                &json!({"networking": {"transparentProxying": proposal.transparent_proxying}}),
+            )?;
         }
         Ok(out)
     }
 
-    /// Prints the Dataplanes as they are stored now, with their lists. All that is not YAML goes to standard error.
+    /// Prints the Dataplanes as they are stored now, with their lists. All that is not YAML goes to
+    /// standard error.
     pub async fn print_dataplanes(&self, client: &Client) -> Result<()> {
         let (mut text, mut done, mut progress) = (String::new(), 0, Progress::new());
-        let total = self.workloads.iter().filter(|entry| entry.change().is_some()).map(|entry| entry.dataplanes.len()).sum();
+        let total = self
+            .workloads
+            .iter()
+            .filter(|entry| entry.change().is_some())
+            .map(|entry| entry.dataplanes.len())
+            .sum();
         for entry in &self.workloads {
-            entry.withheld.iter().for_each(|reason| output::warn(&format!("No proposal for {}. {reason}", entry.title())));
-            let Some(proposal) = entry.change() else { continue };
-            entry.cautions().iter().for_each(|caution| output::warn(&format!("{}: {caution}", entry.title())));
+            entry.withheld.iter().for_each(|reason| {
+                output::warn(&format!("No proposal for {}. {reason}", entry.title()))
+            });
+            let Some(proposal) = entry.change() else {
+                continue;
+            };
+            entry
+                .cautions()
+                .iter()
+                .for_each(|caution| output::warn(&format!("{}: {caution}", entry.title())));
             for name in &entry.dataplanes {
-                let answer = client.get(&item(Kind::Dataplane, &entry.mesh, name)).await?;
+                let answer = client
+                    .get(&item(Kind::Dataplane, &entry.mesh, name))
+                    .await?;
                 done += 1;
                 progress.report("Reading Dataplanes", done, total);
                 // Applying it would bring back a Dataplane that has left since.
                 if !answer.is_absent() {
                     let mut dataplane = without_read_only_fields(answer.ok()?.json()?);
                     proposal.transparent_proxying.write_to(&mut dataplane);
-                    write!(text, "---\n# Observed for {}\n{}", entry.observed(), output::resource_yaml(&dataplane)?)?;
+                    write!(
+                        text,
+                        "---\n# Observed for {}\n{}",
+                        entry.observed(),
+                        output::resource_yaml(&dataplane)?
+                    )?;
                 }
             }
         }

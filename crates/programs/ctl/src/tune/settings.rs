@@ -26,21 +26,31 @@ impl Settings {
         Ok(Settings {
             is_global: config["mode"] == "global",
             auto_reachable_services: config["experimental"]["autoReachableServices"] == true,
-            refresh_interval: interval.with_context(|| format!("the configuration has no {REFRESH_INTERVAL}"))?.to_owned(),
+            refresh_interval: interval
+                .with_context(|| format!("the configuration has no {REFRESH_INTERVAL}"))?
+                .to_owned(),
         })
     }
 
     pub fn refresh_interval(&self) -> RefreshInterval {
         let current = self.refresh_interval.clone();
         let advice = match ikada_cli::duration(&current).unwrap_or_default() {
-            _ if self.is_global => "A global configures no proxies. Run this command against each zone.".to_owned(),
-            interval if interval.is_zero() => format!("{REFRESH_INTERVAL} is 0s, so every change is sent at once. There is nothing to tune."),
+            _ if self.is_global => {
+                "A global configures no proxies. Run this command against each zone.".to_owned()
+            }
+            interval if interval.is_zero() => format!(
+                "{REFRESH_INTERVAL} is 0s, so every change is sent at once. There is nothing to \
+                 tune."
+            ),
             interval if interval <= Duration::from_secs(1) => {
-                format!("{REFRESH_INTERVAL} is {current}. Keep it only if Envoys should get fewer updates while instances come and go.")
+                format!(
+                    "{REFRESH_INTERVAL} is {current}. Keep it only if Envoys should get fewer \
+                     updates while instances come and go."
+                )
             }
             _ => format!(
-                "{REFRESH_INTERVAL} is {current}, so a proxy may call a removed instance for that long. Remove the setting: an idle mesh uses no \
-                 more CPU without it."
+                "{REFRESH_INTERVAL} is {current}, so a proxy may call a removed instance for that \
+                 long. Remove the setting: an idle mesh uses no more CPU without it."
             ),
         };
         RefreshInterval { current, advice }

@@ -24,7 +24,10 @@ const PAGE: usize = 1000;
 const OVERLAP: usize = 50;
 const MAX_STEPS_BACK: usize = 20;
 /// Either feature makes a proxy get the virtual addresses of its mesh.
-const TRANSPARENT_FEATURES: [&str; 2] = ["feature-transparent-proxy-in-dataplane-metadata", "feature-bind-outbounds"];
+const TRANSPARENT_FEATURES: [&str; 2] = [
+    "feature-transparent-proxy-in-dataplane-metadata",
+    "feature-bind-outbounds",
+];
 
 /// The proxies of one application in one zone.
 pub struct Workload {
@@ -105,29 +108,56 @@ pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workloa
     let mut all: BTreeMap<(String, String, String), Vec<Proxy>> = BTreeMap::new();
     for mesh in meshes {
         for (zone, name, proxy) in proxies(client, mesh).await?.into_values() {
-            all.entry((mesh.clone(), zone, name)).or_default().push(proxy);
+            all.entry((mesh.clone(), zone, name))
+                .or_default()
+                .push(proxy);
         }
     }
-    // Whether a proxy is transparent may be known only once it connects. Until then it counts as the others of its workload do.
-    for proxies in all.values_mut().filter(|proxies| proxies.iter().any(|proxy| proxy.is_transparent)) {
-        proxies.iter_mut().for_each(|proxy| proxy.is_transparent |= !proxy.has_connected);
+    // Whether a proxy is transparent may be known only once it connects. Until then it counts as
+    // the others of its workload do.
+    for proxies in all
+        .values_mut()
+        .filter(|proxies| proxies.iter().any(|proxy| proxy.is_transparent))
+    {
+        proxies
+            .iter_mut()
+            .for_each(|proxy| proxy.is_transparent |= !proxy.has_connected);
     }
-    Ok(all.into_iter().map(|((mesh, zone, name), proxies)| Workload { mesh, zone, name, proxies, clusters: BTreeSet::new() }).collect())
+    Ok(all
+        .into_iter()
+        .map(|((mesh, zone, name), proxies)| Workload {
+            mesh,
+            zone,
+            name,
+            proxies,
+            clusters: BTreeSet::new(),
+        })
+        .collect())
 }
 
-/// The proxies of a mesh by name, each with its zone and workload. Pages are counted by offset, so a deletion between two of them would hide
-/// another proxy. Each page must therefore begin among the names that were read already.
+/// The proxies of a mesh by name, each with its zone and workload. Pages are counted by offset, so
+/// a deletion between two of them would hide another proxy. Each page must therefore begin among
+/// the names that were read already.
 async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String, String, Proxy)>> {
     let (mut all, mut offset, mut progress) = (BTreeMap::<String, _>::new(), 0, Progress::new());
     let mut steps_back = 0;
     loop {
-        let path = format!("{}/_overview?size={PAGE}&offset={offset}", collection(Kind::Dataplane, mesh));
+        let path = format!(
+            "{}/_overview?size={PAGE}&offset={offset}",
+            collection(Kind::Dataplane, mesh)
+        );
         let page: Page = client.get(&path).await?.ok()?.decode()?;
         let found = page.items.iter().map(proxy).collect::<Result<Vec<_>>>()?;
-        let overlaps = found.first().zip(all.last_key_value()).is_some_and(|((.., first), (last, _))| first.name <= *last);
+        let overlaps = found
+            .first()
+            .zip(all.last_key_value())
+            .is_some_and(|((.., first), (last, _))| first.name <= *last);
         if offset > 0 && !overlaps {
             steps_back += 1;
-            ensure!(steps_back <= MAX_STEPS_BACK, "the Dataplanes of mesh {mesh:?} change too quickly to be listed: try again later");
+            ensure!(
+                steps_back <= MAX_STEPS_BACK,
+                "the Dataplanes of mesh {mesh:?} change too quickly to be listed: try again later"
+            );
             offset -= offset.min(PAGE - OVERLAP);
             continue;
         }
@@ -144,19 +174,44 @@ async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String
 fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
     let overview: Overview = crate::base::typed::decode(value)?;
     let (dataplane, metadata) = (&overview.dataplane, &value["dataplaneInsight"]["metadata"]);
-    let label = |name: &str| value["labels"][name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-    let services = Some(Vec::from_iter(dataplane.services()).join(",")).filter(|services| !services.is_empty());
-    let workload = label(labels::WORKLOAD).or(services).unwrap_or_else(|| overview.name.clone());
-    let workload = label(labels::NAMESPACE).map_or(workload.clone(), |namespace| format!("{workload}.{namespace}"));
-    let has_feature = metadata["features"].as_array().into_iter().flatten().any(|name| TRANSPARENT_FEATURES.iter().any(|wanted| *name == **wanted));
-    let is_redirected = dataplane.networking.transparent_proxying.as_ref().is_some_and(|t| t.redirect_port_inbound.max(t.redirect_port_outbound) > 0);
+    let label = |name: &str| {
+        value["labels"][name]
+            .as_str()
+            .filter(|text| !text.is_empty())
+            .map(str::to_owned)
+    };
+    let services = Some(Vec::from_iter(dataplane.services()).join(","))
+        .filter(|services| !services.is_empty());
+    let workload = label(labels::WORKLOAD)
+        .or(services)
+        .unwrap_or_else(|| overview.name.clone());
+    let workload = label(labels::NAMESPACE).map_or(workload.clone(), |namespace| {
+        format!("{workload}.{namespace}")
+    });
+    let has_feature = metadata["features"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|name| TRANSPARENT_FEATURES.iter().any(|wanted| *name == **wanted));
+    let is_redirected = dataplane
+        .networking
+        .transparent_proxying
+        .as_ref()
+        .is_some_and(|t| t.redirect_port_inbound.max(t.redirect_port_outbound) > 0);
     let proxy = Proxy {
         name: overview.name.clone(),
         is_transparent: (has_feature || is_redirected) && !dataplane.is_builtin_gateway(),
         is_gateway: dataplane.is_gateway() || !dataplane.networking.listeners.is_empty(),
-        loads_on_first_use: value["dataplaneInsight"]["firstUse"]["known"].as_u64().is_some_and(|known| known > 0),
-        has_own_file: metadata["dataplane.resource"].as_str().is_some_and(|text| !text.is_empty()),
-        cpus: metadata["dynamicMetadata"]["ikada.cpus"].as_str().and_then(|text| text.parse().ok()).filter(|cpus| *cpus > 0),
+        loads_on_first_use: value["dataplaneInsight"]["firstUse"]["known"]
+            .as_u64()
+            .is_some_and(|known| known > 0),
+        has_own_file: metadata["dataplane.resource"]
+            .as_str()
+            .is_some_and(|text| !text.is_empty()),
+        cpus: metadata["dynamicMetadata"]["ikada.cpus"]
+            .as_str()
+            .and_then(|text| text.parse().ok())
+            .filter(|cpus| *cpus > 0),
         reading: Err(NoReading::Offline),
         is_online: overview.insight.is_online(),
         has_connected: metadata.is_object(),
@@ -164,24 +219,47 @@ fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
     Ok((label(labels::ZONE).unwrap_or_default(), workload, proxy))
 }
 
-/// Asks the connected Envoys, one workload after another, so that the time limit leaves few workloads half done.
+/// Asks the connected Envoys, one workload after another, so that the time limit leaves few
+/// workloads half done.
 pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Duration) {
     let mut questions = Vec::new();
     for (at, workload) in workloads.iter_mut().enumerate() {
-        for (position, proxy) in workload.proxies.iter_mut().enumerate().filter(|(_, proxy)| proxy.is_online) {
+        for (position, proxy) in workload
+            .proxies
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, proxy)| proxy.is_online)
+        {
             proxy.reading = Err(NoReading::TimeLimit);
-            questions.push((at, position, format!("{}/stats?traffic=true", item(Kind::Dataplane, &workload.mesh, &proxy.name))));
+            questions.push((
+                at,
+                position,
+                format!(
+                    "{}/stats?traffic=true",
+                    item(Kind::Dataplane, &workload.mesh, &proxy.name)
+                ),
+            ));
         }
     }
     let (total, mut done, mut progress) = (questions.len(), 0, Progress::new());
-    let asked = questions.into_iter().map(|(at, position, path)| async move { (at, position, read(client, &path).await) });
-    let answers = futures::stream::iter(asked).buffer_unordered(PARALLEL).take_until(tokio::time::sleep(time_limit));
+    let asked = questions
+        .into_iter()
+        .map(|(at, position, path)| async move { (at, position, read(client, &path).await) });
+    let answers = futures::stream::iter(asked)
+        .buffer_unordered(PARALLEL)
+        .take_until(tokio::time::sleep(time_limit));
     let mut answers = std::pin::pin!(answers);
     while let Some((at, position, stats)) = answers.next().await {
         let workload = &mut workloads[at];
         workload.proxies[position].reading = stats.map_err(NoReading::Failed).map(|stats| {
-            let calls = stats.clusters.values().fold(0, |sum: u64, cluster| sum.saturating_add(cluster.counters.calls()));
-            let reading = Reading { uptime_seconds: stats.uptime_seconds, workers: stats.concurrency, calls };
+            let calls = stats.clusters.values().fold(0, |sum: u64, cluster| {
+                sum.saturating_add(cluster.counters.calls())
+            });
+            let reading = Reading {
+                uptime_seconds: stats.uptime_seconds,
+                workers: stats.concurrency,
+                calls,
+            };
             workload.clusters.extend(stats.clusters.into_keys());
             reading
         });

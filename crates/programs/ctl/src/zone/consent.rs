@@ -10,7 +10,10 @@ impl Consent {
         if self.yes {
             return Ok(());
         }
-        ensure!(stdin().is_terminal(), "nothing was changed: this needs your confirmation; add --yes");
+        ensure!(
+            stdin().is_terminal(),
+            "nothing was changed: this needs your confirmation; add --yes"
+        );
         ensure!(is_agreed(question)?, "nothing was changed");
         Ok(())
     }

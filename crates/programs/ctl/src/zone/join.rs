@@ -47,31 +47,61 @@ pub struct Status {
 /// `GET /zone`.
 pub async fn status(zone: &Client) -> Result<Status> {
     let answer = zone.get("/zone").await?;
-    ensure!(answer.status != StatusCode::NOT_FOUND, "{} has no /zone: it is not an Ikada control plane, or it runs an older version", zone.address());
+    ensure!(
+        answer.status != StatusCode::NOT_FOUND,
+        "{} has no /zone: it is not an Ikada control plane, or it runs an older version",
+        zone.address()
+    );
     let answer = answer.ok()?.json()?;
-    Ok(Status { link: decode(&answer)?, overview: decode(&answer)? })
+    Ok(Status {
+        link: decode(&answer)?,
+        overview: decode(&answer)?,
+    })
 }
 
 async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T> {
-    client.get(path).await?.ok().with_context(|| format!("cannot read {}{path}", client.address()))?.decode()
+    client
+        .get(path)
+        .await?
+        .ok()
+        .with_context(|| format!("cannot read {}{path}", client.address()))?
+        .decode()
 }
 
 async fn list<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Vec<T>> {
-    let (_, items) = all_items(client, path).await.with_context(|| format!("cannot read {}{path}", client.address()))?;
+    let (_, items) = all_items(client, path)
+        .await
+        .with_context(|| format!("cannot read {}{path}", client.address()))?;
     decode_items(&items)
 }
 
 fn read(file: &Path) -> Result<String> {
-    Ok(ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?.trim().to_owned())
+    Ok(ikada_model::text::read(file)
+        .with_context(|| format!("cannot read {}", file.display()))?
+        .trim()
+        .to_owned())
 }
 
 pub fn global_api(root: &Root, args: &GlobalApi) -> Result<ApiServer> {
     let mut api = if args.global.contains(':') {
-        ApiServer { url: args.global.clone(), ..ApiServer::default() }
+        ApiServer {
+            url: args.global.clone(),
+            ..ApiServer::default()
+        }
     } else {
         let all = config::in_use(root)?;
-        let unknown = || format!("--global: {:?} is neither an address nor among `ikadactl config control-planes list`", args.global);
-        all.control_plane(&args.global).with_context(unknown)?.coordinates.api_server.clone()
+        let unknown = || {
+            format!(
+                "--global: {:?} is neither an address nor among `ikadactl config control-planes \
+                 list`",
+                args.global
+            )
+        };
+        all.control_plane(&args.global)
+            .with_context(unknown)?
+            .coordinates
+            .api_server
+            .clone()
     };
     if let Some(file) = &args.global_ca_cert_file {
         (api.ca_cert_file, api.skip_verify) = (file.display().to_string(), false);
@@ -86,52 +116,111 @@ pub fn global_api(root: &Root, args: &GlobalApi) -> Result<ApiServer> {
 /// Where the zone is to connect. `config` is the global's.
 fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<String>> {
     for address in &args.sync_address {
-        let usable = Url::parse(address).is_ok_and(|url| matches!(url.scheme(), "grpc" | "grpcs") && url.port().is_some());
-        ensure!(usable, "--sync-address: {address:?} has to be grpcs://HOST:PORT");
+        let usable = Url::parse(address)
+            .is_ok_and(|url| matches!(url.scheme(), "grpc" | "grpcs") && url.port().is_some());
+        ensure!(
+            usable,
+            "--sync-address: {address:?} has to be grpcs://HOST:PORT"
+        );
     }
     if !args.sync_address.is_empty() {
         return Ok(args.sync_address.clone());
     }
     let (url, kds) = (Url::parse(&api.url)?, &config["multizone"]["global"]["kds"]);
-    let (host, port) = url.host_str().zip(kds["grpcPort"].as_u64()).context("say where the zone reaches the global with --sync-address")?;
-    Ok(vec![format!("{}://{host}:{port}", if kds["tlsEnabled"] == false { "grpc" } else { "grpcs" })])
+    let (host, port) = url
+        .host_str()
+        .zip(kds["grpcPort"].as_u64())
+        .context("say where the zone reaches the global with --sync-address")?;
+    Ok(vec![format!(
+        "{}://{host}:{port}",
+        if kds["tlsEnabled"] == false {
+            "grpc"
+        } else {
+            "grpcs"
+        }
+    )])
 }
 
 /// Compares what the zone has with what the global would send it.
-async fn compare(own: &[Item], without_keys: &[Item], global: &Client) -> Result<(Plan, OwnPolicies)> {
+async fn compare(
+    own: &[Item],
+    without_keys: &[Item],
+    global: &Client,
+) -> Result<(Plan, OwnPolicies)> {
     let (mut theirs, mut in_use) = (Vec::new(), BTreeSet::new());
-    let sent = |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
-    for kind in Kind::all().filter(sent).filter(|kind| !matches!(kind, Kind::Config | Kind::GlobalSecret)) {
-        theirs.extend(list::<Value>(global, &format!("/{}", kind.descriptor().path)).await?.into_iter().filter_map(Item::of));
+    let sent =
+        |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
+    for kind in Kind::all()
+        .filter(sent)
+        .filter(|kind| !matches!(kind, Kind::Config | Kind::GlobalSecret))
+    {
+        theirs.extend(
+            list::<Value>(global, &format!("/{}", kind.descriptor().path))
+                .await?
+                .into_iter()
+                .filter_map(Item::of),
+        );
     }
-    let revocations = global.get(&item(Kind::GlobalSecret, "", "zone-token-revocations")).await?;
+    let revocations = global
+        .get(&item(Kind::GlobalSecret, "", "zone-token-revocations"))
+        .await?;
     if !revocations.is_absent() {
         theirs.extend(Item::of(revocations.ok()?.json()?));
     }
-    theirs.iter_mut().for_each(|item| item.unhide(own, without_keys));
+    theirs
+        .iter_mut()
+        .for_each(|item| item.unhide(own, without_keys));
     for mesh in theirs.iter().filter(|item| item.kind == Kind::Mesh) {
-        if get::<Total>(global, &format!("{}?size=1", collection(Kind::Dataplane, &mesh.name))).await?.total != 0 {
+        if get::<Total>(
+            global,
+            &format!("{}?size=1", collection(Kind::Dataplane, &mesh.name)),
+        )
+        .await?
+        .total
+            != 0
+        {
             in_use.insert(mesh.name.clone());
         }
     }
-    Ok((Plan::of(own, &theirs, &in_use), OwnPolicies::of(own, &theirs)))
+    Ok((
+        Plan::of(own, &theirs, &in_use),
+        OwnPolicies::of(own, &theirs),
+    ))
 }
 
 /// What else a zone that is no member yet has to agree to.
 async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Result<Vec<String>> {
     let mut risks = Vec::new();
-    let existing = global.get(&format!("{}/_overview", item(Kind::Zone, "", name))).await?;
+    let existing = global
+        .get(&format!("{}/_overview", item(Kind::Zone, "", name)))
+        .await?;
     if !existing.is_absent() {
-        let state = if existing.ok()?.decode::<Overview>()?.insight.is_online() { "connected" } else { "away" };
-        risks.push(format!("the global knows a zone {name:?} already ({state}); unless this one takes its place, restart all its nodes with another multizone.zone.name"));
+        let state = if existing.ok()?.decode::<Overview>()?.insight.is_online() {
+            "connected"
+        } else {
+            "away"
+        };
+        risks.push(format!(
+            "the global knows a zone {name:?} already ({state}); unless this one takes its place, \
+             restart all its nodes with another multizone.zone.name"
+        ));
     }
     for kind in [Kind::ZoneIngress, Kind::ZoneEgress] {
         for proxy in list::<ResourceMeta>(zone, &collection(kind, ""))
             .await?
             .iter()
-            .filter(|proxy| proxy.labels.get(ORIGIN).is_none_or(|origin| origin != "global"))
+            .filter(|proxy| {
+                proxy
+                    .labels
+                    .get(ORIGIN)
+                    .is_none_or(|origin| origin != "global")
+            })
         {
-            risks.push(format!("{kind} {:?} needs a token from the global when it connects next, unless this zone enrolled it", proxy.name));
+            risks.push(format!(
+                "{kind} {:?} needs a token from the global when it connects next, unless this \
+                 zone enrolled it",
+                proxy.name
+            ));
         }
     }
     Ok(risks)
@@ -140,27 +229,50 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
 /// `config` is the zone's.
 fn notes_on_access(token: &str, addresses: &[String], config: &Value) -> Vec<String> {
     let mut notes = Vec::new();
-    match (config["multizone"]["zone"]["globalAddress"].as_str().unwrap_or(""), addresses) {
-        ("", [only]) => notes.push(format!("the zone will know only {only}: if the global has several nodes, name all with --sync-address")),
+    match (
+        config["multizone"]["zone"]["globalAddress"]
+            .as_str()
+            .unwrap_or(""),
+        addresses,
+    ) {
+        ("", [only]) => notes.push(format!(
+            "the zone will know only {only}: if the global has several nodes, name all with \
+             --sync-address"
+        )),
         ("", _) => {}
-        (configured, _) => notes.push(format!("the zone connects to {configured}: its configuration wins, also with a CA or a token")),
+        (configured, _) => notes.push(format!(
+            "the zone connects to {configured}: its configuration wins, also with a CA or a token"
+        )),
     }
     if ikada_pki::token::unverified_validity(token).is_some() {
-        notes.push("the zone's token does not renew itself: join again before it expires".to_owned());
+        notes.push(
+            "the zone's token does not renew itself: join again before it expires".to_owned(),
+        );
     }
     notes
 }
 
 fn print(plan: &Plan, policies: &OwnPolicies, args: &Join) -> Result<()> {
     let of_policies = match args.move_policies {
-        true => "The zone's own policies move to the global; those that cannot move outrank the global's here:",
-        false => "The zone's own policies outrank the global's here, so a Deny on the global may have no effect; --move-policies moves them there:",
+        true => {
+            "The zone's own policies move to the global; those that cannot move outrank the \
+             global's here:"
+        }
+        false => {
+            "The zone's own policies outrank the global's here, so a Deny on the global may have \
+             no effect; --move-policies moves them there:"
+        }
     };
-    for (title, lines) in
-        [("Moves to the global:", &plan.moves), (of_policies, &policies.lines), ("Good to know:", &plan.notes), ("Needs your consent:", &plan.risks)]
-    {
+    for (title, lines) in [
+        ("Moves to the global:", &plan.moves),
+        (of_policies, &policies.lines),
+        ("Good to know:", &plan.notes),
+        ("Needs your consent:", &plan.risks),
+    ] {
         if !lines.is_empty() {
-            output::line(&lines.iter().fold(title.to_owned(), |text, line| format!("{text}\n  {}", escape(line))))?;
+            output::line(&lines.iter().fold(title.to_owned(), |text, line| {
+                format!("{text}\n  {}", escape(line))
+            }))?;
         }
     }
     Ok(())
@@ -176,7 +288,12 @@ async fn token(args: &Join, name: &str, global: &Client) -> Result<String> {
         valid_for: format!("{}s", args.valid_for.as_secs()),
         renewable: true,
     };
-    Ok(global.post("/tokens/zone", &wanted).await?.ok().context("the global makes no token: give --zone-token-file")?.body)
+    Ok(global
+        .post("/tokens/zone", &wanted)
+        .await?
+        .ok()
+        .context("the global makes no token: give --zone-token-file")?
+        .body)
 }
 
 async fn first_sync(zone: &Client, global_id: &str, timeout: Duration) -> Result<()> {
@@ -188,8 +305,9 @@ async fn first_sync(zone: &Client, global_id: &str, timeout: Duration) -> Result
         }
         if start.elapsed() > timeout {
             bail!(
-                "the zone has not synced with the global yet, and goes on trying; until then its meshes cannot be written. Fix the cause and join again, \
-                 or undo it with `ikadactl zone leave`\n{}",
+                "the zone has not synced with the global yet, and goes on trying; until then its \
+                 meshes cannot be written. Fix the cause and join again, or undo it with \
+                 `ikadactl zone leave`\n{}",
                 links(&[status.overview])
             );
         }
@@ -204,42 +322,88 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let api = global_api(root, &args.api)?;
     let global = &Client::to(api.clone(), root.api_timeout)?;
     let config: Value = get(global, "/config").await?;
-    ensure!(config["mode"] == "global", "{} is no global control plane", api.url);
+    ensure!(
+        config["mode"] == "global",
+        "{} is no global control plane",
+        api.url
+    );
     let addresses = sync_addresses(args, &api, &config)?;
-    let ca = if api.ca_cert_file.is_empty() { String::new() } else { read(api.ca_cert_file.as_ref())? };
+    let ca = if api.ca_cert_file.is_empty() {
+        String::new()
+    } else {
+        read(api.ca_cert_file.as_ref())?
+    };
 
     let export: ZoneExport = get(zone, "/zone/export").await?;
-    let [own, without_keys] = [export.items, export.without_keys].map(|list| Vec::from_iter(list.into_iter().filter_map(Item::of)));
-    if let Some(rotation) = own.iter().find(|item| item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)) {
-        bail!("the CA of mesh {0:?} is being rotated: finish that first (`ikadactl ca status --mesh {0}`)", rotation.mesh);
+    let [own, without_keys] = [export.items, export.without_keys]
+        .map(|list| Vec::from_iter(list.into_iter().filter_map(Item::of)));
+    if let Some(rotation) = own.iter().find(|item| {
+        item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)
+    }) {
+        bail!(
+            "the CA of mesh {0:?} is being rotated: finish that first (`ikadactl ca status --mesh \
+             {0}`)",
+            rotation.mesh
+        );
     }
     let global_id = get::<ServerInfo>(global, "/").await?.cluster_id;
     // A token is only signed, and not stored: making one changes nothing.
-    let access = GlobalAccess { addresses, ca_pem: ca, skip_verify: api.skip_verify, token: token(args, name, global).await? };
-    let notes = notes_on_access(&access.token, &access.addresses, &get::<Value>(zone, "/config").await?);
-    let unchanged = || match notes.iter().find(|note| note.contains("its configuration wins")) {
+    let access = GlobalAccess {
+        addresses,
+        ca_pem: ca,
+        skip_verify: api.skip_verify,
+        token: token(args, name, global).await?,
+    };
+    let notes = notes_on_access(
+        &access.token,
+        &access.addresses,
+        &get::<Value>(zone, "/config").await?,
+    );
+    let unchanged = || match notes
+        .iter()
+        .find(|note| note.contains("its configuration wins"))
+    {
         Some(note) => format!("nothing was changed ({note})"),
         None => "nothing was changed".to_owned(),
     };
-    let tested = probe::run(zone, &access, &global_id, false).await.with_context(unchanged)?;
+    let tested = probe::run(zone, &access, &global_id, false)
+        .await
+        .with_context(unchanged)?;
 
     let (mut plan, policies) = compare(&own, &without_keys, global).await?;
     plan.notes.extend(notes.iter().cloned().chain(tested.notes));
-    let has_other_zones = list::<ResourceMeta>(global, "/zones").await?.iter().any(|other| other.name != name);
-    let reach = if has_other_zones { "They then apply to the other zones too." } else { "They then apply to every zone that joins." };
+    let has_other_zones = list::<ResourceMeta>(global, "/zones")
+        .await?
+        .iter()
+        .any(|other| other.name != name);
+    let reach = if has_other_zones {
+        "They then apply to the other zones too."
+    } else {
+        "They then apply to every zone that joins."
+    };
     if has_other_zones && args.move_policies && !policies.movable.is_empty() {
-        plan.risks.push(format!("the {} policies that move will apply to the other zones too", policies.movable.len()));
+        plan.risks.push(format!(
+            "the {} policies that move will apply to the other zones too",
+            policies.movable.len()
+        ));
     }
     if has_other_zones {
-        plan.risks.extend(
-            plan.overwritten.iter().map(|secret| format!("{secret} is replaced for the other zones too: tokens that it signed become invalid")),
-        );
+        plan.risks.extend(plan.overwritten.iter().map(|secret| {
+            format!(
+                "{secret} is replaced for the other zones too: tokens that it signed become \
+                 invalid"
+            )
+        }));
     }
     if before.global_cluster_id.as_ref() != Some(&global_id) {
-        plan.risks.extend(risks_of_a_newcomer(name, zone, global).await?);
+        plan.risks
+            .extend(risks_of_a_newcomer(name, zone, global).await?);
     }
     if api.skip_verify {
-        plan.risks.push("the zone will not check the global's certificate: give --global-ca-cert-file".to_owned());
+        plan.risks.push(
+            "the zone will not check the global's certificate: give --global-ca-cert-file"
+                .to_owned(),
+        );
     }
     print(&plan, &policies, args)?;
     if args.dry_run {
@@ -248,28 +412,59 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     if !plan.risks.is_empty() {
         args.consent.ask("Join nevertheless?")?;
     }
-    let offer = format!("Move the zone's {} policies to the global? {reach}", policies.movable.len());
-    let moves_policies = !policies.movable.is_empty() && (args.move_policies || args.consent.offer(&offer)?);
+    let offer = format!(
+        "Move the zone's {} policies to the global? {reach}",
+        policies.movable.len()
+    );
+    let moves_policies =
+        !policies.movable.is_empty() && (args.move_policies || args.consent.offer(&offer)?);
     if tested.is_token_unchecked {
-        probe::run(zone, &access, &global_id, true).await.with_context(unchanged)?;
+        probe::run(zone, &access, &global_id, true)
+            .await
+            .with_context(unchanged)?;
     }
 
     for write in &plan.writes {
-        let answer = global.call(Method::PUT, &item(write.kind, &write.mesh, &write.name), Some(&write.for_global())).await?;
-        answer.ok().with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
+        let answer = global
+            .call(
+                Method::PUT,
+                &item(write.kind, &write.mesh, &write.name),
+                Some(&write.for_global()),
+            )
+            .await?;
+        answer
+            .ok()
+            .with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
     }
     let (now, _) = compare(&own, &without_keys, global).await?;
-    let keys_as_planned = now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
-    ensure!(keys_as_planned, "somebody else has changed the keys on the global meanwhile; the zone is unchanged, join again");
-    let request =
-        JoinRequest { digest: export.digest, global_cluster_id: global_id.clone(), global: access, replace_secrets: plan.replaced_secrets.clone() };
+    let keys_as_planned =
+        now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
+    ensure!(
+        keys_as_planned,
+        "somebody else has changed the keys on the global meanwhile; the zone is unchanged, join \
+         again"
+    );
+    let request = JoinRequest {
+        digest: export.digest,
+        global_cluster_id: global_id.clone(),
+        global: access,
+        replace_secrets: plan.replaced_secrets.clone(),
+    };
     zone.post("/zone/join", &request).await?.ok()?;
-    if let Some(id) = unverified_claims(&request.global.token).as_ref().and_then(|claims| claims["jti"].as_str()) {
-        output::line(&format!("The zone's token has the id {}. Keep it to be able to revoke the token.", escape(id)))?;
+    if let Some(id) = unverified_claims(&request.global.token)
+        .as_ref()
+        .and_then(|claims| claims["jti"].as_str())
+    {
+        output::line(&format!(
+            "The zone's token has the id {}. Keep it to be able to revoke the token.",
+            escape(id)
+        ))?;
     }
     first_sync(zone, &global_id, args.wait).await?;
     if moves_policies {
         policies.move_to(global, zone, args.wait).await?;
     }
-    output::line(&format!("Zone {name:?} is a member. Meshes are written on the global from now on."))
+    output::line(&format!(
+        "Zone {name:?} is a member. Meshes are written on the global from now on."
+    ))
 }

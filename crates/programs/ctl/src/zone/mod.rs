@@ -32,14 +32,23 @@ use std::process::ExitCode;
 pub async fn run(root: &Root, args: &Zone) -> Result<ExitCode> {
     let client = &Client::new(root)?;
     let done = match &args.what {
-        What::Status { check: is_check, output } => {
+        What::Status {
+            check: is_check,
+            output,
+        } => {
             let status = join::status(client).await?;
             print_status(&status, output.output)?;
-            return Ok(if *is_check { check(&[status.overview]) } else { ExitCode::SUCCESS });
+            return Ok(if *is_check {
+                check(&[status.overview])
+            } else {
+                ExitCode::SUCCESS
+            });
         }
         What::Join(args) => join::run(root, client, args).await,
         What::Leave(consent) => leave(client, *consent).await,
-        What::Confirm { zone, consent } => recover::confirm(client, zone.as_deref(), *consent).await,
+        What::Confirm { zone, consent } => {
+            recover::confirm(client, zone.as_deref(), *consent).await
+        }
         What::Diff(global) => recover::show_diff(root, client, global).await,
         What::RestoreGlobal(args) => recover::restore_global(root, client, args).await,
     };
@@ -50,16 +59,27 @@ fn print_status(status: &Status, format: Format) -> Result<()> {
     let state = match status.link.state {
         ZoneState::Member => "is a member of a global",
         ZoneState::Waiting => {
-            "has a global in its configuration and meshes of its own: it does not sync until it joins (see `ikadactl zone join --help`)"
+            "has a global in its configuration and meshes of its own: it does not sync until it \
+             joins (see `ikadactl zone join --help`)"
         }
         ZoneState::Left => "has left its global and stands alone, whatever its configuration says",
         ZoneState::Standalone => "stands alone",
     };
-    let has_lost_its_address =
-        status.link.state == ZoneState::Standalone && status.overview.insight.sync.as_ref().is_some_and(|sync| sync.error.is_some());
-    let link =
-        if status.link.state == ZoneState::Member || has_lost_its_address { links(std::slice::from_ref(&status.overview)) } else { String::new() };
-    typed::print(format, &serde_json::to_value(&status.link)?, |_: &Empty| format!("Zone {:?} {state}.\n{link}", status.link.name))
+    let has_lost_its_address = status.link.state == ZoneState::Standalone
+        && status
+            .overview
+            .insight
+            .sync
+            .as_ref()
+            .is_some_and(|sync| sync.error.is_some());
+    let link = if status.link.state == ZoneState::Member || has_lost_its_address {
+        links(std::slice::from_ref(&status.overview))
+    } else {
+        String::new()
+    };
+    typed::print(format, &serde_json::to_value(&status.link)?, |_: &Empty| {
+        format!("Zone {:?} {state}.\n{link}", status.link.name)
+    })
 }
 
 async fn leave(client: &Client, consent: Consent) -> Result<()> {
@@ -68,10 +88,13 @@ async fn leave(client: &Client, consent: Consent) -> Result<()> {
     if status.link.state == ZoneState::Standalone {
         return print_status(&status, Format::Table);
     }
-    consent.ask(&format!("Zone {name:?} will stop syncing with the global and the other zones. Leave?"))?;
+    consent.ask(&format!(
+        "Zone {name:?} will stop syncing with the global and the other zones. Leave?"
+    ))?;
     client.post("/zone/leave", &Empty {}).await?.ok()?;
     output::line(&format!(
-        "Zone {name:?} stands alone. It keeps its meshes, keys and policies, and what it last heard of other zones; all of it can be changed here.\n\
-         Other zones call it until it is deleted on the global: ikadactl delete zone {name}"
+        "Zone {name:?} stands alone. It keeps its meshes, keys and policies, and what it last \
+         heard of other zones; all of it can be changed here.\nOther zones call it until it is \
+         deleted on the global: ikadactl delete zone {name}"
     ))
 }

@@ -1,4 +1,5 @@
-//! What joining a global does to the resources of a zone, and what has to be written on the global before, so that nothing is lost.
+//! What joining a global does to the resources of a zone, and what has to be written on the global
+//! before, so that nothing is lost.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Kind, Labels, kind::kds, labels};
@@ -29,15 +30,41 @@ pub struct Item {
 impl Item {
     /// Of the REST form.
     pub fn of(value: Value) -> Option<Item> {
-        let Value::Object(mut content) = value else { return None };
-        let labels: Labels = content.remove("labels").and_then(|labels| serde_json::from_value(labels).ok()).unwrap_or_default();
+        let Value::Object(mut content) = value else {
+            return None;
+        };
+        let labels: Labels = content
+            .remove("labels")
+            .and_then(|labels| serde_json::from_value(labels).ok())
+            .unwrap_or_default();
         let mut take = |field: &str| content.remove(field)?.as_str().map(str::to_owned);
-        let (kind, mesh, name) = (Kind::by_name(&take("type")?)?, take("mesh").unwrap_or_default(), take("name")?);
-        content.retain(|field, _| !["creationTime", "modificationTime", "kri", "snis", "status", SKIP_POLICIES].contains(&field.as_str()));
-        let display_name = labels.get(labels::DISPLAY_NAME).filter(|_| !matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret)).cloned();
+        let (kind, mesh, name) = (
+            Kind::by_name(&take("type")?)?,
+            take("mesh").unwrap_or_default(),
+            take("name")?,
+        );
+        content.retain(|field, _| {
+            ![
+                "creationTime",
+                "modificationTime",
+                "kri",
+                "snis",
+                "status",
+                SKIP_POLICIES,
+            ]
+            .contains(&field.as_str())
+        });
+        let display_name = labels
+            .get(labels::DISPLAY_NAME)
+            .filter(|_| !matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret))
+            .cloned();
         Some(Item {
             kind,
-            mesh: if kind == Kind::Mesh { name.clone() } else { mesh },
+            mesh: if kind == Kind::Mesh {
+                name.clone()
+            } else {
+                mesh
+            },
             name: display_name.unwrap_or_else(|| name.clone()),
             stored_name: name,
             labels,
@@ -48,9 +75,18 @@ impl Item {
     /// The body of a PUT on the global.
     pub fn for_global(&self) -> Value {
         let mut labels = self.labels.clone();
-        labels.retain(|label, _| ![labels::ORIGIN, labels::ZONE, labels::ENV, labels::DISPLAY_NAME].contains(&label.as_str()));
+        labels.retain(|label, _| {
+            ![
+                labels::ORIGIN,
+                labels::ZONE,
+                labels::ENV,
+                labels::DISPLAY_NAME,
+            ]
+            .contains(&label.as_str())
+        });
         let mut body = Value::Object(self.content.clone());
-        (body["type"], body["name"], body["labels"]) = (json!(self.kind.name()), json!(self.name), json!(labels));
+        (body["type"], body["name"], body["labels"]) =
+            (json!(self.kind.name()), json!(self.name), json!(labels));
         if self.kind == Kind::Mesh {
             body[SKIP_POLICIES] = json!(["*"]);
         } else if self.kind.is_mesh_scoped() {
@@ -59,9 +95,12 @@ impl Item {
         body
     }
 
-    /// Gives an item of the global the keys that its API hides, if it is the same as the zone's. `without_keys`: the zone's, hidden the same way.
+    /// Gives an item of the global the keys that its API hides, if it is the same as the zone's.
+    /// `without_keys`: the zone's, hidden the same way.
     pub fn unhide(&mut self, own: &[Item], without_keys: &[Item]) {
-        if without_keys.iter().any(|shown| shown.key() == self.key() && shown.content == self.content)
+        if without_keys
+            .iter()
+            .any(|shown| shown.key() == self.key() && shown.content == self.content)
             && let Some(whole) = own.iter().find(|item| item.key() == self.key())
         {
             self.content.clone_from(&whole.content);
@@ -69,11 +108,20 @@ impl Item {
     }
 
     fn is_revocation_list(&self) -> bool {
-        self.kind == Kind::GlobalSecret || self.kind == Kind::Secret && self.name.starts_with("dataplane-token-revocations")
+        self.kind == Kind::GlobalSecret
+            || self.kind == Kind::Secret && self.name.starts_with("dataplane-token-revocations")
     }
     fn revoked(&self) -> BTreeSet<String> {
-        let data = self.content.get("data").and_then(|data| STANDARD.decode(data.as_str()?).ok()).unwrap_or_default();
-        String::from_utf8_lossy(&data).split(|c: char| c == ',' || c.is_whitespace()).filter(|id| !id.is_empty()).map(str::to_owned).collect()
+        let data = self
+            .content
+            .get("data")
+            .and_then(|data| STANDARD.decode(data.as_str()?).ok())
+            .unwrap_or_default();
+        String::from_utf8_lossy(&data)
+            .split(|c: char| c == ',' || c.is_whitespace())
+            .filter(|id| !id.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
     /// The spec of a kind that has one.
     pub fn spec(&self) -> &Value {
@@ -99,17 +147,26 @@ impl Item {
         self.kind.descriptor().has(kds::PROVIDED_BY_ZONE) && self.label(labels::ORIGIN) != "global"
     }
     fn names(&self, secret: &Item) -> bool {
-        json!(self.content).to_string().contains(&format!("\"secret\":{}", json!(secret.name)))
+        json!(self.content)
+            .to_string()
+            .contains(&format!("\"secret\":{}", json!(secret.name)))
     }
     fn is_ca_of(&self, mesh: &Item) -> bool {
-        ["builtin", "external"].iter().any(|kind| self.name.starts_with(&format!("{}.ca-{kind}-", mesh.name))) || mesh.names(self)
+        ["builtin", "external"]
+            .iter()
+            .any(|kind| self.name.starts_with(&format!("{}.ca-{kind}-", mesh.name)))
+            || mesh.names(self)
     }
 }
 
 impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {:?}", self.kind, self.name)?;
-        if self.kind.is_mesh_scoped() { write!(f, " of mesh {:?}", self.mesh) } else { Ok(()) }
+        if self.kind.is_mesh_scoped() {
+            write!(f, " of mesh {:?}", self.mesh)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -137,14 +194,27 @@ impl Plan {
     /// `in_use`: the global's meshes that have proxies in some zone.
     pub fn of(zone: &[Item], global: &[Item], in_use: &BTreeSet<String>) -> Plan {
         let sent = |item: &&Item| item.is_sent();
-        let offered: Offered<'_> = global.iter().filter(sent).map(|item| (item.key(), item)).collect();
+        let offered: Offered<'_> = global
+            .iter()
+            .filter(sent)
+            .map(|item| (item.key(), item))
+            .collect();
         let mut plan = Plan::default();
         for mesh in zone.iter().filter(|item| item.kind == Kind::Mesh) {
-            let parts: Vec<&Item> =
-                zone.iter().filter(|item| item.kind != Kind::Mesh && !item.is_revocation_list() && item.mesh == mesh.name).collect();
-            // A new global has an empty mesh "default", and a move that was interrupted leaves an empty one.
+            let parts: Vec<&Item> = zone
+                .iter()
+                .filter(|item| {
+                    item.kind != Kind::Mesh && !item.is_revocation_list() && item.mesh == mesh.name
+                })
+                .collect();
+            // A new global has an empty mesh "default", and a move that was interrupted leaves an
+            // empty one.
             match global.iter().find(|item| item.key() == mesh.key()) {
-                Some(theirs) if !sent(&theirs) || !theirs.content.is_empty() || in_use.contains(&mesh.name) => {
+                Some(theirs)
+                    if !sent(&theirs)
+                        || !theirs.content.is_empty()
+                        || in_use.contains(&mesh.name) =>
+                {
                     plan.adopt_mesh(mesh, &parts, &offered)
                 }
                 _ => plan.move_mesh(mesh, &parts, &offered),
@@ -163,31 +233,57 @@ impl Plan {
 
     /// A token that either side has revoked stays so, and the global's list counts from now on.
     fn merge_revocations(&mut self, own: &Item, offered: &Offered<'_>) {
-        let mut all = offered.get(&own.key()).map(|theirs| theirs.revoked()).unwrap_or_default();
+        let mut all = offered
+            .get(&own.key())
+            .map(|theirs| theirs.revoked())
+            .unwrap_or_default();
         if !all.is_superset(&own.revoked()) {
             all.extend(own.revoked());
             let data = STANDARD.encode(Vec::from_iter(all).join(","));
-            self.writes.push(Item { content: Map::from_iter([("data".to_owned(), data.into())]), ..own.clone() });
+            self.writes.push(Item {
+                content: Map::from_iter([("data".to_owned(), data.into())]),
+                ..own.clone()
+            });
             self.moves.push(format!("the ids in {own}"));
         }
-        self.replaced_secrets.push((own.mesh.clone(), own.name.clone()));
+        self.replaced_secrets
+            .push((own.mesh.clone(), own.name.clone()));
     }
 
     fn write(&mut self, item: &Item, offered: &Offered<'_>) {
         let theirs = offered.get(&item.key());
         if theirs.is_none_or(|theirs| theirs.content != item.content) {
-            self.moves.push(format!("{item}{}", if theirs.is_some() { ", replacing one that no proxy uses" } else { "" }));
+            self.moves.push(format!(
+                "{item}{}",
+                if theirs.is_some() {
+                    ", replacing one that no proxy uses"
+                } else {
+                    ""
+                }
+            ));
             self.writes.push(item.clone());
-            self.overwritten.extend(theirs.filter(|theirs| theirs.kind == Kind::Secret).map(ToString::to_string));
+            self.overwritten.extend(
+                theirs
+                    .filter(|theirs| theirs.kind == Kind::Secret)
+                    .map(ToString::to_string),
+            );
         }
     }
 
-    /// The mesh comes first without settings, and whole only after its secrets: else the global would make a CA of its own.
+    /// The mesh comes first without settings, and whole only after its secrets: else the global
+    /// would make a CA of its own.
     fn move_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
         if !offered.contains_key(&mesh.key()) {
-            self.writes.push(Item { content: Map::new(), ..mesh.clone() });
+            self.writes.push(Item {
+                content: Map::new(),
+                ..mesh.clone()
+            });
         }
-        let others: Vec<&Item> = parts.iter().copied().filter(|item| item.kind != Kind::Secret && !item.stays()).collect();
+        let others: Vec<&Item> = parts
+            .iter()
+            .copied()
+            .filter(|item| item.kind != Kind::Secret && !item.stays())
+            .collect();
         for secret in parts.iter().filter(|item| item.kind == Kind::Secret) {
             let is_key = secret.is_ca_of(mesh) || secret.name.starts_with("dataplane-token-");
             let needed = !secret.stays() || others.iter().any(|item| item.names(secret));
@@ -204,7 +300,10 @@ impl Plan {
             }
             self.write(item, offered);
             if item.kind == Kind::MeshMultiZoneService && item.label(labels::ORIGIN) != "global" {
-                self.risks.push(format!("{item} comes back with another name and virtual address: refer to it by the label kuma.io/display-name"));
+                self.risks.push(format!(
+                    "{item} comes back with another name and virtual address: refer to it by the \
+                     label kuma.io/display-name"
+                ));
             }
         }
         self.write(mesh, offered);
@@ -216,11 +315,14 @@ impl Plan {
         let theirs = offered.get(&mesh.key()).copied().unwrap_or(mesh);
         let mut other_ca = mesh.content.get("mtls") != theirs.content.get("mtls");
         for item in parts {
-            let differs = offered.get(&item.key()).is_some_and(|theirs| theirs.content != item.content);
+            let differs = offered
+                .get(&item.key())
+                .is_some_and(|theirs| theirs.content != item.content);
             match item.kind {
                 Kind::Secret if differs && item.is_ca_of(theirs) => {
                     other_ca = true;
-                    self.replaced_secrets.push((item.mesh.clone(), item.name.clone()));
+                    self.replaced_secrets
+                        .push((item.mesh.clone(), item.name.clone()));
                 }
                 Kind::Secret => self.keep_secret(item, offered),
                 _ if !item.stays() => self.give_up(item, offered),
@@ -228,35 +330,65 @@ impl Plan {
             }
         }
         if other_ca {
-            self.risks
-                .push(format!("{mesh} has a different CA on the global: every proxy here gets a new certificate, and requests may fail meanwhile"));
+            self.risks.push(format!(
+                "{mesh} has a different CA on the global: every proxy here gets a new \
+                 certificate, and requests may fail meanwhile"
+            ));
         }
     }
 
     fn keep_secret(&mut self, secret: &Item, offered: &Offered<'_>) {
         if !secret.stays() {
             self.give_up(secret, offered);
-        } else if offered.get(&secret.key()).is_some_and(|theirs| theirs.content != secret.content) {
-            let tokens = if secret.name.starts_with("dataplane-token-signing-key") { ", so tokens for this zone are made here" } else { "" };
-            self.notes.push(format!("{secret} differs from the global's{tokens}; delete it here to get the global's"));
+        } else if offered
+            .get(&secret.key())
+            .is_some_and(|theirs| theirs.content != secret.content)
+        {
+            let tokens = if secret.name.starts_with("dataplane-token-signing-key") {
+                ", so tokens for this zone are made here"
+            } else {
+                ""
+            };
+            self.notes.push(format!(
+                "{secret} differs from the global's{tokens}; delete it here to get the global's"
+            ));
         }
     }
 
     /// The zone will have the global's, or none.
     fn give_up(&mut self, item: &Item, offered: &Offered<'_>) {
-        let Some(theirs) = offered.get(&item.key()) else { return self.risks.push(format!("{item} is deleted: the global does not offer it")) };
-        let fields = item.content.keys().chain(theirs.content.keys()).map(String::as_str);
-        let differing: BTreeSet<&str> = fields.filter(|field| item.content.get(*field) != theirs.content.get(*field)).collect();
+        let Some(theirs) = offered.get(&item.key()) else {
+            return self
+                .risks
+                .push(format!("{item} is deleted: the global does not offer it"));
+        };
+        let fields = item
+            .content
+            .keys()
+            .chain(theirs.content.keys())
+            .map(String::as_str);
+        let differing: BTreeSet<&str> = fields
+            .filter(|field| item.content.get(*field) != theirs.content.get(*field))
+            .collect();
         if !differing.is_empty() {
-            self.risks.push(format!("{item} is replaced by the global's, which differs in {}", Vec::from_iter(differing).join(", ")));
+            self.risks.push(format!(
+                "{item} is replaced by the global's, which differs in {}",
+                Vec::from_iter(differing).join(", ")
+            ));
         }
     }
 
     fn note_arrivals(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
-        let acts = |item: &&&Item| item.mesh == mesh.name && (item.kind.descriptor().policy.is_some() || item.kind == Kind::MeshIdentity);
+        let acts = |item: &&&Item| {
+            item.mesh == mesh.name
+                && (item.kind.descriptor().policy.is_some() || item.kind == Kind::MeshIdentity)
+        };
         for theirs in offered.values().filter(acts) {
-            if !parts.iter().any(|own| own.key() == theirs.key() && (!own.stays() || own.content == theirs.content)) {
-                self.risks.push(format!("the global's {theirs} will also apply here"));
+            if !parts.iter().any(|own| {
+                own.key() == theirs.key() && (!own.stays() || own.content == theirs.content)
+            }) {
+                self.risks
+                    .push(format!("the global's {theirs} will also apply here"));
             }
         }
     }
@@ -274,16 +406,32 @@ mod tests {
     /// A mesh with a CA and a signing key.
     fn mesh(keys: &str) -> Vec<Item> {
         let secret = |name| item("Secret", name, json!({"data": keys}));
-        vec![item("Mesh", "m", json!({"mtls": {"enabledBackend": "a"}})), secret("m.ca-builtin-key-a"), secret("dataplane-token-signing-key-m-1")]
+        vec![
+            item("Mesh", "m", json!({"mtls": {"enabledBackend": "a"}})),
+            secret("m.ca-builtin-key-a"),
+            secret("dataplane-token-signing-key-m-1"),
+        ]
     }
 
     fn zone() -> Vec<Item> {
         let own = [
             item("Secret", "private", json!({"data": "p"})),
             item("Secret", "client", json!({"data": "c"})),
-            item("ExternalService", "db", json!({"networking": {"tls": {"clientKey": {"secret": "client"}}}})),
-            item("MeshTimeout", "own", json!({"labels": {"kuma.io/origin": "zone"}})),
-            item("MeshRetry", "old-4x", json!({"labels": {"kuma.io/origin": "global", "kuma.io/display-name": "old"}})),
+            item(
+                "ExternalService",
+                "db",
+                json!({"networking": {"tls": {"clientKey": {"secret": "client"}}}}),
+            ),
+            item(
+                "MeshTimeout",
+                "own",
+                json!({"labels": {"kuma.io/origin": "zone"}}),
+            ),
+            item(
+                "MeshRetry",
+                "old-4x",
+                json!({"labels": {"kuma.io/origin": "global", "kuma.io/display-name": "old"}}),
+            ),
         ];
         mesh("zone").into_iter().chain(own).collect()
     }
@@ -295,10 +443,28 @@ mod tests {
     #[test]
     fn a_mesh_moves_with_what_it_needs_wherever_the_move_is_interrupted() {
         let plan = Plan::of(&zone(), &[], &BTreeSet::new());
-        assert_eq!(written(&plan), ["m", "m.ca-builtin-key-a", "dataplane-token-signing-key-m-1", "client", "db", "old", "m"]);
+        assert_eq!(
+            written(&plan),
+            [
+                "m",
+                "m.ca-builtin-key-a",
+                "dataplane-token-signing-key-m-1",
+                "client",
+                "db",
+                "old",
+                "m"
+            ]
+        );
         for done in 0..=plan.writes.len() {
-            let stored: BTreeMap<_, _> = plan.writes[..done].iter().map(|w| (w.key(), Item::of(w.for_global()).unwrap())).collect();
-            let rest = Plan::of(&zone(), &Vec::from_iter(stored.into_values()), &BTreeSet::new());
+            let stored: BTreeMap<_, _> = plan.writes[..done]
+                .iter()
+                .map(|w| (w.key(), Item::of(w.for_global()).unwrap()))
+                .collect();
+            let rest = Plan::of(
+                &zone(),
+                &Vec::from_iter(stored.into_values()),
+                &BTreeSet::new(),
+            );
             assert_eq!(written(&rest), written(&plan)[done..]);
             assert!(rest.risks.is_empty() && rest.notes.is_empty(), "{rest:?}");
         }
@@ -307,26 +473,70 @@ mod tests {
     #[test]
     fn a_mesh_of_the_global_is_not_touched_and_every_loss_is_named() {
         let mut global = mesh("global");
-        global.extend([item("MeshTrace", "all", json!({})), item("MeshTrace", "theirs", json!({"labels": {"kuma.io/origin": "zone"}}))]);
+        global.extend([
+            item("MeshTrace", "all", json!({})),
+            item(
+                "MeshTrace",
+                "theirs",
+                json!({"labels": {"kuma.io/origin": "zone"}}),
+            ),
+        ]);
         let plan = Plan::of(&zone(), &global, &BTreeSet::new());
         assert!(plan.writes.is_empty());
-        assert_eq!(plan.replaced_secrets, [("m".to_owned(), "m.ca-builtin-key-a".to_owned())]);
-        let wanted = ["\"db\" of mesh \"m\" is deleted", "\"old\" of mesh \"m\" is deleted", "different CA", "MeshTrace \"all\""];
-        assert!(plan.risks.len() == 4 && plan.risks.iter().zip(wanted).all(|(risk, part)| risk.contains(part)), "{:#?}", plan.risks);
+        assert_eq!(
+            plan.replaced_secrets,
+            [("m".to_owned(), "m.ca-builtin-key-a".to_owned())]
+        );
+        let wanted = [
+            "\"db\" of mesh \"m\" is deleted",
+            "\"old\" of mesh \"m\" is deleted",
+            "different CA",
+            "MeshTrace \"all\"",
+        ];
+        assert!(
+            plan.risks.len() == 4
+                && plan
+                    .risks
+                    .iter()
+                    .zip(wanted)
+                    .all(|(risk, part)| risk.contains(part)),
+            "{:#?}",
+            plan.risks
+        );
         assert!(plan.notes[0].contains("tokens for this zone are made here"));
     }
 
     #[test]
     fn revocations_of_both_sides_hold() {
-        let side = |ids: &str| [mesh("same"), vec![item("Secret", "dataplane-token-revocations-m", json!({"data": STANDARD.encode(ids)}))]].concat();
+        let side = |ids: &str| {
+            [
+                mesh("same"),
+                vec![item(
+                    "Secret",
+                    "dataplane-token-revocations-m",
+                    json!({"data": STANDARD.encode(ids)}),
+                )],
+            ]
+            .concat()
+        };
         let plan = Plan::of(&side("a,b\n"), &side("c,b"), &BTreeSet::new());
         assert_eq!(plan.writes[0].content["data"], STANDARD.encode("a,b,c"));
-        assert!(plan.replaced_secrets.len() == 1 && plan.risks.is_empty() && plan.notes.is_empty(), "{plan:?}");
+        assert!(
+            plan.replaced_secrets.len() == 1 && plan.risks.is_empty() && plan.notes.is_empty(),
+            "{plan:?}"
+        );
     }
 
     #[test]
     fn an_empty_mesh_that_has_proxies_is_not_taken_over() {
-        let plan = Plan::of(&mesh("zone"), &[item("Mesh", "m", json!({}))], &["m".to_owned()].into());
-        assert!(plan.writes.is_empty() && plan.risks[0].ends_with("differs in mtls"), "{plan:?}");
+        let plan = Plan::of(
+            &mesh("zone"),
+            &[item("Mesh", "m", json!({}))],
+            &["m".to_owned()].into(),
+        );
+        assert!(
+            plan.writes.is_empty() && plan.risks[0].ends_with("differs in mtls"),
+            "{plan:?}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! `zone diff`, `zone restore-global` and `zone confirm`: an operator picks a side after one of them has lost data.
+//! `zone diff`, `zone restore-global` and `zone confirm`: an operator picks a side after one of
+//! them has lost data.
 
 use super::{
     args::{Consent, GlobalApi, RestoreGlobal},
@@ -40,26 +41,49 @@ async fn synced(client: &Client) -> Result<SyncedResources> {
         "{} has no /zone/synced: it is a Kuma, or an Ikada that has to be upgraded first",
         client.address()
     );
-    answer.ok().with_context(|| format!("cannot read {}/zone/synced", client.address()))?.decode()
+    answer
+        .ok()
+        .with_context(|| format!("cannot read {}/zone/synced", client.address()))?
+        .decode()
 }
 
 impl Sides {
     async fn read(root: &Root, zone: &Client, api: &GlobalApi) -> Result<Sides> {
         let global = Client::to(join::global_api(root, api)?, root.api_timeout)?;
         let (of_zone, of_global) = (synced(zone).await?, synced(&global).await?);
-        ensure!(!of_zone.is_global, "{} is a global: run this against a zone (--address, --context)", zone.address());
-        ensure!(of_global.is_global, "--global: {} is no global control plane", global.address());
         ensure!(
-            of_zone.global_cluster_id == of_global.global_cluster_id,
-            "{} is not the global of this zone. To give it the zone's meshes, run `ikadactl zone leave` and `ikadactl zone join`",
+            !of_zone.is_global,
+            "{} is a global: run this against a zone (--address, --context)",
+            zone.address()
+        );
+        ensure!(
+            of_global.is_global,
+            "--global: {} is no global control plane",
             global.address()
         );
-        Ok(Sides { global, global_id: of_zone.global_cluster_id, of_zone: of_zone.items, of_global: of_global.items })
+        ensure!(
+            of_zone.global_cluster_id == of_global.global_cluster_id,
+            "{} is not the global of this zone. To give it the zone's meshes, run `ikadactl zone \
+             leave` and `ikadactl zone join`",
+            global.address()
+        );
+        Ok(Sides {
+            global,
+            global_id: of_zone.global_cluster_id,
+            of_zone: of_zone.items,
+            of_global: of_global.items,
+        })
     }
 }
 
 fn is_frozen(status: &join::Status) -> bool {
-    status.overview.insight.sync.as_ref().and_then(|sync| sync.held.as_ref()).is_some_and(|held| held.frozen == Some(true))
+    status
+        .overview
+        .insight
+        .sync
+        .as_ref()
+        .and_then(|sync| sync.held.as_ref())
+        .is_some_and(|held| held.frozen == Some(true))
 }
 
 const EQUAL: &str = "The zone and the global have the same meshes, keys and policies.";
@@ -101,54 +125,107 @@ pub async fn restore_global(root: &Root, zone: &Client, args: &RestoreGlobal) ->
         return output::line("Nothing was changed (--dry-run).");
     }
     let status = join::status(zone).await?;
-    ensure!(is_frozen(&status), "nothing was changed: the zone is not frozen, so it may only be behind the global. See `ikadactl zone status`");
-    let only_on_global = all.iter().filter(|difference| difference.is_only_on_global()).count();
-    let (written, deleted) = (all.len() - only_on_global, if args.keep_new { 0 } else { only_on_global });
+    ensure!(
+        is_frozen(&status),
+        "nothing was changed: the zone is not frozen, so it may only be behind the global. See \
+         `ikadactl zone status`"
+    );
+    let only_on_global = all
+        .iter()
+        .filter(|difference| difference.is_only_on_global())
+        .count();
+    let (written, deleted) = (
+        all.len() - only_on_global,
+        if args.keep_new { 0 } else { only_on_global },
+    );
     all.retain(|difference| !(args.keep_new && difference.is_only_on_global()));
-    args.consent
-        .ask(&format!("Restore the global from zone {:?}? This writes {written} resources there and deletes {deleted}.", status.link.name))?;
+    args.consent.ask(&format!(
+        "Restore the global from zone {:?}? This writes {written} resources there and deletes \
+         {deleted}.",
+        status.link.name
+    ))?;
     for changes in requests(diff::changes(&all)) {
-        let request = RestoreRequest { global_cluster_id: sides.global_id.clone(), changes };
+        let request = RestoreRequest {
+            global_cluster_id: sides.global_id.clone(),
+            changes,
+        };
         let answer = sides.global.post("/zone/restore", &request).await?;
-        answer.ok().context("the global is not fully restored, and the zone stays frozen. Run this again; with --keep-new it deletes nothing")?;
+        answer.ok().context(
+            "the global is not fully restored, and the zone stays frozen. Run this again; with \
+             --keep-new it deletes nothing",
+        )?;
     }
-    output::line(&format!("Restored the global: {written} resources written, {deleted} deleted."))?;
-    let (began, wait) = (Instant::now(), if deleted < only_on_global { Duration::ZERO } else { args.wait });
+    output::line(&format!(
+        "Restored the global: {written} resources written, {deleted} deleted."
+    ))?;
+    let (began, wait) = (
+        Instant::now(),
+        if deleted < only_on_global {
+            Duration::ZERO
+        } else {
+            args.wait
+        },
+    );
     while is_frozen(&join::status(zone).await?) {
         if began.elapsed() >= wait {
             return output::line(
-                "The zone is still frozen. `ikadactl zone status` shows whether it is connected and what still differs; `ikadactl zone confirm` takes that \
-                 from the global.",
+                "The zone is still frozen. `ikadactl zone status` shows whether it is connected \
+                 and what still differs; `ikadactl zone confirm` takes that from the global.",
             );
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    output::line("The zone follows the global again. So do other frozen zones that have the same state.")
+    output::line(
+        "The zone follows the global again. So do other frozen zones that have the same state.",
+    )
 }
 
 /// `ikadactl zone confirm`.
 pub async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Result<()> {
-    let path = zone.map_or_else(|| "/zone".to_owned(), |zone| format!("{}/_overview", item(Kind::Zone, "", zone)));
+    let path = zone.map_or_else(
+        || "/zone".to_owned(),
+        |zone| format!("{}/_overview", item(Kind::Zone, "", zone)),
+    );
     let shown = client.get(&path).await?;
-    ensure!(shown.status != StatusCode::BAD_REQUEST, "on a global control plane the zone has to be named: ikadactl zone confirm ZONE");
+    ensure!(
+        shown.status != StatusCode::BAD_REQUEST,
+        "on a global control plane the zone has to be named: ikadactl zone confirm ZONE"
+    );
     let shown = shown.ok()?.json()?;
     let overview: Overview = decode(&shown)?;
-    output::write(links(std::slice::from_ref(&overview)).trim_start().as_bytes())?;
+    output::write(
+        links(std::slice::from_ref(&overview))
+            .trim_start()
+            .as_bytes(),
+    )?;
     let (name, sync) = (overview.name, overview.insight.sync.unwrap_or_default());
     let (is_withheld, mut effects) = (sync.withheld.is_some(), Vec::new());
     // The control plane compares the hold with its own, so it goes back exactly as it came.
     let seen = shown["zoneInsight"]["sync"]["held"].clone();
-    let request = ConfirmRequest { zone: zone.map(str::to_owned), held: Some(seen), release: is_withheld };
+    let request = ConfirmRequest {
+        zone: zone.map(str::to_owned),
+        held: Some(seen),
+        release: is_withheld,
+    };
     if is_withheld {
-        consent.ask("Accept the state of this control plane? Every connected Kuma control plane deletes the resources that are missing here.")?;
+        consent.ask(
+            "Accept the state of this control plane? Every connected Kuma control plane deletes \
+             the resources that are missing here.",
+        )?;
         effects.push("connected Kuma control planes receive the state of this one");
     }
     if let Some(held) = sync.held.as_ref().filter(|held| held.claimant.is_some()) {
-        consent
-            .ask(&format!("Move the name {name:?} to the cluster that asks for it? Its resources replace the {} of the former one.", held.count))?;
+        consent.ask(&format!(
+            "Move the name {name:?} to the cluster that asks for it? Its resources replace the {} \
+             of the former one.",
+            held.count
+        ))?;
         effects.push("the name belongs to the new cluster, and the former one is refused");
     } else if !is_withheld || sync.held.is_some() {
-        consent.ask("Accept the state of the other side? Resources that it lacks are deleted here, and a global's meshes, keys and policies replace the zone's.")?;
+        consent.ask(
+            "Accept the state of the other side? Resources that it lacks are deleted here, and a \
+             global's meshes, keys and policies replace the zone's.",
+        )?;
         effects.push("the held deletions and changes are applied");
     }
     client.post("/zone/confirm", &request).await?.ok()?;
@@ -161,9 +238,20 @@ mod tests {
 
     #[test]
     fn large_changes_are_split_into_requests_in_their_order() {
-        let change = |size: usize| RestoreChange { name: "x".repeat(size), ..RestoreChange::default() };
-        let changes = [1, REQUEST_BYTES, REQUEST_BYTES / 3, REQUEST_BYTES / 3].map(change).to_vec();
+        let change = |size: usize| RestoreChange {
+            name: "x".repeat(size),
+            ..RestoreChange::default()
+        };
+        let changes = [1, REQUEST_BYTES, REQUEST_BYTES / 3, REQUEST_BYTES / 3]
+            .map(change)
+            .to_vec();
         let split = requests(changes.clone());
-        assert_eq!((split.iter().map(Vec::len).collect::<Vec<_>>(), split.concat()), (vec![1, 1, 2], changes));
+        assert_eq!(
+            (
+                split.iter().map(Vec::len).collect::<Vec<_>>(),
+                split.concat()
+            ),
+            (vec![1, 1, 2], changes)
+        );
     }
 }

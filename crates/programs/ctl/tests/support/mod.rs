@@ -44,8 +44,17 @@ impl App {
             bootstrap_admin_token: true,
         };
         let app = App::new(options);
-        for e in ensure_defaults(&defaults, &World::empty(), ikada_model::now()).await.unwrap() {
-            app.store.propose(Command { id: app.store.new_id(), ops: e.ops }).await.unwrap();
+        for e in ensure_defaults(&defaults, &World::empty(), ikada_model::now())
+            .await
+            .unwrap()
+        {
+            app.store
+                .propose(Command {
+                    id: app.store.new_id(),
+                    ops: e.ops,
+                })
+                .await
+                .unwrap();
         }
         app
     }
@@ -57,12 +66,16 @@ pub fn read(path: &Path) -> String {
 
 /// Documents of a YAML stream; empty ones are dropped.
 pub fn yaml(text: &str) -> Vec<Value> {
-    let docs: Vec<Value> = serde_saphyr::from_multiple(text).unwrap_or_else(|e| panic!("YAML: {e}\n{text}"));
+    let docs: Vec<Value> =
+        serde_saphyr::from_multiple(text).unwrap_or_else(|e| panic!("YAML: {e}\n{text}"));
     docs.into_iter().filter(|d| !d.is_null()).collect()
 }
 
 pub fn bundle(text: &str) -> Vec<Resource> {
-    yaml(text).iter().map(|d| rest::from_value_verbatim(d).unwrap()).collect()
+    yaml(text)
+        .iter()
+        .map(|d| rest::from_value_verbatim(d).unwrap())
+        .collect()
 }
 
 /// First difference.
@@ -70,16 +83,22 @@ pub fn diff(want: &Value, have: &Value, at: &str) -> Option<String> {
     match (want, have) {
         (Value::Object(w), Value::Object(h)) => {
             for (k, v) in w {
-                let Some(other) = h.get(k) else { return Some(format!("{at}.{k}: missing, want {v}")) };
+                let Some(other) = h.get(k) else {
+                    return Some(format!("{at}.{k}: missing, want {v}"));
+                };
                 if let Some(d) = diff(v, other, &format!("{at}.{k}")) {
                     return Some(d);
                 }
             }
-            h.iter().find(|(k, _)| !w.contains_key(*k)).map(|(k, v)| format!("{at}.{k}: unexpected {v}"))
+            h.iter()
+                .find(|(k, _)| !w.contains_key(*k))
+                .map(|(k, v)| format!("{at}.{k}: unexpected {v}"))
         }
-        (Value::Array(w), Value::Array(h)) if w.len() == h.len() => {
-            w.iter().zip(h).enumerate().find_map(|(i, (a, b))| diff(a, b, &format!("{at}[{i}]")))
-        }
+        (Value::Array(w), Value::Array(h)) if w.len() == h.len() => w
+            .iter()
+            .zip(h)
+            .enumerate()
+            .find_map(|(i, (a, b))| diff(a, b, &format!("{at}[{i}]"))),
         (Value::Number(a), Value::Number(b)) if a.as_f64() == b.as_f64() => None,
         (a, b) if a == b => None,
         (a, b) => Some(format!("{at}: want {a} got {b}")),

@@ -21,21 +21,50 @@ pub struct Credentials {
 impl Credentials {
     /// Those of this container. The kubelet renews the token in its file.
     pub fn of_pod() -> anyhow::Result<Credentials> {
-        let variable = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set: run this in a Pod"));
-        let file = |name: &str| std::fs::read_to_string(format!("{ACCOUNT}/{name}")).with_context(|| format!("cannot read {ACCOUNT}/{name}"));
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
-        let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
-        Ok(Credentials { server, ca: file("ca.crt")?, token: file("token")? })
+        let variable = |name: &str| {
+            std::env::var(name).with_context(|| format!("{name} is not set: run this in a Pod"))
+        };
+        let file = |name: &str| {
+            std::fs::read_to_string(format!("{ACCOUNT}/{name}"))
+                .with_context(|| format!("cannot read {ACCOUNT}/{name}"))
+        };
+        let (host, port) = (
+            variable("KUBERNETES_SERVICE_HOST")?,
+            variable("KUBERNETES_SERVICE_PORT")?,
+        );
+        let server = if host.contains(':') {
+            format!("https://[{host}]:{port}")
+        } else {
+            format!("https://{host}:{port}")
+        };
+        Ok(Credentials {
+            server,
+            ca: file("ca.crt")?,
+            token: file("token")?,
+        })
     }
 
-    /// Returns `None` if the API server answers that the object does not exist, or that this account may not read it.
+    /// Returns `None` if the API server answers that the object does not exist, or that this
+    /// account may not read it.
     pub async fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
-        let client = ikada_http_client::builder(client_config(Trust::Bundle(&self.ca))?, crate::USER_AGENT, |_| false).timeout(TIMEOUT).build()?;
-        let response = client.get(format!("{}{path}", self.server)).bearer_auth(self.token.trim()).send().await?;
+        let client = ikada_http_client::builder(
+            client_config(Trust::Bundle(&self.ca))?,
+            crate::USER_AGENT,
+            |_| false,
+        )
+        .timeout(TIMEOUT)
+        .build()?;
+        let response = client
+            .get(format!("{}{path}", self.server))
+            .bearer_auth(self.token.trim())
+            .send()
+            .await?;
         if matches!(response.status().as_u16(), 401 | 403 | 404) {
             return Ok(None);
         }
-        let body = ikada_http_client::read_body(&mut response.error_for_status()?, MAX_OBJECT, |_| Ok(())).await?;
+        let body =
+            ikada_http_client::read_body(&mut response.error_for_status()?, MAX_OBJECT, |_| Ok(()))
+                .await?;
         Ok(Some(serde_json::from_slice(&body)?))
     }
 }

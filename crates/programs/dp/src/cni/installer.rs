@@ -1,4 +1,5 @@
-//! `install cni`: keeps the plugin on a node. The chart's DaemonSet runs it, and mounts the node's directories under their own paths.
+//! `install cni`: keeps the plugin on a node. The chart's DaemonSet runs it, and mounts the node's
+//! directories under their own paths.
 
 use super::{PLUGIN, POD_ANNOTATIONS, api::Credentials, network, remove, replace};
 use crate::{flags::Switch, logging::ThrottledWarning, signals::Signals};
@@ -7,7 +8,8 @@ use clap::Args;
 use serde_json::{Value, json};
 use std::{fs, path::PathBuf, time::Duration};
 
-/// The network's own plugin may rewrite its configuration at any time. Pods that start before the next look get no rules.
+/// The network's own plugin may rewrite its configuration at any time. Pods that start before the
+/// next look get no rules.
 const INTERVAL: Duration = Duration::from_millis(250);
 const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/ikada-cni";
 
@@ -31,11 +33,19 @@ impl Installer {
     }
 
     fn entry(&self) -> Value {
-        json!({"type": PLUGIN, "capabilities": {POD_ANNOTATIONS: true}, "credentials": self.credentials().to_string_lossy()})
+        json!({
+            "type": PLUGIN,
+            "capabilities": {POD_ANNOTATIONS: true},
+            "credentials": self.credentials().to_string_lossy(),
+        })
     }
 
     fn copy_program(&self) -> anyhow::Result<()> {
-        replace(&self.bin_dir.join(PLUGIN), fs::File::open("/proc/self/exe").context("cannot read this program")?, 0o755)
+        replace(
+            &self.bin_dir.join(PLUGIN),
+            fs::File::open("/proc/self/exe").context("cannot read this program")?,
+            0o755,
+        )
     }
 
     /// The configuration comes last, because a runtime that cannot find a plugin starts no Pod.
@@ -58,7 +68,11 @@ impl Installer {
     pub async fn run(&self) -> anyhow::Result<()> {
         if self.check {
             network::check_programs(&self.conf_dir, &self.entry(), &self.bin_dir)?;
-            ensure!(self.bin_dir.join(PLUGIN).exists() && network::is_chained(&self.conf_dir, &self.entry())?, "the CNI plugin is not installed");
+            ensure!(
+                self.bin_dir.join(PLUGIN).exists()
+                    && network::is_chained(&self.conf_dir, &self.entry())?,
+                "the CNI plugin is not installed"
+            );
             return Ok(());
         }
         let (mut signals, warning) = (Signals::listen(false)?, ThrottledWarning::default());
@@ -67,20 +81,28 @@ impl Installer {
             if let Err(e) = self.repair() {
                 warning.log(format_args!("the CNI plugin is not installed: {e:#}"));
             }
-            if tokio::time::timeout(INTERVAL, signals.exit.received()).await.is_ok() {
+            if tokio::time::timeout(INTERVAL, signals.exit.received())
+                .await
+                .is_ok()
+            {
                 return self.stop().await;
             }
         }
     }
 
-    /// The plugin stays through an upgrade or a reboot, so that the Pods that start before the next installer get their rules.
+    /// The plugin stays through an upgrade or a reboot, so that the Pods that start before the next
+    /// installer get their rules.
     async fn stop(&self) -> anyhow::Result<()> {
-        let daemon_set = Credentials::of_pod()?.get(DAEMON_SET).await.context("the CNI plugin stays, because the API server does not answer")?;
+        let daemon_set = Credentials::of_pod()?
+            .get(DAEMON_SET)
+            .await
+            .context("the CNI plugin stays, because the API server does not answer")?;
         if daemon_set.is_some_and(|found| found["metadata"]["deletionTimestamp"].is_null()) {
             tracing::info!("the CNI plugin stays, because its DaemonSet does");
             return Ok(());
         }
-        // The program stays, because a runtime may remove a Pod's network with the configuration that created it.
+        // The program stays, because a runtime may remove a Pod's network with the configuration
+        // that created it.
         network::unchain(&self.conf_dir, None)?;
         remove(&self.credentials())?;
         tracing::info!("the CNI plugin was removed from the network configuration");

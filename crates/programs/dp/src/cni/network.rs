@@ -1,7 +1,8 @@
 //! Adds the plugin to a node's network configuration, and takes it out again.
 //!
-//! A runtime uses the first file of the directory. The plugin is spliced into its text, so that the removal restores every byte. A file with
-//! a single plugin cannot be chained, so it stays as it is and gets a list beside it that sorts before it.
+//! A runtime uses the first file of the directory. The plugin is spliced into its text, so that the
+//! removal restores every byte. A file with a single plugin cannot be chained, so it stays as it is
+//! and gets a list beside it that sorts before it.
 
 use super::{PLUGIN, remove, replace};
 use anyhow::{Context, ensure};
@@ -35,11 +36,16 @@ fn spliced(text: &str, entry: Option<&Value>) -> anyhow::Result<String> {
         }
     }
     let end = previous_end.context("it lists no plugins")?;
-    Ok(format!("{result}{}{}", entry.map(|entry| format!(", {entry}")).unwrap_or_default(), &text[end..]))
+    Ok(format!(
+        "{result}{}{}",
+        entry.map(|entry| format!(", {entry}")).unwrap_or_default(),
+        &text[end..]
+    ))
 }
 
 fn is_list(file: &Path) -> bool {
-    file.extension().is_some_and(|extension| extension == "conflist")
+    file.extension()
+        .is_some_and(|extension| extension == "conflist")
 }
 
 fn is_own(file: &Path) -> bool {
@@ -47,9 +53,18 @@ fn is_own(file: &Path) -> bool {
 }
 
 fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
-    files.retain(|file| !file.is_dir() && matches!(file.extension().and_then(|extension| extension.to_str()), Some("conf" | "conflist" | "json")));
+    let entries =
+        fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
+    let mut files: Vec<PathBuf> = entries
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<_, _>>()?;
+    files.retain(|file| {
+        !file.is_dir()
+            && matches!(
+                file.extension().and_then(|extension| extension.to_str()),
+                Some("conf" | "conflist" | "json")
+            )
+    });
     files.sort();
     Ok(files)
 }
@@ -67,22 +82,53 @@ impl Chained {
     fn of(source: &Path, entry: &Value) -> anyhow::Result<Chained> {
         let original = fs::read_to_string(source)?;
         let (file, text) = if is_list(source) {
-            // Another installer may reformat the file or put its plugin last. Moving ours would make both rewrite the file without end.
-            let is_present = serde_json::from_str::<Value>(&original)?["plugins"].as_array().is_some_and(|plugins| plugins.contains(entry));
-            (source.to_owned(), if is_present { original.clone() } else { spliced(&original, Some(entry))? })
+            // Another installer may reformat the file or put its plugin last. Moving ours would
+            // make both rewrite the file without end.
+            let is_present = serde_json::from_str::<Value>(&original)?["plugins"]
+                .as_array()
+                .is_some_and(|plugins| plugins.contains(entry));
+            (
+                source.to_owned(),
+                if is_present {
+                    original.clone()
+                } else {
+                    spliced(&original, Some(entry))?
+                },
+            )
         } else {
             let single: Value = serde_json::from_str(&original)?;
             ensure!(single["type"].is_string(), "it names no plugin");
-            // A single plugin may omit its version, but a runtime rejects a list in which it is null.
-            let list = json!({"cniVersion": single["cniVersion"].as_str().unwrap_or_default(), "name": single["name"], "plugins": [single, entry]});
-            (source.with_file_name(format!("{}{OWN_LIST}", source.file_stem().unwrap_or_default().to_string_lossy())), list.to_string())
+            // A single plugin may omit its version, but a runtime rejects a list in which it is
+            // null.
+            let list = json!({
+                "cniVersion": single["cniVersion"].as_str().unwrap_or_default(),
+                "name": single["name"],
+                "plugins": [single, entry],
+            });
+            (
+                source.with_file_name(format!(
+                    "{}{OWN_LIST}",
+                    source.file_stem().unwrap_or_default().to_string_lossy()
+                )),
+                list.to_string(),
+            )
         };
-        Ok(Chained { file, text, source: source.to_owned(), original })
+        Ok(Chained {
+            file,
+            text,
+            source: source.to_owned(),
+            original,
+        })
     }
 
     fn find(directory: &Path, entry: &Value) -> anyhow::Result<Option<Chained>> {
         let first = files(directory)?.into_iter().find(|file| !is_own(file));
-        first.map(|file| Chained::of(&file, entry).with_context(|| format!("cannot add the plugin to {}", file.display()))).transpose()
+        first
+            .map(|file| {
+                Chained::of(&file, entry)
+                    .with_context(|| format!("cannot add the plugin to {}", file.display()))
+            })
+            .transpose()
     }
 
     fn is_written(&self) -> bool {
@@ -90,12 +136,21 @@ impl Chained {
     }
 }
 
-/// Writes a file that is made from `original`, unless the network's own plugin has rewritten that meanwhile.
+/// Writes a file that is made from `original`, unless the network's own plugin has rewritten that
+/// meanwhile.
 fn write(file: &Path, text: &str, source: &Path, original: &str) -> anyhow::Result<()> {
     let mode = fs::metadata(source)?.permissions().mode();
-    ensure!(fs::read_to_string(source)? == original, "{} is being changed", source.display());
+    ensure!(
+        fs::read_to_string(source)? == original,
+        "{} is being changed",
+        source.display()
+    );
     // A symbolic link stays one.
-    replace(&file.canonicalize().unwrap_or_else(|_| file.to_owned()), text.as_bytes(), mode)
+    replace(
+        &file.canonicalize().unwrap_or_else(|_| file.to_owned()),
+        text.as_bytes(),
+        mode,
+    )
 }
 
 /// Whether the runtime finds the plugin.
@@ -103,18 +158,28 @@ pub fn is_chained(directory: &Path, entry: &Value) -> anyhow::Result<bool> {
     Ok(Chained::find(directory, entry)?.is_some_and(|chained| chained.is_written()))
 }
 
-/// Fails unless the network's own plugin is among the `programs`. The runtime would not find ours there either, and would start no Pod.
+/// Fails unless the network's own plugin is among the `programs`. The runtime would not find ours
+/// there either, and would start no Pod.
 pub fn check_programs(directory: &Path, entry: &Value, programs: &Path) -> anyhow::Result<()> {
-    let Some(chained) = Chained::find(directory, entry)? else { return Ok(()) };
+    let Some(chained) = Chained::find(directory, entry)? else {
+        return Ok(());
+    };
     let list: Value = serde_json::from_str(&chained.text)?;
-    let first = list["plugins"][0]["type"].as_str().with_context(|| format!("{} names no plugin", chained.source.display()))?;
+    let first = list["plugins"][0]["type"]
+        .as_str()
+        .with_context(|| format!("{} names no plugin", chained.source.display()))?;
     // A symbolic link may lead to a directory that this container lacks.
     let is_there = programs.join(first).symlink_metadata().is_ok();
-    ensure!(is_there, "{} lacks the network's plugin {first}: set cni.binDir to the directory that has it", programs.display());
+    ensure!(
+        is_there,
+        "{} lacks the network's plugin {first}: set cni.binDir to the directory that has it",
+        programs.display()
+    );
     Ok(())
 }
 
-/// Adds the plugin to the configuration in use, and takes it out of the others. Returns the file if it had to be written.
+/// Adds the plugin to the configuration in use, and takes it out of the others. Returns the file if
+/// it had to be written.
 pub fn chain(directory: &Path, entry: &Value) -> anyhow::Result<Option<PathBuf>> {
     let Some(chained) = Chained::find(directory, entry)? else {
         unchain(directory, None)?;
@@ -122,7 +187,12 @@ pub fn chain(directory: &Path, entry: &Value) -> anyhow::Result<Option<PathBuf>>
     };
     let is_new = !chained.is_written();
     if is_new {
-        write(&chained.file, &chained.text, &chained.source, &chained.original)?;
+        write(
+            &chained.file,
+            &chained.text,
+            &chained.source,
+            &chained.original,
+        )?;
     }
     unchain(directory, Some(&chained.file))?;
     Ok(is_new.then_some(chained.file))
@@ -131,7 +201,10 @@ pub fn chain(directory: &Path, entry: &Value) -> anyhow::Result<Option<PathBuf>>
 /// Takes the plugin out of all files but one.
 pub fn unchain(directory: &Path, except: Option<&Path>) -> anyhow::Result<()> {
     let kept = except.and_then(|file| file.canonicalize().ok());
-    for file in files(directory)?.iter().filter(|file| is_list(file) && file.canonicalize().ok() != kept) {
+    for file in files(directory)?
+        .iter()
+        .filter(|file| is_list(file) && file.canonicalize().ok() != kept)
+    {
         if is_own(file) {
             remove(file)?;
         } else if let Ok(original) = fs::read_to_string(file)
@@ -148,16 +221,25 @@ pub fn unchain(directory: &Path, except: Option<&Path>) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    const LIST: &str = "{\n  \"plugins\": [\n    {\"type\": \"bridge\", \"mtu\": 1.5e3} ,\n    {\"type\": \"é]\"}\n  ],\n  \"name\": \"pods\"\n}\n";
+    const LIST: &str = "{\n  \"plugins\": [\n    {\"type\": \"bridge\", \"mtu\": 1.5e3} ,\n    \
+                        {\"type\": \"é]\"}\n  ],\n  \"name\": \"pods\"\n}\n";
 
     fn types(file: &Path) -> Vec<String> {
         let list: Value = serde_json::from_str(&fs::read_to_string(file).unwrap()).unwrap();
-        list["plugins"].as_array().unwrap().iter().map(|plugin| plugin["type"].as_str().unwrap().to_owned()).collect()
+        list["plugins"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|plugin| plugin["type"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     #[test]
     fn the_plugin_is_added_once_and_its_removal_restores_every_byte() {
-        let (old, new) = (json!({"type": PLUGIN, "old": true}), json!({"type": PLUGIN}));
+        let (old, new) = (
+            json!({"type": PLUGIN, "old": true}),
+            json!({"type": PLUGIN}),
+        );
         let chained = spliced(&spliced(LIST, Some(&old)).unwrap(), Some(&new)).unwrap();
         assert_eq!(chained, spliced(LIST, Some(&new)).unwrap());
         assert_eq!(spliced(&chained, None).unwrap(), LIST);
@@ -170,8 +252,17 @@ mod tests {
     fn a_wrong_directory_of_programs_is_noticed_and_a_later_plugin_stays_last() {
         let (temporary, entry) = (tempfile::tempdir().unwrap(), json!({"type": PLUGIN}));
         let directory = temporary.path();
-        fs::write(directory.join("pods.conflist"), json!({"plugins": [{"type": "bridge"}, entry, {"type": "later"}]}).to_string()).unwrap();
-        assert!(check_programs(directory, &entry, directory).unwrap_err().to_string().contains("cni.binDir"));
+        fs::write(
+            directory.join("pods.conflist"),
+            json!({"plugins": [{"type": "bridge"}, entry, {"type": "later"}]}).to_string(),
+        )
+        .unwrap();
+        assert!(
+            check_programs(directory, &entry, directory)
+                .unwrap_err()
+                .to_string()
+                .contains("cni.binDir")
+        );
         std::os::unix::fs::symlink("absent", directory.join("bridge")).unwrap();
         check_programs(directory, &entry, directory).unwrap();
         assert_eq!(chain(directory, &entry).unwrap(), None);
@@ -181,11 +272,25 @@ mod tests {
     fn the_plugin_follows_the_file_that_the_runtime_uses() {
         let (temporary, entry) = (tempfile::tempdir().unwrap(), json!({"type": PLUGIN}));
         let directory = temporary.path();
-        let (list, single) = (directory.join("20-list.conflist"), directory.join("10-single.conf"));
-        assert!(chain(directory, &entry).unwrap_err().to_string().contains("no network configuration"));
+        let (list, single) = (
+            directory.join("20-list.conflist"),
+            directory.join("10-single.conf"),
+        );
+        assert!(
+            chain(directory, &entry)
+                .unwrap_err()
+                .to_string()
+                .contains("no network configuration")
+        );
         fs::write(&list, LIST).unwrap();
         assert!(!is_chained(directory, &entry).unwrap());
-        assert_eq!([chain(directory, &entry).unwrap(), chain(directory, &entry).unwrap()], [Some(list.clone()), None]);
+        assert_eq!(
+            [
+                chain(directory, &entry).unwrap(),
+                chain(directory, &entry).unwrap()
+            ],
+            [Some(list.clone()), None]
+        );
         assert_eq!(types(&list), ["bridge", "é]", PLUGIN]);
 
         fs::write(&single, "{\"name\": ").unwrap();
@@ -193,7 +298,11 @@ mod tests {
         fs::write(&single, "{\"name\": \"pods\", \"type\": \"ptp\"}").unwrap();
         chain(directory, &entry).unwrap();
         assert_eq!(types(&files(directory).unwrap()[0]), ["ptp", PLUGIN]);
-        assert!(!fs::read_to_string(&files(directory).unwrap()[0]).unwrap().contains("null"));
+        assert!(
+            !fs::read_to_string(&files(directory).unwrap()[0])
+                .unwrap()
+                .contains("null")
+        );
         assert_eq!(fs::read_to_string(&list).unwrap(), LIST);
 
         unchain(directory, None).unwrap();

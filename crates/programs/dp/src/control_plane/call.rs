@@ -18,7 +18,8 @@ pub struct Rejected(String);
 /// Returns the body of a successful response.
 pub async fn send(request: RequestBuilder) -> anyhow::Result<String> {
     let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
-    let text = String::from_utf8_lossy(&read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?).into_owned();
+    let text = String::from_utf8_lossy(&read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?)
+        .into_owned();
     match response.status() {
         StatusCode::OK => Ok(text),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => bail!(Rejected(text.trim().to_owned())),
@@ -26,7 +27,15 @@ pub async fn send(request: RequestBuilder) -> anyhow::Result<String> {
     }
 }
 
-pub async fn check_in(url: &str, trust: &ServerTrust, token: &str, request: &Request) -> anyhow::Result<Response> {
-    let request = http_client(url, trust, TIMEOUT)?.post(format!("{url}{PATH}")).header("authorization", token).json(request);
+pub async fn check_in(
+    url: &str,
+    trust: &ServerTrust,
+    token: &str,
+    request: &Request,
+) -> anyhow::Result<Response> {
+    let request = http_client(url, trust, TIMEOUT)?
+        .post(format!("{url}{PATH}"))
+        .header("authorization", token)
+        .json(request);
     Ok(serde_json::from_str(&send(request).await?)?)
 }

@@ -23,11 +23,24 @@ pub const MAX_RESPONSE: usize = 256 << 10;
 pub async fn run(relay: Arc<Relay>, name: String) {
     let warning = ThrottledWarning::default();
     loop {
-        let lifetime = || relay.token.as_ref().and_then(|token| Lifetime::of_renewable(&token.current()));
-        let pause = lifetime().map_or(INTERVAL, |lifetime| (lifetime.length() / 10).clamp(SHORTEST_INTERVAL, INTERVAL));
+        let lifetime = || {
+            relay
+                .token
+                .as_ref()
+                .and_then(|token| Lifetime::of_renewable(&token.current()))
+        };
+        let pause = lifetime().map_or(INTERVAL, |lifetime| {
+            (lifetime.length() / 10).clamp(SHORTEST_INTERVAL, INTERVAL)
+        });
         let _ = tokio::time::timeout(pause, relay.connected.notified()).await;
-        let renew_as = lifetime().is_some_and(|lifetime| lifetime.is_due(SystemTime::now())).then(|| name.clone());
-        let task = if renew_as.is_some() { "renew the token" } else { "update the list of nodes" };
+        let renew_as = lifetime()
+            .is_some_and(|lifetime| lifetime.is_due(SystemTime::now()))
+            .then(|| name.clone());
+        let task = if renew_as.is_some() {
+            "renew the token"
+        } else {
+            "update the list of nodes"
+        };
         if (renew_as.is_some() || relay.nodes.follows())
             && let Err(e) = within(TIMEOUT, call(&relay, renew_as)).await
         {
@@ -39,14 +52,25 @@ pub async fn run(relay: Arc<Relay>, name: String) {
 
 async fn call(relay: &Relay, renew_as: Option<String>) -> anyhow::Result<()> {
     let wants_token = renew_as.is_some();
-    let body = relay::body(serde_json::to_vec(&check_in::Request { renew_as, ..Default::default() })?);
-    let (head, body) = relay.send(Request::post(check_in::PATH).body(body)?).await?.into_parts();
+    let body = relay::body(serde_json::to_vec(&check_in::Request {
+        renew_as,
+        ..Default::default()
+    })?);
+    let (head, body) = relay
+        .send(Request::post(check_in::PATH).body(body)?)
+        .await?
+        .into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {
         // Kuma and earlier versions report no nodes.
         return Ok(());
     }
-    ensure!(head.status.is_success(), "the control plane returned {}: {}", head.status, String::from_utf8_lossy(&body).trim());
+    ensure!(
+        head.status.is_success(),
+        "the control plane returned {}: {}",
+        head.status,
+        String::from_utf8_lossy(&body).trim()
+    );
     let response: Response = serde_json::from_slice(&body)?;
     let saved = relay.nodes.update(response.nodes);
     if let Some((token, renewed)) = relay.token.as_ref().zip(response.token) {

@@ -1,4 +1,5 @@
-//! Keeps a proxy away from clusters that a recovery or a restore has replaced. Their nodes have the same keys, but older policies.
+//! Keeps a proxy away from clusters that a recovery or a restore has replaced. Their nodes have the
+//! same keys, but older policies.
 
 use crate::{input::read_file, workdir::write_secret};
 use anyhow::bail;
@@ -20,8 +21,13 @@ impl Incarnations {
     /// Without a directory, they are forgotten when the process ends.
     pub fn load(directory: Option<&Path>) -> Incarnations {
         let file = directory.map(|directory| directory.join("cluster.json"));
-        let saved = file.as_ref().and_then(|file| serde_json::from_str(&read_file(file, "record of clusters").ok()?).ok());
-        Incarnations { latest: Mutex::new(saved.unwrap_or_default()), file }
+        let saved = file.as_ref().and_then(|file| {
+            serde_json::from_str(&read_file(file, "record of clusters").ok()?).ok()
+        });
+        Incarnations {
+            latest: Mutex::new(saved.unwrap_or_default()),
+            file,
+        }
     }
 
     /// Fails if the cluster of a node was replaced, and otherwise remembers it.
@@ -29,13 +35,20 @@ impl Incarnations {
         let mut latest = self.latest.lock();
         match latest.iter().find(|known| known.lineage == offered.lineage) {
             Some(known) if offered.is_replaced_by(known) => bail!(
-                "its cluster {} was replaced by the cluster {}; to use the old one again, run `ikadactl cluster recover` on it",
+                "its cluster {} was replaced by the cluster {}; to use the old one again, run \
+                 `ikadactl cluster recover` on it",
                 offered.cluster,
                 known.cluster
             ),
-            Some(known) if known.cluster == offered.cluster && known.since >= offered.since => return Ok(()),
+            Some(known) if known.cluster == offered.cluster && known.since >= offered.since => {
+                return Ok(());
+            }
             Some(known) if known.cluster != offered.cluster => {
-                tracing::info!(former = known.cluster, cluster = offered.cluster, "the control plane was recovered or restored");
+                tracing::info!(
+                    former = known.cluster,
+                    cluster = offered.cluster,
+                    "the control plane was recovered or restored"
+                );
             }
             _ => {}
         }
@@ -59,7 +72,11 @@ mod tests {
     #[test]
     fn a_proxy_never_goes_back_also_after_a_restart_and_a_visit_to_another_lineage() {
         let dir = tempfile::tempdir().unwrap();
-        let admits = |header: &str| Incarnations::load(Some(dir.path())).admit(Incarnation::from_header(header.as_bytes()).unwrap()).is_ok();
+        let admits = |header: &str| {
+            Incarnations::load(Some(dir.path()))
+                .admit(Incarnation::from_header(header.as_bytes()).unwrap())
+                .is_ok()
+        };
         for (header, expected) in [
             ("l/a/0/false", true),
             ("l/b/20/true", true),

@@ -1,4 +1,5 @@
-//! The addresses of the control plane: those that were configured, and those that its nodes have reported.
+//! The addresses of the control plane: those that were configured, and those that its nodes have
+//! reported.
 
 use super::incarnations::Incarnations;
 use crate::{cli::Run, input::read_file, workdir::write_secret};
@@ -15,12 +16,17 @@ const MAX_NODES: usize = 64;
 
 /// Splits a list of URLs at its commas.
 pub fn addresses(list: &str) -> Vec<String> {
-    list.split(',').map(|url| url.trim().trim_end_matches('/')).filter(|url| !url.is_empty()).map(str::to_owned).collect()
+    list.split(',')
+        .map(|url| url.trim().trim_end_matches('/'))
+        .filter(|url| !url.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Known {
-    /// A saved list applies only while this is unchanged. Otherwise it may be that of another cluster.
+    /// A saved list applies only while this is unchanged. Otherwise it may be that of another
+    /// cluster.
     configured: Vec<String>,
     reported: Vec<String>,
 }
@@ -30,13 +36,18 @@ pub struct Nodes {
     pub(super) incarnations: Incarnations,
     follows: bool,
     file: Option<PathBuf>,
-    /// Each proxy has a random order of its own. That spreads the proxies over the cluster, and those of a failed node over all the others.
+    /// Each proxy has a random order of its own. That spreads the proxies over the cluster, and
+    /// those of a failed node over all the others.
     order: RandomState,
 }
 
 impl Nodes {
     pub fn new(args: &Run) -> Nodes {
-        let file = args.state_dir.as_ref().filter(|_| args.follow_nodes).map(|dir| dir.join("nodes.json"));
+        let file = args
+            .state_dir
+            .as_ref()
+            .filter(|_| args.follow_nodes)
+            .map(|dir| dir.join("nodes.json"));
         Nodes::with(addresses(&args.cp_address), args.follow_nodes, file).remembering(args)
     }
 
@@ -45,30 +56,60 @@ impl Nodes {
         Nodes::with(configured, false, None)
     }
 
-    /// Saves which cluster the proxy has reached in its state directory, or else in its work directory.
+    /// Saves which cluster the proxy has reached in its state directory, or else in its work
+    /// directory.
     pub fn remembering(self, args: &Run) -> Nodes {
-        Nodes { incarnations: Incarnations::load(args.state_dir.as_deref().or(args.work_dir.as_deref())), ..self }
+        Nodes {
+            incarnations: Incarnations::load(
+                args.state_dir.as_deref().or(args.work_dir.as_deref()),
+            ),
+            ..self
+        }
     }
 
     fn with(configured: Vec<String>, follows: bool, file: Option<PathBuf>) -> Nodes {
-        let saved = file.as_ref().and_then(|file| serde_json::from_str::<Known>(&read_file(file, "list of nodes").ok()?).ok());
-        let known = saved.filter(|saved| saved.configured == configured).unwrap_or(Known { configured, reported: Vec::new() });
-        Nodes { known: Mutex::new(known), incarnations: Incarnations::default(), follows, file, order: RandomState::new() }
+        let saved = file.as_ref().and_then(|file| {
+            serde_json::from_str::<Known>(&read_file(file, "list of nodes").ok()?).ok()
+        });
+        let known = saved
+            .filter(|saved| saved.configured == configured)
+            .unwrap_or(Known {
+                configured,
+                reported: Vec::new(),
+            });
+        Nodes {
+            known: Mutex::new(known),
+            incarnations: Incarnations::default(),
+            follows,
+            file,
+            order: RandomState::new(),
+        }
     }
 
     pub fn follows(&self) -> bool {
         self.follows
     }
 
-    /// All addresses in the order in which to try them. Each `turn` starts with the next node. Configured addresses that the cluster does not
-    /// report come last, because they are probably gone.
+    /// All addresses in the order in which to try them. Each `turn` starts with the next node.
+    /// Configured addresses that the cluster does not report come last, because they are probably
+    /// gone.
     pub fn in_order(&self, turn: usize) -> Vec<String> {
-        let Known { configured, reported } = self.known.lock().clone();
-        let mut all = if reported.is_empty() { configured.clone() } else { reported };
+        let Known {
+            configured,
+            reported,
+        } = self.known.lock().clone();
+        let mut all = if reported.is_empty() {
+            configured.clone()
+        } else {
+            reported
+        };
         all.sort_by_cached_key(|url| self.order.hash_one(url));
         let by = turn.checked_rem(all.len()).unwrap_or(0);
         all.rotate_left(by);
-        let others: Vec<String> = configured.into_iter().filter(|url| !all.contains(url)).collect();
+        let others: Vec<String> = configured
+            .into_iter()
+            .filter(|url| !all.contains(url))
+            .collect();
         [all, others].concat()
     }
 
@@ -80,9 +121,14 @@ impl Nodes {
         if !self.follows || reported.is_empty() || reported == known.reported {
             return Ok(());
         }
-        tracing::info!(nodes = reported.join(","), "updated the list of the control plane's nodes");
+        tracing::info!(
+            nodes = reported.join(","),
+            "updated the list of the control plane's nodes"
+        );
         known.reported = reported;
-        self.file.as_ref().map_or(Ok(()), |file| write_secret(file, &serde_json::to_vec(&*known)?))
+        self.file.as_ref().map_or(Ok(()), |file| {
+            write_secret(file, &serde_json::to_vec(&*known)?)
+        })
     }
 }
 
@@ -94,19 +140,37 @@ mod tests {
     #[test]
     fn the_proxies_of_one_node_turn_to_different_ones() {
         let first_two = |nodes: Nodes| [0, 1].map(|turn| nodes.in_order(turn).remove(0));
-        let moves = BTreeSet::from_iter((0..500).map(|_| first_two(Nodes::fixed(addresses("a,b,c")))));
-        assert!(moves.len() == 6 && moves.iter().all(|[from, to]| from != to), "{moves:?}");
+        let moves =
+            BTreeSet::from_iter((0..500).map(|_| first_two(Nodes::fixed(addresses("a,b,c")))));
+        assert!(
+            moves.len() == 6 && moves.iter().all(|[from, to]| from != to),
+            "{moves:?}"
+        );
     }
 
     #[test]
     fn reported_nodes_come_first_and_are_kept_for_the_same_configuration() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |configured: &str| Nodes::with(addresses(configured), true, Some(dir.path().join("nodes.json")));
-        open("https://a/, https://b").update(addresses("https://b,https://c,http://plain,nonsense")).unwrap();
+        let open = |configured: &str| {
+            Nodes::with(
+                addresses(configured),
+                true,
+                Some(dir.path().join("nodes.json")),
+            )
+        };
+        open("https://a/, https://b")
+            .update(addresses("https://b,https://c,http://plain,nonsense"))
+            .unwrap();
         let nodes = open("https://a,https://b");
         nodes.update(Vec::new()).unwrap();
         let orders: BTreeSet<String> = (0..2).map(|turn| nodes.in_order(turn).join(" ")).collect();
-        assert_eq!(Vec::from_iter(orders), ["https://b https://c https://a", "https://c https://b https://a"]);
+        assert_eq!(
+            Vec::from_iter(orders),
+            [
+                "https://b https://c https://a",
+                "https://c https://b https://a"
+            ]
+        );
         assert_eq!(open("https://other").in_order(0), ["https://other"]);
         let fixed = Nodes::fixed(addresses("https://balancer"));
         fixed.update(addresses("https://b")).unwrap();

@@ -1,4 +1,5 @@
-//! Forwards Envoy's gRPC streams to one node of the control plane at a time. It does not read the messages.
+//! Forwards Envoy's gRPC streams to one node of the control plane at a time. It does not read the
+//! messages.
 
 use super::Nodes;
 use crate::{
@@ -28,7 +29,8 @@ use tokio_rustls::TlsConnector;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node is pinged at this interval, and given up when a ping has no answer for as long.
 const PING: Duration = Duration::from_secs(10);
-/// The new Envoy of a hot restart usually has its stream within this time, so that the previous one needs none.
+/// The new Envoy of a hot restart usually has its stream within this time, so that the previous one
+/// needs none.
 const HEAD_START: Duration = Duration::from_secs(3);
 
 pub type Body = BoxBody<Bytes, hyper::Error>;
@@ -71,14 +73,16 @@ fn is_xds<B>(request: &Request<B>) -> bool {
     request.uri().path().contains("AggregatedDiscoveryService")
 }
 
-/// Accepts the streams of the previous Envoy of a hot restart, and never answers them. It would otherwise log each retry for as long as it lingers.
+/// Accepts the streams of the previous Envoy of a hot restart, and never answers them. It would
+/// otherwise log each retry for as long as it lingers.
 pub async fn park(listener: UnixListener) {
     let serve = |stream: tokio::net::UnixStream| {
         let service = service_fn(|request: Request<Incoming>| async move {
             let _open = request;
             std::future::pending::<Result<Response<Body>, Infallible>>().await
         });
-        let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);
+        let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+            .serve_connection(TokioIo::new(stream), service);
         async move { anyhow::Ok(connection.await?) }
     };
     accept_all(|| listener.accept(), serve).await;
@@ -86,7 +90,8 @@ pub async fn park(listener: UnixListener) {
 
 impl Relay {
     pub fn new(nodes: Nodes, token: Option<Token>, ca_pem: &str) -> anyhow::Result<Relay> {
-        let mut tls = client_config(Trust::Bundle(ca_pem)).context("the control plane's CA cannot be used")?;
+        let mut tls = client_config(Trust::Bundle(ca_pem))
+            .context("the control plane's CA cannot be used")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let (tls, connected) = (Arc::new(tls).into(), Notify::new());
         Ok(Relay {
@@ -101,10 +106,14 @@ impl Relay {
         })
     }
 
-    /// Makes this the relay of the previous Envoy of a hot restart. The control plane would deregister a proxy without a stream, but it keeps only
-    /// one. So this Envoy may open one only while its `successor` has none.
+    /// Makes this the relay of the previous Envoy of a hot restart. The control plane would
+    /// deregister a proxy without a stream, but it keeps only one. So this Envoy may open one only
+    /// while its `successor` has none.
     pub fn yielding_to(self, successor: Arc<Relay>) -> Relay {
-        Relay { successor: Some((successor, Instant::now() + HEAD_START)), ..self }
+        Relay {
+            successor: Some((successor, Instant::now() + HEAD_START)),
+            ..self
+        }
     }
 
     /// Waits until this relay's Envoy may open a stream.
@@ -120,7 +129,8 @@ impl Relay {
         let serve = |stream: tokio::net::UnixStream| {
             let relay = self.clone();
             let service = service_fn(move |request| relay.clone().forward(request));
-            let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);
+            let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(TokioIo::new(stream), service);
             async move { anyhow::Ok(connection.await?) }
         };
         accept_all(|| listener.accept(), serve).await;
@@ -133,30 +143,48 @@ impl Relay {
             let _open = &open;
             frame
         };
-        Ok(self.send(request).await?.map(|body| body.map_frame(while_open).boxed()))
+        Ok(self
+            .send(request)
+            .await?
+            .map(|body| body.map_frame(while_open).boxed()))
     }
 
-    pub async fn forward(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    pub async fn forward(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Infallible> {
         self.turn().await;
         match self.open(request.map(BodyExt::boxed)).await {
             Ok(response) => Ok(response),
             Err(e) => {
-                self.warning.log(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {e:#}"));
+                self.warning.log(format_args!(
+                    "cannot reach the control plane, so the proxy keeps its configuration: {e:#}"
+                ));
                 let mut response = Response::new(body(Vec::new()));
-                for (name, value) in [("content-type", "application/grpc"), ("grpc-status", "14"), ("grpc-message", "see the log of ikada-dp")] {
-                    response.headers_mut().insert(name, HeaderValue::from_static(value));
+                for (name, value) in [
+                    ("content-type", "application/grpc"),
+                    ("grpc-status", "14"),
+                    ("grpc-message", "see the log of ikada-dp"),
+                ] {
+                    response
+                        .headers_mut()
+                        .insert(name, HeaderValue::from_static(value));
                 }
                 Ok(response)
             }
         }
     }
 
-    /// Sends a request with the current token. Envoy opens a second xDS stream only after the first has failed, so that one goes to the next node.
+    /// Sends a request with the current token. Envoy opens a second xDS stream only after the first
+    /// has failed, so that one goes to the next node.
     pub async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
         let is_xds = is_xds(&request);
         let mut sender = {
             let mut upstream = self.upstream.lock().await;
-            let usable = upstream.connection.take().filter(|open| !(open.sender.is_closed() || is_xds && open.has_carried_xds));
+            let usable = upstream
+                .connection
+                .take()
+                .filter(|open| !(open.sender.is_closed() || is_xds && open.has_carried_xds));
             let mut connection = match usable {
                 Some(connection) => connection,
                 None => self.connect_to_any(&mut upstream.turn).await?,
@@ -166,7 +194,8 @@ impl Relay {
             upstream.connection.insert(connection).sender.clone()
         };
         if let Some(token) = &self.token {
-            let mut value = HeaderValue::from_str(&token.current()).context("the token has characters that a header cannot have")?;
+            let mut value = HeaderValue::from_str(&token.current())
+                .context("the token has characters that a header cannot have")?;
             value.set_sensitive(true);
             request.headers_mut().insert(AUTHORIZATION, value);
         }
@@ -191,33 +220,66 @@ impl Relay {
 
     async fn connect_to(&self, url: &str, turn: usize) -> anyhow::Result<Connection> {
         let url = reqwest::Url::parse(url)?;
-        let (host, port) = url.host_str().zip(url.port_or_known_default()).context("the address has no host")?;
+        let (host, port) = url
+            .host_str()
+            .zip(url.port_or_known_default())
+            .context("the address has no host")?;
         let (authority, host) = (format!("{host}:{port}"), host.trim_matches(['[', ']']));
-        let addresses = within(CONNECT_TIMEOUT, async { Ok(tokio::net::lookup_host((host, port)).await?.collect::<Vec<_>>()) }).await?;
+        let addresses = within(CONNECT_TIMEOUT, async {
+            Ok(tokio::net::lookup_host((host, port))
+                .await?
+                .collect::<Vec<_>>())
+        })
+        .await?;
         let mut last_error = anyhow!("the name has no address");
         for address in ikada_http_client::rotated(addresses, turn) {
             match within(CONNECT_TIMEOUT, self.handshake(address, host, &authority)).await {
-                Ok(sender) => return Ok(Connection { sender, authority, has_carried_xds: false }),
+                Ok(sender) => {
+                    return Ok(Connection {
+                        sender,
+                        authority,
+                        has_carried_xds: false,
+                    });
+                }
                 Err(e) => last_error = e,
             }
         }
         Err(last_error)
     }
 
-    async fn handshake(&self, address: SocketAddr, host: &str, authority: &str) -> anyhow::Result<http2::SendRequest<Body>> {
+    async fn handshake(
+        &self,
+        address: SocketAddr,
+        host: &str,
+        authority: &str,
+    ) -> anyhow::Result<http2::SendRequest<Body>> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
-        let tls = self.tls.connect(ServerName::try_from(host.to_owned())?, tcp).await?;
+        let tls = self
+            .tls
+            .connect(ServerName::try_from(host.to_owned())?, tcp)
+            .await?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).keep_alive_interval(PING).keep_alive_timeout(PING);
+        builder
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING)
+            .keep_alive_timeout(PING);
         let (mut sender, connection) = builder.handshake::<_, Body>(TokioIo::new(tls)).await?;
         // It ends when the sender and all streams are gone.
         tokio::spawn(connection);
-        // A node that has not caught up answers every request with 503. Kuma and earlier versions answer this one with 404.
+        // A node that has not caught up answers every request with 503. Kuma and earlier versions
+        // answer this one with 404.
         let probe = Request::get(uri(authority, CA_PATH)?).body(body(Vec::new()))?;
         let answer = sender.send_request(probe).await?;
-        ensure!(answer.status() != StatusCode::SERVICE_UNAVAILABLE, "the node is not ready");
-        if let Some(offered) = answer.headers().get(incarnation::HEADER).and_then(|value| Incarnation::from_header(value.as_bytes())) {
+        ensure!(
+            answer.status() != StatusCode::SERVICE_UNAVAILABLE,
+            "the node is not ready"
+        );
+        if let Some(offered) = answer
+            .headers()
+            .get(incarnation::HEADER)
+            .and_then(|value| Incarnation::from_header(value.as_bytes()))
+        {
             self.nodes.incarnations.admit(offered)?;
         }
         Ok(sender)

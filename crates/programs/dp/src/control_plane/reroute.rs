@@ -1,4 +1,5 @@
-//! Rewrites a bootstrap configuration so that Envoy sends xDS and health reports to the relay's socket, and adds to it.
+//! Rewrites a bootstrap configuration so that Envoy sends xDS and health reports to the relay's
+//! socket, and adds to it.
 
 use anyhow::{Context, anyhow};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -19,9 +20,14 @@ pub struct Rerouted {
 }
 
 fn address_of(cluster: &Value) -> Option<String> {
-    let address = cluster.pointer("/loadAssignment/endpoints/0/lbEndpoints/0/endpoint/address/socketAddress")?;
+    let address = cluster
+        .pointer("/loadAssignment/endpoints/0/lbEndpoints/0/endpoint/address/socketAddress")?;
     let (host, port) = (address["address"].as_str()?, address["portValue"].as_u64()?);
-    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    Some(if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    })
 }
 
 /// A cluster that leads to a Unix socket.
@@ -30,54 +36,111 @@ pub fn pipe_cluster(name: &str, socket: &Path, is_grpc: bool) -> Value {
         "name": name,
         "type": "STATIC",
         "connectTimeout": "60s",
-        "loadAssignment": {"clusterName": name, "endpoints": [{"lbEndpoints": [{"endpoint": {"address": {"pipe": {"path": socket}}}}]}]},
+        "loadAssignment": {
+            "clusterName": name,
+            "endpoints": [{"lbEndpoints": [{"endpoint": {"address": {"pipe": {"path": socket}}}}]}],
+        },
     });
     if is_grpc {
-        let options = json!({"@type": format!("type.googleapis.com/{HTTP_OPTIONS}"), "explicitHttpConfig": {"http2ProtocolOptions": {}}});
+        let options = json!({
+            "@type": format!("type.googleapis.com/{HTTP_OPTIONS}"),
+            "explicitHttpConfig": {"http2ProtocolOptions": {}},
+        });
         cluster["typedExtensionProtocolOptions"] = json!({HTTP_OPTIONS: options});
     }
     cluster
 }
 
 /// Adds resources of `ikada-dp`'s own, and switches off the statistics with these prefixes.
-pub fn add_static(config: &mut Value, clusters: Vec<Value>, listener: Value, hidden: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
+pub fn add_static(
+    config: &mut Value,
+    clusters: Vec<Value>,
+    listener: Value,
+    hidden: impl IntoIterator<Item = String>,
+) -> anyhow::Result<()> {
     if let Some(statistics) = config.get_mut("statsConfig").and_then(Value::as_object_mut) {
-        let matcher = statistics.entry("statsMatcher").or_insert_with(|| json!({"exclusionList": {"patterns": []}}));
-        if let Some(patterns) = matcher.pointer_mut("/exclusionList/patterns").and_then(Value::as_array_mut) {
+        let matcher = statistics
+            .entry("statsMatcher")
+            .or_insert_with(|| json!({"exclusionList": {"patterns": []}}));
+        if let Some(patterns) = matcher
+            .pointer_mut("/exclusionList/patterns")
+            .and_then(Value::as_array_mut)
+        {
             patterns.extend(hidden.into_iter().map(|prefix| json!({"prefix": prefix})));
         }
     }
-    let resources = config.get_mut("staticResources").and_then(Value::as_object_mut).context("the bootstrap configuration has no clusters")?;
+    let resources = config
+        .get_mut("staticResources")
+        .and_then(Value::as_object_mut)
+        .context("the bootstrap configuration has no clusters")?;
     for (list, added) in [("clusters", clusters), ("listeners", vec![listener])] {
-        let items = resources.entry(list).or_insert_with(|| json!([])).as_array_mut();
-        items.with_context(|| format!("the {list} of the bootstrap configuration are not a list"))?.extend(added);
+        let items = resources
+            .entry(list)
+            .or_insert_with(|| json!([]))
+            .as_array_mut();
+        items
+            .with_context(|| format!("the {list} of the bootstrap configuration are not a list"))?
+            .extend(added);
     }
     Ok(())
 }
 
 pub fn reroute(yaml: &str, socket: &Path) -> anyhow::Result<Rerouted> {
-    let mut config = ikada_cli::parse_yaml(yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
+    let mut config = ikada_cli::parse_yaml(yaml)
+        .map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
     let unexpected = |what: &str| format!("the bootstrap configuration has no {what}");
-    let ads = config.pointer(ADS).with_context(|| unexpected("xDS server"))?.clone();
-    let name = ads["envoyGrpc"]["clusterName"].as_str().unwrap_or("ads_cluster");
-    let secrets = config["staticResources"]["secrets"].as_array().into_iter().flatten();
+    let ads = config
+        .pointer(ADS)
+        .with_context(|| unexpected("xDS server"))?
+        .clone();
+    let name = ads["envoyGrpc"]["clusterName"]
+        .as_str()
+        .unwrap_or("ads_cluster");
+    let secrets = config["staticResources"]["secrets"]
+        .as_array()
+        .into_iter()
+        .flatten();
     let ca = ads.pointer("/googleGrpc/channelCredentials/sslCredentials/rootCerts/inlineBytes");
-    let ca = ca.into_iter().chain(secrets.filter_map(|secret| secret.pointer("/validationContext/trustedCa/inlineBytes"))).next();
-    let ca_pem = ca.and_then(|ca| String::from_utf8(STANDARD.decode(ca.as_str()?).ok()?).ok()).with_context(|| unexpected("CA"))?;
+    let ca = ca
+        .into_iter()
+        .chain(
+            secrets.filter_map(|secret| secret.pointer("/validationContext/trustedCa/inlineBytes")),
+        )
+        .next();
+    let ca_pem = ca
+        .and_then(|ca| String::from_utf8(STANDARD.decode(ca.as_str()?).ok()?).ok())
+        .with_context(|| unexpected("CA"))?;
 
-    let clusters = config.pointer_mut("/staticResources/clusters").and_then(Value::as_array_mut).with_context(|| unexpected("clusters"))?;
-    let direct = clusters.iter().find(|cluster| cluster["name"] == name).and_then(address_of);
-    let server = ads["googleGrpc"]["targetUri"].as_str().map(str::to_owned).or(direct).with_context(|| unexpected("xDS address"))?;
+    let clusters = config
+        .pointer_mut("/staticResources/clusters")
+        .and_then(Value::as_array_mut)
+        .with_context(|| unexpected("clusters"))?;
+    let direct = clusters
+        .iter()
+        .find(|cluster| cluster["name"] == name)
+        .and_then(address_of);
+    let server = ads["googleGrpc"]["targetUri"]
+        .as_str()
+        .map(str::to_owned)
+        .or(direct)
+        .with_context(|| unexpected("xDS address"))?;
     clusters.retain(|cluster| cluster["name"] != name);
     clusters.push(pipe_cluster(name, socket, true));
     for path in [ADS, HDS] {
         if let Some(service) = config.pointer_mut(path) {
-            // Envoy's backoff would grow to 30 s, and each attempt moves on by only one node that rejects streams.
+            // Envoy's backoff would grow to 30 s, and each attempt moves on by only one node that
+            // rejects streams.
             let retry = json!({"retryBackOff": {"baseInterval": "0.5s", "maxInterval": "10s"}});
-            *service = json!({"envoyGrpc": {"clusterName": name, "authority": "localhost", "retryPolicy": retry}});
+            *service = json!({
+                "envoyGrpc": {"clusterName": name, "authority": "localhost", "retryPolicy": retry},
+            });
         }
     }
-    Ok(Rerouted { config: config.to_string(), server: format!("https://{server}"), ca_pem })
+    Ok(Rerouted {
+        config: config.to_string(),
+        server: format!("https://{server}"),
+        ca_pem,
+    })
 }
 
 #[cfg(test)]
@@ -88,17 +151,47 @@ mod tests {
     fn both_kinds_of_grpc_client_are_rerouted_and_lose_their_token() {
         let ca = json!({"inlineBytes": STANDARD.encode("PEM")});
         let address = json!({"socketAddress": {"address": "fd00::1", "portValue": 5678}});
-        let cluster = json!({"name": "system_ads", "loadAssignment": {"endpoints": [{"lbEndpoints": [{"endpoint": {"address": address}}]}]}});
-        let own = json!({"envoyGrpc": {"clusterName": "system_ads"}, "initialMetadata": [{"key": "authorization", "value": "SECRET"}]});
-        let google = json!({"googleGrpc": {"targetUri": "[fd00::1]:5678", "channelCredentials": {"sslCredentials": {"rootCerts": ca}}}});
+        let cluster = json!({
+            "name": "system_ads",
+            "loadAssignment": {
+                "endpoints": [{"lbEndpoints": [{"endpoint": {"address": address}}]}],
+            },
+        });
+        let own = json!({
+            "envoyGrpc": {"clusterName": "system_ads"},
+            "initialMetadata": [{"key": "authorization", "value": "SECRET"}],
+        });
+        let google = json!({
+            "googleGrpc": {
+                "targetUri": "[fd00::1]:5678",
+                "channelCredentials": {"sslCredentials": {"rootCerts": ca}},
+            },
+        });
         for (service, clusters) in [(own, json!([cluster])), (google, json!([]))] {
-            let (api, secrets) = (json!({"grpcServices": [service]}), json!([{"validationContext": {"trustedCa": ca}}]));
-            let config =
-                json!({"dynamicResources": {"adsConfig": api}, "hdsConfig": api, "staticResources": {"clusters": clusters, "secrets": secrets}});
+            let (api, secrets) = (
+                json!({"grpcServices": [service]}),
+                json!([{"validationContext": {"trustedCa": ca}}]),
+            );
+            let config = json!({
+                "dynamicResources": {"adsConfig": api},
+                "hdsConfig": api,
+                "staticResources": {"clusters": clusters, "secrets": secrets},
+            });
             let rerouted = reroute(&config.to_string(), Path::new("/w/xds.sock")).unwrap();
-            assert_eq!((rerouted.server.as_str(), rerouted.ca_pem.as_str()), ("https://[fd00::1]:5678", "PEM"));
-            assert!(rerouted.config.contains("/w/xds.sock") && !["SECRET", "fd00"].iter().any(|gone| rerouted.config.contains(gone)));
+            assert_eq!(
+                (rerouted.server.as_str(), rerouted.ca_pem.as_str()),
+                ("https://[fd00::1]:5678", "PEM")
+            );
+            assert!(
+                rerouted.config.contains("/w/xds.sock")
+                    && !["SECRET", "fd00"]
+                        .iter()
+                        .any(|gone| rerouted.config.contains(gone))
+            );
         }
-        assert!(reroute("node: {}", Path::new("/s")).is_err() && reroute("- 1", Path::new("/s")).is_err());
+        assert!(
+            reroute("node: {}", Path::new("/s")).is_err()
+                && reroute("- 1", Path::new("/s")).is_err()
+        );
     }
 }

@@ -80,10 +80,17 @@ impl Server {
         })
     }
 
-    /// Serves each address that is ever `wanted`, until dropped. Unless `at_once`, no port is taken before there are records, which only a proxy
-    /// with virtual addresses gets.
+    /// Serves each address that is ever `wanted`, until dropped. Unless `at_once`, no port is taken
+    /// before there are records, which only a proxy with virtual addresses gets.
     pub async fn run(self: Arc<Self>, at_once: bool, wanted: impl Fn() -> Vec<SocketAddr>) {
-        if !at_once && self.records.clone().wait_for(Option::is_some).await.is_err() {
+        if !at_once
+            && self
+                .records
+                .clone()
+                .wait_for(Option::is_some)
+                .await
+                .is_err()
+        {
             return;
         }
         let mut listeners = JoinSet::new();
@@ -105,7 +112,10 @@ impl Server {
         let (udp, tcp) = loop {
             match sockets::bind(address, shares_port) {
                 Ok(sockets) => break sockets,
-                Err(e) => warning.log(format_args!("cannot serve DNS on {address}: {e}; set another --dns-proxy-port, or --dns-enabled=false")),
+                Err(e) => warning.log(format_args!(
+                    "cannot serve DNS on {address}: {e}; set another --dns-proxy-port, or \
+                     --dns-enabled=false"
+                )),
             }
             sleep(RETRY).await;
         };
@@ -114,16 +124,23 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, udp: UdpSocket, tcp: TcpListener) {
-        tokio::join!(self.serve_udp(Arc::new(udp)), accept_all(|| tcp.accept(), |stream| self.clone().serve_tcp(stream)));
+        tokio::join!(
+            self.serve_udp(Arc::new(udp)),
+            accept_all(|| tcp.accept(), |stream| self.clone().serve_tcp(stream))
+        );
     }
 
     async fn serve_udp(self: &Arc<Self>, socket: Arc<UdpSocket>) {
         let mut buffer = vec![0; MAX_QUESTION];
-        // More than can be handed on, so that names of the mesh are answered while the name servers are silent.
+        // More than can be handed on, so that names of the mesh are answered while the name servers
+        // are silent.
         let slots = Arc::new(Semaphore::new(2 * MAX_HANDED_ON));
         while let Ok(slot) = slots.clone().acquire_owned().await {
-            let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
-            let (server, socket, question) = (self.clone(), socket.clone(), buffer[..length].to_vec());
+            let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+                continue;
+            };
+            let (server, socket, question) =
+                (self.clone(), socket.clone(), buffer[..length].to_vec());
             tokio::spawn(async move {
                 if let Some(answer) = server.answer(&question, Transport::Udp).await {
                     // A client that gets nothing asks again.
@@ -136,7 +153,9 @@ impl Server {
 
     async fn serve_tcp(self: Arc<Self>, mut stream: TcpStream) -> anyhow::Result<()> {
         while let Ok(question) = timeout(IDLE, read_message(&mut stream)).await? {
-            let Some(answer) = self.answer(&question, Transport::Tcp).await else { break };
+            let Some(answer) = self.answer(&question, Transport::Tcp).await else {
+                break;
+            };
             timeout(IDLE, write_message(&mut stream, &answer)).await??;
         }
         Ok(())
@@ -146,24 +165,48 @@ impl Server {
         if !records::is_question(bytes) {
             return None;
         }
-        let Ok(question) = Message::from_vec(bytes) else { return records::format_error(bytes) };
-        let room = if transport == Transport::Udp { question.max_payload() } else { u16::MAX };
+        let Ok(question) = Message::from_vec(bytes) else {
+            return records::format_error(bytes);
+        };
+        let room = if transport == Transport::Udp {
+            question.max_payload()
+        } else {
+            u16::MAX
+        };
         let known = self.records.borrow().clone();
-        let local = records::unsupported_version(&question)
-            .or_else(|| known.as_ref().map_or_else(|| records::not_yet(&question), |records| records.answer(&question, room)));
-        if let Some(addresses) = known.as_ref().and_then(|records| records.addresses(&question)) {
+        let local = records::unsupported_version(&question).or_else(|| {
+            known.as_ref().map_or_else(
+                || records::not_yet(&question),
+                |records| records.answer(&question, room),
+            )
+        });
+        if let Some(addresses) = known
+            .as_ref()
+            .and_then(|records| records.addresses(&question))
+        {
             self.loader.load_for_query(addresses).await;
         }
         let (source, counter, answer) = match local {
             Some(answer) => ("local", &self.counters.local, answer),
             None => match self.hand_on(bytes, transport).await {
                 Some(answer) => ("upstream", &self.counters.upstream, answer),
-                None => ("failed", &self.counters.failed, records::reply(&question, ResponseCode::ServFail).to_vec().ok()?),
+                None => (
+                    "failed",
+                    &self.counters.failed,
+                    records::reply(&question, ResponseCode::ServFail)
+                        .to_vec()
+                        .ok()?,
+                ),
             },
         };
         counter.fetch_add(1, Ordering::Relaxed);
         if let Some(query) = question.query().filter(|_| self.logs_questions) {
-            tracing::info!(name = query.name().to_ascii(), kind = %query.query_type(), source, "DNS query");
+            tracing::info!(
+                name = query.name().to_ascii(),
+                kind = %query.query_type(),
+                source,
+                "DNS query"
+            );
         }
         Some(answer)
     }

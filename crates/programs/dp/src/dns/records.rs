@@ -41,56 +41,82 @@ impl From<Published> for Records {
     fn from(published: Published) -> Records {
         let mut addresses: HashMap<String, Vec<IpAddr>> = HashMap::new();
         for record in published.records.into_iter().flatten() {
-            addresses.entry(key(&record.name)).or_default().extend(record.ips.into_iter().flatten());
+            addresses
+                .entry(key(&record.name))
+                .or_default()
+                .extend(record.ips.into_iter().flatten());
         }
-        Records { addresses, ttl: published.ttl }
+        Records {
+            addresses,
+            ttl: published.ttl,
+        }
     }
 }
 
-/// Whether bytes begin as a question does. Nothing else is answered: two servers would answer each other for ever.
+/// Whether bytes begin as a question does. Nothing else is answered: two servers would answer each
+/// other for ever.
 pub fn is_question(bytes: &[u8]) -> bool {
     bytes.len() >= HEADER && bytes[2] & 0x80 == 0
 }
 
-/// A response without records. It copies the query's RD and CD bits (RFC 4035) and its DO bit (RFC 3225).
+/// A response without records. It copies the query's RD and CD bits (RFC 4035) and its DO bit (RFC
+/// 3225).
 pub fn reply(question: &Message, code: ResponseCode) -> Message {
     let mut answer = Message::error_msg(question.id(), question.op_code(), code);
-    answer.set_message_type(MessageType::Response).set_recursion_desired(question.recursion_desired()).set_recursion_available(true);
-    answer.set_checking_disabled(question.checking_disabled()).add_queries(question.query().cloned());
+    answer
+        .set_message_type(MessageType::Response)
+        .set_recursion_desired(question.recursion_desired())
+        .set_recursion_available(true);
+    answer
+        .set_checking_disabled(question.checking_disabled())
+        .add_queries(question.query().cloned());
     if let Some(theirs) = question.extensions() {
         let mut edns = Edns::new();
-        edns.set_max_payload(PAYLOAD).set_dnssec_ok(theirs.flags().dnssec_ok);
+        edns.set_max_payload(PAYLOAD)
+            .set_dnssec_ok(theirs.flags().dnssec_ok);
         answer.set_edns(edns);
     }
     answer
 }
 
-/// FORMERR for a query that cannot be parsed: its own header with the ID, the opcode and the RD and CD bits, and no sections.
+/// FORMERR for a query that cannot be parsed: its own header with the ID, the opcode and the RD and
+/// CD bits, and no sections.
 pub fn format_error(query: &[u8]) -> Option<Vec<u8>> {
     const QR: u8 = 0x80;
     const OPCODE_AND_RD: u8 = 0x79;
     const RA: u8 = 0x80;
     const CD: u8 = 0x10;
     let [id_high, id_low, first, second] = *query.first_chunk()?;
-    let mut header = vec![id_high, id_low, QR | (first & OPCODE_AND_RD), RA | (second & CD) | ResponseCode::FormErr.low()];
+    let mut header = vec![
+        id_high,
+        id_low,
+        QR | (first & OPCODE_AND_RD),
+        RA | (second & CD) | ResponseCode::FormErr.low(),
+    ];
     header.resize(HEADER, 0);
     Some(header)
 }
 
 /// BADVERS for a query with an EDNS version other than 0 (RFC 6891).
 pub fn unsupported_version(question: &Message) -> Option<Vec<u8>> {
-    question.extensions().as_ref().filter(|edns| edns.version() != 0)?;
+    question
+        .extensions()
+        .as_ref()
+        .filter(|edns| edns.version() != 0)?;
     reply(question, ResponseCode::BADVERS).to_vec().ok()
 }
 
-/// SERVFAIL for the usual names of a mesh, while there are no records: clients would remember the NXDOMAIN of another server.
+/// SERVFAIL for the usual names of a mesh, while there are no records: clients would remember the
+/// NXDOMAIN of another server.
 pub fn not_yet(question: &Message) -> Option<Vec<u8>> {
     let name = key(&question.query()?.name().to_ascii());
-    (name.ends_with(".mesh") || name.ends_with(".mesh.local")).then(|| reply(question, ResponseCode::ServFail).to_vec().ok())?
+    (name.ends_with(".mesh") || name.ends_with(".mesh.local"))
+        .then(|| reply(question, ResponseCode::ServFail).to_vec().ok())?
 }
 
 impl Records {
-    /// Each name is served as a zone of its own: it may lie in any domain, and this server has no authority over the rest of that domain.
+    /// Each name is served as a zone of its own: it may lie in any domain, and this server has no
+    /// authority over the rest of that domain.
     fn soa(&self, name: &Name) -> Record {
         let data = SOA::new(name.clone(), Name::root(), 1, 3600, 600, 86400, self.ttl);
         Record::from_rdata(name.clone(), self.ttl, RData::SOA(data))
@@ -98,31 +124,50 @@ impl Records {
 
     /// All addresses of the name that is asked for; `None` when it is not the mesh's.
     pub fn addresses(&self, question: &Message) -> Option<&[IpAddr]> {
-        let [query] = question.queries() else { return None };
+        let [query] = question.queries() else {
+            return None;
+        };
         if question.op_code() != OpCode::Query || query.query_class() != DNSClass::IN {
             return None;
         }
         let name = key(&query.name().to_ascii());
-        let wildcards = || name.match_indices('.').find_map(|(at, _)| self.addresses.get(&format!("*{}", &name[at..])));
-        self.addresses.get(&name).or_else(wildcards).map(Vec::as_slice)
+        let wildcards = || {
+            name.match_indices('.')
+                .find_map(|(at, _)| self.addresses.get(&format!("*{}", &name[at..])))
+        };
+        self.addresses
+            .get(&name)
+            .or_else(wildcards)
+            .map(Vec::as_slice)
     }
 
     /// The answer in at most `room` bytes; `None` when the name is not the mesh's.
     pub fn answer(&self, question: &Message, room: u16) -> Option<Vec<u8>> {
         let query = question.query()?;
-        let data = self.addresses(question)?.iter().filter_map(|ip| match (*ip, query.query_type()) {
-            (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(ip.into())),
-            (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(ip.into())),
-            _ => None,
-        });
+        let data =
+            self.addresses(question)?
+                .iter()
+                .filter_map(|ip| match (*ip, query.query_type()) {
+                    (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(ip.into())),
+                    (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => {
+                        Some(RData::AAAA(ip.into()))
+                    }
+                    _ => None,
+                });
         let mut answer = reply(question, ResponseCode::NoError);
-        answer.set_authoritative(true).add_answers(data.map(|data| Record::from_rdata(query.name().clone(), self.ttl, data)));
+        answer
+            .set_authoritative(true)
+            .add_answers(data.map(|data| Record::from_rdata(query.name().clone(), self.ttl, data)));
         if query.query_type() == RecordType::SOA {
             answer.add_answer(self.soa(query.name()));
         } else if answer.answers().is_empty() {
             // Without an SOA record, resolvers do not cache a NODATA answer (RFC 2308).
             answer.add_name_server(self.soa(query.name()));
         }
-        answer.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(room)).or_else(|| answer.truncate().to_vec().ok())
+        answer
+            .to_vec()
+            .ok()
+            .filter(|bytes| bytes.len() <= usize::from(room))
+            .or_else(|| answer.truncate().to_vec().ok())
     }
 }

@@ -9,13 +9,22 @@ use serde_json::{Value, json};
 fn server(records: Value, upstream: &[SocketAddr]) -> Arc<Server> {
     let records = serde_json::from_value(json!({"records": records, "ttl": 30})).unwrap();
     let upstream = Upstream::new(upstream.to_vec(), "/dev/null".into());
-    Server::new(Vec::new(), tokio::sync::watch::channel(Some(Arc::new(records))).1, upstream, Arc::default(), Arc::default(), false)
+    Server::new(
+        Vec::new(),
+        tokio::sync::watch::channel(Some(Arc::new(records))).1,
+        upstream,
+        Arc::default(),
+        Arc::default(),
+        false,
+    )
 }
 
 async fn start(records: Value, upstream: &[SocketAddr]) -> SocketAddr {
     loop {
         // The port that UDP gets may be taken for TCP.
-        let Ok((udp, tcp)) = sockets::bind(([127, 0, 0, 1], 0).into(), false) else { continue };
+        let Ok((udp, tcp)) = sockets::bind(([127, 0, 0, 1], 0).into(), false) else {
+            continue;
+        };
         let address = udp.local_addr().unwrap();
         tokio::spawn(server(records, upstream).serve(udp, tcp));
         return address;
@@ -23,32 +32,65 @@ async fn start(records: Value, upstream: &[SocketAddr]) -> SocketAddr {
 }
 
 fn question(name: &str, kind: RecordType) -> Vec<u8> {
-    Message::new().set_id(7).add_query(Query::query(Name::from_ascii(name).unwrap(), kind)).to_vec().unwrap()
+    Message::new()
+        .set_id(7)
+        .add_query(Query::query(Name::from_ascii(name).unwrap(), kind))
+        .to_vec()
+        .unwrap()
 }
 
 async fn ask(server: SocketAddr, name: &str, kind: RecordType, transport: Transport) -> Message {
     let client = Upstream::new(Vec::new(), "/dev/null".into());
-    Message::from_vec(&client.ask(&[server], &question(name, kind), transport).await.unwrap()).unwrap()
+    Message::from_vec(
+        &client
+            .ask(&[server], &question(name, kind), transport)
+            .await
+            .unwrap(),
+    )
+    .unwrap()
 }
 
 fn addresses(answer: &Message) -> Vec<String> {
     assert_eq!(answer.response_code(), ResponseCode::NoError);
-    answer.answers().iter().map(|record| record.data().to_string()).collect()
+    answer
+        .answers()
+        .iter()
+        .map(|record| record.data().to_string())
+        .collect()
 }
 
 #[tokio::test]
 async fn names_of_the_mesh_are_answered_and_others_handed_on() {
     let broken = start(Value::Null, &[]).await;
     let outside = start(json!([{"name": "*.example", "ips": ["192.0.2.1"]}]), &[]).await;
-    let own = start(json!([{"name": "web.mesh", "ips": ["241.0.0.1", "::ffff:f100:1"]}]), &[broken, outside]).await;
+    let own = start(
+        json!([{"name": "web.mesh", "ips": ["241.0.0.1", "::ffff:f100:1"]}]),
+        &[broken, outside],
+    )
+    .await;
     for transport in [Transport::Udp, Transport::Tcp] {
         let answer = ask(own, "WeB.mesh.", RecordType::A, transport).await;
         assert_eq!(addresses(&answer), ["241.0.0.1"]);
-        assert!(answer.authoritative() && answer.answers()[0].ttl() == 30 && answer.queries()[0].name().to_ascii() == "WeB.mesh.");
-        assert_eq!(addresses(&ask(own, "web.mesh.", RecordType::AAAA, transport).await), ["::ffff:241.0.0.1"]);
+        assert!(
+            answer.authoritative()
+                && answer.answers()[0].ttl() == 30
+                && answer.queries()[0].name().to_ascii() == "WeB.mesh."
+        );
+        assert_eq!(
+            addresses(&ask(own, "web.mesh.", RecordType::AAAA, transport).await),
+            ["::ffff:241.0.0.1"]
+        );
         assert!(addresses(&ask(own, "web.mesh.", RecordType::MX, transport).await).is_empty());
-        assert_eq!(addresses(&ask(own, "a.b.example.", RecordType::A, transport).await), ["192.0.2.1"]);
-        assert_eq!(ask(own, "nobody.", RecordType::A, transport).await.response_code(), ResponseCode::ServFail);
+        assert_eq!(
+            addresses(&ask(own, "a.b.example.", RecordType::A, transport).await),
+            ["192.0.2.1"]
+        );
+        assert_eq!(
+            ask(own, "nobody.", RecordType::A, transport)
+                .await
+                .response_code(),
+            ResponseCode::ServFail
+        );
     }
 }
 
@@ -56,8 +98,15 @@ async fn names_of_the_mesh_are_answered_and_others_handed_on() {
 async fn a_long_answer_needs_tcp() {
     let ips: Vec<String> = (0..100).map(|n| format!("241.0.0.{n}")).collect();
     let own = start(json!([{"name": "many.mesh", "ips": ips}]), &[]).await;
-    assert!(ask(own, "many.mesh.", RecordType::A, Transport::Udp).await.truncated());
-    assert_eq!(addresses(&ask(own, "many.mesh.", RecordType::A, Transport::Tcp).await), ips);
+    assert!(
+        ask(own, "many.mesh.", RecordType::A, Transport::Udp)
+            .await
+            .truncated()
+    );
+    assert_eq!(
+        addresses(&ask(own, "many.mesh.", RecordType::A, Transport::Tcp).await),
+        ips
+    );
 }
 
 #[tokio::test]
@@ -71,8 +120,14 @@ async fn names_of_the_mesh_are_not_handed_on_before_there_are_records() {
         Arc::default(),
         false,
     );
-    for (name, code) in [("web.svc.mesh.local.", ResponseCode::ServFail), ("printer.local.", ResponseCode::NoError)] {
-        let answer = own.answer(&question(name, RecordType::A), Transport::Udp).await.unwrap();
+    for (name, code) in [
+        ("web.svc.mesh.local.", ResponseCode::ServFail),
+        ("printer.local.", ResponseCode::NoError),
+    ] {
+        let answer = own
+            .answer(&question(name, RecordType::A), Transport::Udp)
+            .await
+            .unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().response_code(), code);
     }
 }
@@ -85,37 +140,81 @@ async fn answer_to(query: &[u8]) -> Message {
 fn with_edns(name: &str, version: u8, bits: bool) -> Vec<u8> {
     let mut edns = Edns::new();
     edns.set_version(version).set_dnssec_ok(bits);
-    Message::from_vec(&question(name, RecordType::A)).unwrap().set_checking_disabled(bits).set_edns(edns).to_vec().unwrap()
+    Message::from_vec(&question(name, RecordType::A))
+        .unwrap()
+        .set_checking_disabled(bits)
+        .set_edns(edns)
+        .to_vec()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn answers_and_errors_copy_the_do_and_cd_bits() {
-    for (name, code) in [("web.mesh.", ResponseCode::NoError), ("elsewhere.", ResponseCode::ServFail)] {
+    for (name, code) in [
+        ("web.mesh.", ResponseCode::NoError),
+        ("elsewhere.", ResponseCode::ServFail),
+    ] {
         for bits in [false, true] {
             let answer = answer_to(&with_edns(name, 0, bits)).await;
             let dnssec_ok = answer.extensions().as_ref().unwrap().flags().dnssec_ok;
-            assert_eq!((answer.response_code(), dnssec_ok, answer.checking_disabled(), answer.authentic_data()), (code, bits, bits, false));
+            assert_eq!(
+                (
+                    answer.response_code(),
+                    dnssec_ok,
+                    answer.checking_disabled(),
+                    answer.authentic_data()
+                ),
+                (code, bits, bits, false)
+            );
         }
     }
     let cut = answer_to(&with_edns("web.mesh.", 0, true)[..15]).await;
-    assert_eq!((cut.id(), cut.response_code(), cut.checking_disabled()), (7, ResponseCode::FormErr, true));
+    assert_eq!(
+        (cut.id(), cut.response_code(), cut.checking_disabled()),
+        (7, ResponseCode::FormErr, true)
+    );
 }
 
 #[tokio::test]
 async fn an_unknown_edns_version_gets_badvers() {
     let answer = answer_to(&with_edns("web.mesh.", 1, false)).await;
-    assert_eq!((u16::from(answer.response_code()), answer.extensions().as_ref().unwrap().version(), answer.answers().len()), (16, 0, 0));
+    assert_eq!(
+        (
+            u16::from(answer.response_code()),
+            answer.extensions().as_ref().unwrap().version(),
+            answer.answers().len()
+        ),
+        (16, 0, 0)
+    );
 }
 
 #[tokio::test]
 async fn nodata_has_an_soa_record_with_the_ttl() {
-    let soa = answer_to(&question("web.mesh.", RecordType::SOA)).await.answers().to_vec();
-    assert_eq!((soa[0].name().to_ascii().as_str(), soa[0].ttl(), soa[0].data().as_soa().unwrap().minimum()), ("web.mesh.", 30, 30));
+    let soa = answer_to(&question("web.mesh.", RecordType::SOA))
+        .await
+        .answers()
+        .to_vec();
+    assert_eq!(
+        (
+            soa[0].name().to_ascii().as_str(),
+            soa[0].ttl(),
+            soa[0].data().as_soa().unwrap().minimum()
+        ),
+        ("web.mesh.", 30, 30)
+    );
     for kind in [RecordType::AAAA, RecordType::HTTPS] {
         let answer = answer_to(&question("web.mesh.", kind)).await;
-        assert_eq!((addresses(&answer).len(), answer.name_servers()), (0, &soa[..]));
+        assert_eq!(
+            (addresses(&answer).len(), answer.name_servers()),
+            (0, &soa[..])
+        );
     }
-    assert!(answer_to(&question("web.mesh.", RecordType::A)).await.name_servers().is_empty());
+    assert!(
+        answer_to(&question("web.mesh.", RecordType::A))
+            .await
+            .name_servers()
+            .is_empty()
+    );
 }
 
 proptest! {
@@ -136,7 +235,8 @@ proptest! {
 async fn an_address_that_appears_later_is_served() {
     let free = SocketAddr::from(([127, 0, 0, 1], ikada_testkit::free_port().unwrap()));
     let looks = AtomicU64::new(0);
-    let wanted = move || Vec::from_iter((looks.fetch_add(1, Ordering::Relaxed) > 0).then_some(free));
+    let wanted =
+        move || Vec::from_iter((looks.fetch_add(1, Ordering::Relaxed) > 0).then_some(free));
     tokio::spawn(server(json!([]), &[]).run(true, wanted));
     let connects = async {
         while TcpStream::connect(free).await.is_err() {

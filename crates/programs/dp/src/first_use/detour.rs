@@ -1,7 +1,8 @@
 //! The way of a connection to a service that is not loaded.
 //!
-//! Envoy holds it in a rate limit filter, whose service is [`hold`]. Then Envoy connects to a socket of its own, names the original addresses in a
-//! PROXY protocol header, and hands the connection to the service's listener. No traffic passes this program, so a reload closes none.
+//! Envoy holds it in a rate limit filter, whose service is [`hold`]. Then Envoy connects to a
+//! socket of its own, names the original addresses in a PROXY protocol header, and hands the
+//! connection to the service's listener. No traffic passes this program, so a reload closes none.
 
 use super::{
     Loader,
@@ -55,11 +56,17 @@ const OK: Answer = Answer { code: 1 };
 /// Envoy closes the connection.
 const OVER_LIMIT: Answer = Answer { code: 2 };
 
-/// Returns the bootstrap configuration with the detour. All Envoys of a proxy share the sockets: that of [`hold`], and the one that leads `back`.
+/// Returns the bootstrap configuration with the detour. All Envoys of a proxy share the sockets:
+/// that of [`hold`], and the one that leads `back`.
 pub fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<String> {
     let extension = |name: &str| format!("type.googleapis.com/envoy.extensions.{name}");
     let limits = |most: u32| {
-        let thresholds = json!({"maxConnections": most, "maxPendingRequests": most, "maxRequests": most, "maxRetries": most});
+        let thresholds = json!({
+            "maxConnections": most,
+            "maxPendingRequests": most,
+            "maxRequests": most,
+            "maxRetries": most,
+        });
         json!({"thresholds": [thresholds]})
     };
     let mut asking = pipe_cluster(HOLD_CLUSTER, hold, true);
@@ -68,25 +75,42 @@ pub fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<Stri
     let mut returning = pipe_cluster(RETURN_CLUSTER, back, false);
     returning["circuitBreakers"] = limits(u32::MAX >> 1);
     let raw = json!({"@type": extension("transport_sockets.raw_buffer.v3.RawBuffer")});
-    returning["transportSocket"] = json!({"name": "envoy.transport_sockets.upstream_proxy_protocol", "typedConfig": {
-        "@type": extension("transport_sockets.proxy_protocol.v3.ProxyProtocolUpstreamTransport"),
-        "config": {"version": "V2"},
-        "transportSocket": {"name": "envoy.transport_sockets.raw_buffer", "typedConfig": raw},
-    }});
-    let header = json!({"@type": extension("filters.listener.proxy_protocol.v3.ProxyProtocol"), "statPrefix": NAME});
+    returning["transportSocket"] = json!({
+        "name": "envoy.transport_sockets.upstream_proxy_protocol",
+        "typedConfig": {
+            "@type": extension(
+                "transport_sockets.proxy_protocol.v3.ProxyProtocolUpstreamTransport"
+            ),
+            "config": {"version": "V2"},
+            "transportSocket": {"name": "envoy.transport_sockets.raw_buffer", "typedConfig": raw},
+        },
+    });
+    let header = json!({
+        "@type": extension("filters.listener.proxy_protocol.v3.ProxyProtocol"),
+        "statPrefix": NAME,
+    });
     // Whoever can connect to it can claim any source address.
     let listener = json!({
         "name": NAME,
         "statPrefix": NAME,
         "address": {"pipe": {"path": back, "mode": 0o600}},
         "useOriginalDst": true,
-        "listenerFilters": [{"name": "envoy.filters.listener.proxy_protocol", "typedConfig": header}],
+        "listenerFilters": [{
+            "name": "envoy.filters.listener.proxy_protocol",
+            "typedConfig": header,
+        }],
         "filterChains": [{}],
     });
-    let of_filters = ["listener", "tcp", "ratelimit", "proxy_proto"].map(|kind| format!("{kind}.{NAME}."));
+    let of_filters =
+        ["listener", "tcp", "ratelimit", "proxy_proto"].map(|kind| format!("{kind}.{NAME}."));
     let of_clusters = [HOLD_CLUSTER, RETURN_CLUSTER].map(|name| format!("cluster.{name}."));
     let mut config: Value = serde_json::from_str(config)?;
-    add_static(&mut config, vec![asking, returning], listener, of_filters.into_iter().chain(of_clusters))?;
+    add_static(
+        &mut config,
+        vec![asking, returning],
+        listener,
+        of_filters.into_iter().chain(of_clusters),
+    )?;
     Ok(config.to_string())
 }
 
@@ -97,22 +121,39 @@ pub async fn hold(listener: UnixListener, loader: Arc<Loader>) {
         let service = service_fn(move |request| answer(request, loader.clone()));
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // Envoy resets the stream of each client that gives up, which is no attack.
-        builder.max_concurrent_streams(MAX_HELD).max_pending_accept_reset_streams(MAX_HELD as usize);
+        builder
+            .max_concurrent_streams(MAX_HELD)
+            .max_pending_accept_reset_streams(MAX_HELD as usize);
         futures::TryFutureExt::err_into(builder.serve_connection(TokioIo::new(stream), service))
     };
     accept_all(|| listener.accept(), serve).await;
 }
 
-async fn answer(request: Request<Incoming>, loader: Arc<Loader>) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
+async fn answer(
+    request: Request<Incoming>,
+    loader: Arc<Loader>,
+) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
     let load = async {
         let question: Question = Messages::new(request.into_body()).next().await?;
-        let entry = question.descriptors.first().and_then(|descriptor| descriptor.entries.first());
+        let entry = question
+            .descriptors
+            .first()
+            .and_then(|descriptor| descriptor.entries.first());
         let destination: SocketAddr = entry.map_or("", |entry| entry.value.as_str()).parse()?;
-        anyhow::ensure!(loader.load_for_connection(destination).await, "Envoy has no listener for {destination}");
+        anyhow::ensure!(
+            loader.load_for_connection(destination).await,
+            "Envoy has no listener for {destination}"
+        );
         Ok(())
     };
-    let answer = within(HOLD_TIMEOUT, load).await.inspect_err(|e| tracing::debug!("a held connection is closed: {e:#}")).map_or(OVER_LIMIT, |()| OK);
-    let trailers = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
+    let answer = within(HOLD_TIMEOUT, load)
+        .await
+        .inspect_err(|e| tracing::debug!("a held connection is closed: {e:#}"))
+        .map_or(OVER_LIMIT, |()| OK);
+    let trailers =
+        HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
     let body = Full::new(framed(&answer)).with_trailers(std::future::ready(Some(Ok(trailers))));
-    Response::builder().header("content-type", "application/grpc").body(body.boxed())
+    Response::builder()
+        .header("content-type", "application/grpc")
+        .body(body.boxed())
 }

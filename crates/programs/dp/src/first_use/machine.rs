@@ -1,12 +1,15 @@
 //! All state of the relay between one Envoy and the control plane, without clock, socket or task.
 //!
-//! The machine subscribes to everything that Envoy may ever need, and holds it. Envoy gets the resources without a mark, the listeners on the
-//! addresses in use, and the clusters that those need. Nothing is evicted. Either stream may be missing, and may be replaced at any time.
+//! The machine subscribes to everything that Envoy may ever need, and holds it. Envoy gets the
+//! resources without a mark, the listeners on the addresses in use, and the clusters that those
+//! need. Nothing is evicted. Either stream may be missing, and may be replaced at any time.
 //!
 //! Invariants:
-//! - Envoy gets a marked listener only when its clusters are warm, and loses a cluster only when it has answered for all listeners.
-//! - A response of the control plane is answered when Envoy has answered for each of its resources that is loaded, with a NACK if Envoy has
-//!   rejected one. A resource that Envoy rejects later is requested again, so that there is a response to NACK.
+//! - Envoy gets a marked listener only when its clusters are warm, and loses a cluster only when it
+//!   has answered for all listeners.
+//! - A response of the control plane is answered when Envoy has answered for each of its resources
+//!   that is loaded, with a NACK if Envoy has rejected one. A resource that Envoy rejects later is
+//!   requested again, so that there is a response to NACK.
 //! - A new stream to the control plane claims no version that Envoy has rejected or not yet ACKed.
 
 mod resources;
@@ -70,20 +73,50 @@ pub struct Machine {
 impl Machine {
     /// `saved` is what [`Machine::save`] has returned, or nothing.
     pub fn new(in_use: BTreeSet<IpAddr>, saved: Vec<Response>) -> Machine {
-        let [clusters, endpoints, secrets, listeners] = [CLUSTER, ENDPOINTS, SECRET, LISTENER].map(Resources::new);
+        let [clusters, endpoints, secrets, listeners] =
+            [CLUSTER, ENDPOINTS, SECRET, LISTENER].map(Resources::new);
         let (others, by_address, node) = (Vec::new(), BTreeMap::new(), Bytes::new());
-        let mut machine = Machine { clusters, endpoints, secrets, listeners, others, by_address, in_use, node, upstream: None, revision: 0 };
-        saved.into_iter().for_each(|response| machine.on_response(response));
+        let mut machine = Machine {
+            clusters,
+            endpoints,
+            secrets,
+            listeners,
+            others,
+            by_address,
+            in_use,
+            node,
+            upstream: None,
+            revision: 0,
+        };
+        saved
+            .into_iter()
+            .for_each(|response| machine.on_response(response));
         machine
     }
 
     /// Returns all that the control plane has sent.
     pub fn save(&self) -> Vec<Response> {
-        [&self.clusters, &self.listeners, &self.endpoints, &self.secrets].into_iter().chain(&self.others).filter_map(Resources::save).collect()
+        [
+            &self.clusters,
+            &self.listeners,
+            &self.endpoints,
+            &self.secrets,
+        ]
+        .into_iter()
+        .chain(&self.others)
+        .filter_map(Resources::save)
+        .collect()
     }
 
     fn all(&mut self) -> impl Iterator<Item = &mut Resources> {
-        [&mut self.clusters, &mut self.endpoints, &mut self.secrets, &mut self.listeners].into_iter().chain(&mut self.others)
+        [
+            &mut self.clusters,
+            &mut self.endpoints,
+            &mut self.secrets,
+            &mut self.listeners,
+        ]
+        .into_iter()
+        .chain(&mut self.others)
     }
 
     fn of_type(&mut self, type_url: &str) -> &mut Resources {
@@ -93,7 +126,11 @@ impl Machine {
             SECRET => &mut self.secrets,
             LISTENER => &mut self.listeners,
             _ => {
-                let at = self.others.iter().position(|other| other.type_url == type_url).unwrap_or(self.others.len());
+                let at = self
+                    .others
+                    .iter()
+                    .position(|other| other.type_url == type_url)
+                    .unwrap_or(self.others.len());
                 if at == self.others.len() {
                     self.others.push(Resources::new(type_url));
                 }
@@ -102,7 +139,8 @@ impl Machine {
         }
     }
 
-    /// Envoy's stream has ended. The stream to the control plane ends with it, so that a proxy without Envoy is offline.
+    /// Envoy's stream has ended. The stream to the control plane ends with it, so that a proxy
+    /// without Envoy is offline.
     pub fn on_envoy_closed(&mut self) {
         self.all().for_each(|resources| resources.envoy = None);
         self.node = Bytes::new();
@@ -115,7 +153,9 @@ impl Machine {
 
     /// The response headers have said that the control plane knows the feature.
     pub fn on_feature_known(&mut self) {
-        self.upstream.iter_mut().for_each(|upstream| upstream.knows_feature = true);
+        self.upstream
+            .iter_mut()
+            .for_each(|upstream| upstream.knows_feature = true);
     }
 
     pub fn on_upstream_closed(&mut self) {
@@ -128,7 +168,8 @@ impl Machine {
             self.node = request.node.clone();
         }
         let changes_subscription = !request.subscribe.is_empty() || !request.unsubscribe.is_empty();
-        self.revision += u64::from(changes_subscription || matches!(&*request.type_url, CLUSTER | LISTENER));
+        self.revision +=
+            u64::from(changes_subscription || matches!(&*request.type_url, CLUSTER | LISTENER));
         let is_first_for_listeners = request.type_url == LISTENER && self.listeners.envoy.is_none();
         self.of_type(&request.type_url).on_request(request);
         if is_first_for_listeners {
@@ -140,27 +181,64 @@ impl Machine {
         let type_url = response.type_url.clone();
         self.of_type(&type_url).on_response(response);
         if type_url == LISTENER {
-            let addresses = self.listeners.held.iter().flat_map(|(name, held)| held.addresses.iter().map(|address| (*address, name.clone())));
+            let addresses = self.listeners.held.iter().flat_map(|(name, held)| {
+                held.addresses
+                    .iter()
+                    .map(|address| (*address, name.clone()))
+            });
             self.by_address = addresses.collect();
-            let in_use = self.by_address.iter().filter(|(address, _)| self.in_use.contains(&address.ip()));
-            self.listeners.set_needed(in_use.map(|(_, name)| name.clone()).collect());
+            let in_use = self
+                .by_address
+                .iter()
+                .filter(|(address, _)| self.in_use.contains(&address.ip()));
+            self.listeners
+                .set_needed(in_use.map(|(_, name)| name.clone()).collect());
             self.need_clusters();
         }
         if matches!(&*type_url, CLUSTER | LISTENER) {
             self.revision += 1;
-            self.endpoints.set_needed(self.clusters.held.values().filter_map(|held| held.endpoints.clone()).collect());
-            let secrets: BTreeSet<&String> = self.clusters.held.values().chain(self.listeners.held.values()).flat_map(Held::secrets).collect();
-            self.secrets.set_needed(secrets.into_iter().map(|name| name.as_str().into()).collect());
+            self.endpoints.set_needed(
+                self.clusters
+                    .held
+                    .values()
+                    .filter_map(|held| held.endpoints.clone())
+                    .collect(),
+            );
+            let secrets: BTreeSet<&String> = self
+                .clusters
+                .held
+                .values()
+                .chain(self.listeners.held.values())
+                .flat_map(Held::secrets)
+                .collect();
+            self.secrets.set_needed(
+                secrets
+                    .into_iter()
+                    .map(|name| name.as_str().into())
+                    .collect(),
+            );
         }
     }
 
     fn need_clusters(&mut self) {
-        let wanted = self.listeners.held.iter().filter(|(name, _)| self.listeners.is_wanted(name));
-        self.clusters.set_needed(wanted.flat_map(|(_, held)| held.clusters()).map(|name| name.as_str().into()).collect());
+        let wanted = self
+            .listeners
+            .held
+            .iter()
+            .filter(|(name, _)| self.listeners.is_wanted(name));
+        self.clusters.set_needed(
+            wanted
+                .flat_map(|(_, held)| held.clusters())
+                .map(|name| name.as_str().into())
+                .collect(),
+        );
     }
 
     fn listeners_at(&self, ip: IpAddr, port: Option<u16>) -> impl Iterator<Item = &Name> {
-        let (first, last) = (SocketAddr::new(ip, port.unwrap_or(0)), SocketAddr::new(ip, port.unwrap_or(u16::MAX)));
+        let (first, last) = (
+            SocketAddr::new(ip, port.unwrap_or(0)),
+            SocketAddr::new(ip, port.unwrap_or(u16::MAX)),
+        );
         self.by_address.range(first..=last).map(|(_, name)| name)
     }
 
@@ -169,7 +247,13 @@ impl Machine {
         self.in_use.insert(ip);
         self.revision += 1;
         for name in self.listeners_at(ip, None).cloned().collect::<Vec<_>>() {
-            for cluster in self.listeners.held.get(&name).into_iter().flat_map(Held::clusters) {
+            for cluster in self
+                .listeners
+                .held
+                .get(&name)
+                .into_iter()
+                .flat_map(Held::clusters)
+            {
                 self.clusters.need(cluster.as_str().into());
             }
             self.listeners.need(name);
@@ -178,62 +262,135 @@ impl Machine {
 
     /// Without a `port`, this is about all ports.
     pub fn progress(&self, ip: IpAddr, port: Option<u16>) -> Progress {
-        let of = |name: &Name| match self.listeners.envoy.as_ref().map(|envoy| (envoy.slot(name), envoy.due.contains(name))) {
+        let of = |name: &Name| match self
+            .listeners
+            .envoy
+            .as_ref()
+            .map(|envoy| (envoy.slot(name), envoy.due.contains(name)))
+        {
             None => Progress::Unknown,
             Some((Some(slot), _)) if slot.is_active => Progress::Loaded,
-            Some((Some(slot), false)) if matches!(slot.outcome, Outcome::Rejected(_)) => Progress::Rejected,
+            Some((Some(slot), false)) if matches!(slot.outcome, Outcome::Rejected(_)) => {
+                Progress::Rejected
+            }
             Some(_) => Progress::Pending,
         };
-        self.listeners_at(ip, port).map(of).max().unwrap_or(Progress::Absent)
+        self.listeners_at(ip, port)
+            .map(of)
+            .max()
+            .unwrap_or(Progress::Absent)
     }
 
-    /// Envoy ACKs clusters when they are warm, but none while any cluster warms, which a health check can make last for a minute. So a cluster
-    /// that waits for nothing but xDS counts as warm when Envoy has its endpoints and secrets.
+    /// Envoy ACKs clusters when they are warm, but none while any cluster warms, which a health
+    /// check can make last for a minute. So a cluster that waits for nothing but xDS counts as warm
+    /// when Envoy has its endpoints and secrets.
     fn is_warm(&self, cluster: &str) -> bool {
-        let Some(held) = self.clusters.held.get(cluster) else { return true };
-        let is_sent = self.clusters.envoy.as_ref().is_some_and(|envoy| !envoy.due.contains(cluster) && envoy.slot(cluster).is_some());
-        let has_endpoints = || held.endpoints.as_ref().is_some_and(|name| self.endpoints.is_answered(name));
-        let has_secrets = || held.secrets().iter().all(|name| self.secrets.is_answered(name));
-        self.clusters.is_answered(cluster) || (is_sent && !held.is_health_checked && has_endpoints() && has_secrets())
+        let Some(held) = self.clusters.held.get(cluster) else {
+            return true;
+        };
+        let is_sent = self
+            .clusters
+            .envoy
+            .as_ref()
+            .is_some_and(|envoy| !envoy.due.contains(cluster) && envoy.slot(cluster).is_some());
+        let has_endpoints = || {
+            held.endpoints
+                .as_ref()
+                .is_some_and(|name| self.endpoints.is_answered(name))
+        };
+        let has_secrets = || {
+            held.secrets()
+                .iter()
+                .all(|name| self.secrets.is_answered(name))
+        };
+        self.clusters.is_answered(cluster)
+            || (is_sent && !held.is_health_checked && has_endpoints() && has_secrets())
     }
 
     /// Returns what can be sent now. It counts as sent.
     pub fn poll(&mut self) -> Output {
         let mut to_envoy = Vec::new();
-        let may_remove = self.listeners.envoy.as_ref().is_some_and(|envoy| envoy.is_quiet());
-        let clusters = self.clusters.due(|name| may_remove || self.clusters.held.contains_key(name));
-        // Envoy does not ask again for endpoints that another cluster has already, but it waits for them.
-        for name in clusters.iter().filter(|name| self.clusters.envoy.as_ref().is_some_and(|envoy| envoy.slot(name).is_none())) {
-            self.clusters.held.get(name).and_then(|held| held.endpoints.as_ref()).into_iter().for_each(|name| self.endpoints.repeat(name));
+        let may_remove = self
+            .listeners
+            .envoy
+            .as_ref()
+            .is_some_and(|envoy| envoy.is_quiet());
+        let clusters = self
+            .clusters
+            .due(|name| may_remove || self.clusters.held.contains_key(name));
+        // Envoy does not ask again for endpoints that another cluster has already, but it waits for
+        // them.
+        for name in clusters.iter().filter(|name| {
+            self.clusters
+                .envoy
+                .as_ref()
+                .is_some_and(|envoy| envoy.slot(name).is_none())
+        }) {
+            self.clusters
+                .held
+                .get(name)
+                .and_then(|held| held.endpoints.as_ref())
+                .into_iter()
+                .for_each(|name| self.endpoints.repeat(name));
         }
         self.clusters.send(clusters, &mut to_envoy);
         for resources in [&mut self.endpoints, &mut self.secrets] {
             resources.send(resources.due(|_| true), &mut to_envoy);
         }
-        let listeners = self.listeners.due(|name| self.listeners.held.get(name).into_iter().flat_map(Held::clusters).all(|name| self.is_warm(name)));
+        let listeners = self.listeners.due(|name| {
+            self.listeners
+                .held
+                .get(name)
+                .into_iter()
+                .flat_map(Held::clusters)
+                .all(|name| self.is_warm(name))
+        });
         self.listeners.send(listeners, &mut to_envoy);
         for resources in &mut self.others {
             resources.send(resources.due(|_| true), &mut to_envoy);
         }
 
-        let knows_feature = self.upstream.as_ref().filter(|_| !self.node.is_empty()).map(|upstream| upstream.knows_feature);
-        // Subscriptions come before answers, since the control plane may go on to the listeners when it has the ACK of the clusters.
-        let mut to_control_plane: Vec<Request> = self.all().filter_map(|resources| resources.subscribe(knows_feature)).collect();
+        let knows_feature = self
+            .upstream
+            .as_ref()
+            .filter(|_| !self.node.is_empty())
+            .map(|upstream| upstream.knows_feature);
+        // Subscriptions come before answers, since the control plane may go on to the listeners
+        // when it has the ACK of the clusters.
+        let mut to_control_plane: Vec<Request> = self
+            .all()
+            .filter_map(|resources| resources.subscribe(knows_feature))
+            .collect();
         to_control_plane.extend(self.all().filter_map(Resources::answer));
-        if let Some((upstream, first)) = self.upstream.as_mut().filter(|upstream| !upstream.has_node).zip(to_control_plane.first_mut()) {
+        if let Some((upstream, first)) = self
+            .upstream
+            .as_mut()
+            .filter(|upstream| !upstream.has_node)
+            .zip(to_control_plane.first_mut())
+        {
             (first.node, upstream.has_node) = (self.node.clone(), true);
         }
-        Output { to_envoy, to_control_plane }
+        Output {
+            to_envoy,
+            to_control_plane,
+        }
     }
 
     /// The first request of a stream is never a report, because it lacks the node.
     pub fn can_report(&self) -> bool {
-        self.upstream.as_ref().is_some_and(|upstream| upstream.has_node && upstream.knows_feature)
+        self.upstream
+            .as_ref()
+            .is_some_and(|upstream| upstream.has_node && upstream.knows_feature)
     }
 
     /// Whether the control plane may be late with the endpoints of what is not loaded.
     pub fn may_be_batched(&self) -> bool {
-        self.can_report() && self.endpoints.envoy.as_ref().is_none_or(|envoy| envoy.subscribed.len() <= MAX_BATCHED)
+        self.can_report()
+            && self
+                .endpoints
+                .envoy
+                .as_ref()
+                .is_none_or(|envoy| envoy.subscribed.len() <= MAX_BATCHED)
     }
 
     pub fn revision(&self) -> u64 {
@@ -241,21 +398,45 @@ impl Machine {
     }
 
     pub fn report(&self) -> Report {
-        let coming = self.clusters.needed.iter().filter_map(|name| self.clusters.held.get(name)?.endpoints.as_ref());
-        let endpoints: BTreeSet<&Name> = self.endpoints.envoy.iter().flat_map(|envoy| &envoy.subscribed).chain(coming).collect();
+        let coming = self
+            .clusters
+            .needed
+            .iter()
+            .filter_map(|name| self.clusters.held.get(name)?.endpoints.as_ref());
+        let endpoints: BTreeSet<&Name> = self
+            .endpoints
+            .envoy
+            .iter()
+            .flat_map(|envoy| &envoy.subscribed)
+            .chain(coming)
+            .collect();
         let endpoints = endpoints.into_iter().map(|name| name.to_string()).collect();
-        let [listeners, clusters] = [&self.listeners, &self.clusters].map(|resources| resources.loaded().map(|name| name.to_string()).collect());
-        Report { listeners, clusters, endpoints }
+        let [listeners, clusters] = [&self.listeners, &self.clusters]
+            .map(|resources| resources.loaded().map(|name| name.to_string()).collect());
+        Report {
+            listeners,
+            clusters,
+            endpoints,
+        }
     }
 
     /// Returns how many listeners are marked, and how many of those Envoy has.
     pub fn counts(&self) -> (usize, usize) {
-        (self.listeners.held.values().filter(|held| held.needs.is_some()).count(), self.listeners.loaded().count())
+        (
+            self.listeners
+                .held
+                .values()
+                .filter(|held| held.needs.is_some())
+                .count(),
+            self.listeners.loaded().count(),
+        )
     }
 
     /// Whether a listener or cluster is held back for its first use.
     pub fn is_held_back(&self, name: &str) -> bool {
-        [&self.listeners, &self.clusters].iter().any(|resources| resources.held.contains_key(name) && !resources.is_wanted(name))
+        [&self.listeners, &self.clusters]
+            .iter()
+            .any(|resources| resources.held.contains_key(name) && !resources.is_wanted(name))
     }
 
     /// Whether a new Envoy would get its configuration without the control plane.

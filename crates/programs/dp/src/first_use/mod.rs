@@ -1,7 +1,9 @@
-//! Holds the whole configuration, and gives Envoy a service at its first use (`--load-services on-first-use`).
+//! Holds the whole configuration, and gives Envoy a service at its first use
+//! (`--load-services on-first-use`).
 //!
-//! A `session` stands between one Envoy and the control plane, and its `machine` decides what each is sent. A service is first used by a DNS
-//! query, or by a connection that Envoy holds in the `detour`. `saved` has what outlasts an Envoy or this program.
+//! A `session` stands between one Envoy and the control plane, and its `machine` decides what each
+//! is sent. A service is first used by a DNS query, or by a connection that Envoy holds in the
+//! `detour`. `saved` has what outlasts an Envoy or this program.
 
 mod detour;
 mod machine;
@@ -36,9 +38,11 @@ use tokio::{
 
 /// A DNS query is answered after this long, loaded or not. Its connection is then held.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
-/// During a hot restart either Envoy may get a held connection. It waits this long for the slower one.
+/// During a hot restart either Envoy may get a held connection. It waits this long for the slower
+/// one.
 const OTHER_ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
-/// A first use waits this long for the control plane's newest endpoints, and for the services that were first used before it.
+/// A first use waits this long for the control plane's newest endpoints, and for the services that
+/// were first used before it.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// When Envoy gets the listeners and clusters of services.
@@ -52,7 +56,8 @@ pub enum LoadServices {
 
 /// Whether this proxy asks the control plane for services on first use.
 pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
-    let is_asked = args.load_services == LoadServices::OnFirstUse && args.proxy_type == ProxyKind::Dataplane;
+    let is_asked =
+        args.load_services == LoadServices::OnFirstUse && args.proxy_type == ProxyKind::Dataplane;
     if is_asked && !proxy.is_transparent() {
         say_all_is_loaded("the proxy is not transparent");
     } else if is_asked && args.xds_variant != "DELTA_GRPC" {
@@ -65,7 +70,10 @@ pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
 
 /// Whether the Envoy of this bootstrap configuration gets marked resources over delta xDS.
 pub fn applies_to(bootstrap: &str) -> bool {
-    let (is_announced, is_delta) = (bootstrap.contains(ikada_first_use::FEATURE), bootstrap.contains("DELTA_GRPC"));
+    let (is_announced, is_delta) = (
+        bootstrap.contains(ikada_first_use::FEATURE),
+        bootstrap.contains("DELTA_GRPC"),
+    );
     if is_announced && !is_delta {
         say_all_is_loaded("the control plane does not use delta xDS");
     }
@@ -120,19 +128,39 @@ impl Drop for Holding<'_> {
 }
 
 impl Loader {
-    /// Returns the session of the Envoy with this restart epoch, and that of its predecessor if its configuration was `saved`. The addresses in
-    /// use are kept in `dir`.
-    pub fn start(&self, dir: &Path, epoch: u32, saved: Option<&Saved>) -> (Arc<Session>, Option<Arc<Session>>) {
+    /// Returns the session of the Envoy with this restart epoch, and that of its predecessor if its
+    /// configuration was `saved`. The addresses in use are kept in `dir`.
+    pub fn start(
+        &self,
+        dir: &Path,
+        epoch: u32,
+        saved: Option<&Saved>,
+    ) -> (Arc<Session>, Option<Arc<Session>>) {
         let mut in_use = self.in_use.lock();
         *in_use = InUse::read(dir, saved);
-        let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).map(|saved| saved.responses.clone());
-        let session = |responses| Session::new(machine::Machine::new(in_use.addresses.clone(), responses), self.changed.clone());
+        let of = |epoch: u32| {
+            saved
+                .filter(|saved| saved.epoch == epoch)
+                .map(|saved| saved.responses.clone())
+        };
+        let session = |responses| {
+            Session::new(
+                machine::Machine::new(in_use.addresses.clone(), responses),
+                self.changed.clone(),
+            )
+        };
         let predecessor = epoch.checked_sub(1).and_then(of).map(session);
         *self.predecessor.lock() = predecessor.as_ref().map(Arc::downgrade).unwrap_or_default();
-        (self.own.get_or_init(|| session(of(epoch).unwrap_or_default())).clone(), predecessor)
+        (
+            self.own
+                .get_or_init(|| session(of(epoch).unwrap_or_default()))
+                .clone(),
+            predecessor,
+        )
     }
 
-    /// Passes the addresses that are first used on to the sessions, until dropped. Those that come during a batch form the next one.
+    /// Passes the addresses that are first used on to the sessions, until dropped. Those that come
+    /// during a batch form the next one.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.has_batch.notified().await;
@@ -141,8 +169,18 @@ impl Loader {
                 session.step(|machine| batch.iter().for_each(|ip| machine.load(*ip)));
                 session.ask_for_endpoints();
             }
-            let is_loaded = || batch.iter().all(|ip| !self.progress(*ip, None).contains(&Progress::Pending));
-            let _ = timeout(BATCH_TIMEOUT, self.until(|| !self.sessions().any(|session| session.awaits_endpoints()) && is_loaded())).await;
+            let is_loaded = || {
+                batch
+                    .iter()
+                    .all(|ip| !self.progress(*ip, None).contains(&Progress::Pending))
+            };
+            let _ = timeout(
+                BATCH_TIMEOUT,
+                self.until(|| {
+                    !self.sessions().any(|session| session.awaits_endpoints()) && is_loaded()
+                }),
+            )
+            .await;
             self.queued.lock().retain(|ip| !batch.contains(ip));
             self.changed.send_replace(());
         }
@@ -154,7 +192,9 @@ impl Loader {
     }
 
     fn progress(&self, ip: IpAddr, port: Option<u16>) -> Vec<Progress> {
-        self.sessions().map(|session| session.read(|machine| machine.progress(ip, port))).collect()
+        self.sessions()
+            .map(|session| session.read(|machine| machine.progress(ip, port)))
+            .collect()
     }
 
     fn is_queued(&self, ip: IpAddr) -> bool {
@@ -168,7 +208,10 @@ impl Loader {
 
     /// Returns false if no service has this address.
     fn note_use(&self, ip: IpAddr, port: Option<u16>, loads: &AtomicU64) -> bool {
-        let is_known = self.progress(ip, port).iter().any(|progress| *progress != Progress::Absent);
+        let is_known = self
+            .progress(ip, port)
+            .iter()
+            .any(|progress| *progress != Progress::Absent);
         if is_known && self.in_use.lock().insert(ip) {
             loads.fetch_add(1, Relaxed);
             self.queued.lock().insert(ip);
@@ -179,13 +222,18 @@ impl Loader {
 
     /// Loads the services that a DNS answer leads to.
     pub async fn load_for_query(&self, addresses: &[IpAddr]) {
-        let known: Vec<IpAddr> = addresses.iter().map(IpAddr::to_canonical).filter(|ip| self.note_use(*ip, None, &self.loads_by_dns)).collect();
+        let known: Vec<IpAddr> = addresses
+            .iter()
+            .map(IpAddr::to_canonical)
+            .filter(|ip| self.note_use(*ip, None, &self.loads_by_dns))
+            .collect();
         if known.is_empty() {
             return;
         }
         let is_done = |ip: &IpAddr| {
             let progress = self.progress(*ip, None);
-            !self.is_queued(*ip) && (progress.contains(&Progress::Loaded) || !progress.contains(&Progress::Pending))
+            !self.is_queued(*ip)
+                && (progress.contains(&Progress::Loaded) || !progress.contains(&Progress::Pending))
         };
         let _ = timeout(DNS_TIMEOUT, self.until(|| known.iter().all(is_done))).await;
     }
@@ -199,18 +247,25 @@ impl Loader {
         self.held.fetch_add(1, Relaxed);
         let _holding = Holding(&self.held);
         let is_loaded = || self.progress(ip, port).contains(&Progress::Loaded);
-        let is_settled = || self.progress(ip, port).iter().all(|progress| *progress <= Progress::Loaded);
-        self.until(|| !self.is_queued(ip) && (is_loaded() || is_settled())).await;
+        let is_settled = || {
+            self.progress(ip, port)
+                .iter()
+                .all(|progress| *progress <= Progress::Loaded)
+        };
+        self.until(|| !self.is_queued(ip) && (is_loaded() || is_settled()))
+            .await;
         let _ = timeout(OTHER_ENVOY_TIMEOUT, self.until(is_settled)).await;
         is_loaded()
     }
 
-    /// Returns what the next Envoy needs to start without the control plane, or the next program to serve this one.
+    /// Returns what the next Envoy needs to start without the control plane, or the next program to
+    /// serve this one.
     pub fn save(&self) -> Option<Saved> {
         self.save_of(self.own.get()?, 0)
     }
 
-    /// Returns what the previous Envoy, which has this restart epoch, has been given until now. That is unknown if it has no session.
+    /// Returns what the previous Envoy, which has this restart epoch, has been given until now.
+    /// That is unknown if it has no session.
     pub fn save_predecessor(&self, epoch: u32) -> Option<Saved> {
         let predecessor = self.predecessor.lock().upgrade()?;
         self.save_of(&predecessor, epoch)
@@ -218,24 +273,43 @@ impl Loader {
 
     fn save_of(&self, session: &Session, epoch: u32) -> Option<Saved> {
         let responses = session.read(|machine| machine.is_complete().then(|| machine.save()))?;
-        Some(Saved { epoch, responses, in_use: self.in_use.lock().addresses.iter().map(IpAddr::to_string).collect() })
+        Some(Saved {
+            epoch,
+            responses,
+            in_use: self
+                .in_use
+                .lock()
+                .addresses
+                .iter()
+                .map(IpAddr::to_string)
+                .collect(),
+        })
     }
 
     /// Whether Envoy lacks a listener or cluster only because it has not been used.
     pub fn is_held_back(&self, name: &str) -> bool {
-        self.own.get().is_some_and(|session| session.read(|machine| machine.is_held_back(name)))
+        self.own
+            .get()
+            .is_some_and(|session| session.read(|machine| machine.is_held_back(name)))
     }
 
-    /// Envoy's own `control_plane.connected_state` is about its stream to the relay. This is `None` if it has none.
+    /// Envoy's own `control_plane.connected_state` is about its stream to the relay. This is `None`
+    /// if it has none.
     pub fn is_connected(&self) -> Option<bool> {
         self.own.get().map(|session| session.is_connected())
     }
 
     pub fn status(&self) -> Status {
-        let Some(session) = self.own.get() else { return Status::default() };
+        let Some(session) = self.own.get() else {
+            return Status::default();
+        };
         let (known, loaded) = session.read(|machine| machine.counts());
         Status {
-            mode: if session.is_feature_unknown() { LoadServices::All } else { LoadServices::OnFirstUse },
+            mode: if session.is_feature_unknown() {
+                LoadServices::All
+            } else {
+                LoadServices::OnFirstUse
+            },
             connected: self.is_connected(),
             known,
             loaded,

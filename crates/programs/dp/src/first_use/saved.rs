@@ -33,9 +33,19 @@ impl InUse {
         let file = dir.join(IN_USE_FILE);
         let bytes = fs::read(&file).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
-        let lines = text.lines().chain(saved.into_iter().flat_map(|saved| &saved.in_use).map(String::as_str));
+        let lines = text.lines().chain(
+            saved
+                .into_iter()
+                .flat_map(|saved| &saved.in_use)
+                .map(String::as_str),
+        );
         let addresses = lines.filter_map(|line| line.trim().parse().ok()).collect();
-        InUse { addresses, file, lacks_line_break: bytes.last().is_some_and(|last| *last != b'\n'), warning: ThrottledWarning::default() }
+        InUse {
+            addresses,
+            file,
+            lacks_line_break: bytes.last().is_some_and(|last| *last != b'\n'),
+            warning: ThrottledWarning::default(),
+        }
     }
 
     /// Returns whether the address is new.
@@ -44,16 +54,25 @@ impl InUse {
             return false;
         }
         let line = format!("{}{ip}\n", if self.lacks_line_break { "\n" } else { "" });
-        let written = fs::OpenOptions::new().append(true).create(true).mode(0o600).open(&self.file).and_then(|mut to| to.write_all(line.as_bytes()));
+        let written = fs::OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&self.file)
+            .and_then(|mut to| to.write_all(line.as_bytes()));
         self.lacks_line_break = written.is_err();
         if let Err(e) = written {
-            self.warning.log(format_args!("cannot write {}, so services will be loaded again after a restart: {e}", self.file.display()));
+            self.warning.log(format_args!(
+                "cannot write {}, so services will be loaded again after a restart: {e}",
+                self.file.display()
+            ));
         }
         true
     }
 }
 
-/// All that the control plane has sent for an Envoy. One program passes it to the next across a reload, so fields may only be added.
+/// All that the control plane has sent for an Envoy. One program passes it to the next across a
+/// reload, so fields may only be added.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct Saved {
@@ -85,7 +104,9 @@ impl Saved {
     /// Takes what the previous program has passed on.
     pub fn inherit() -> Option<Saved> {
         let mut bytes = Vec::new();
-        fs::File::from(handover::release(DESCRIPTOR)?).read_to_end(&mut bytes).ok()?;
+        fs::File::from(handover::release(DESCRIPTOR)?)
+            .read_to_end(&mut bytes)
+            .ok()?;
         Saved::decode(bytes::Bytes::from(bytes)).ok()
     }
 }
@@ -98,10 +119,15 @@ mod tests {
     #[test]
     fn the_addresses_in_use_survive_a_restart_and_a_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, read) = (dir.path().join(IN_USE_FILE), || InUse::read(dir.path(), None));
+        let (file, read) = (dir.path().join(IN_USE_FILE), || {
+            InUse::read(dir.path(), None)
+        });
         let [first, second] = ["241.0.0.1", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
         assert!(read().insert(first) && !read().insert(first));
-        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         fs::write(&file, b"\xff\xfe\n241.0.0.1\n241.0.").unwrap();
         assert!(read().insert(second));
         assert_eq!(read().addresses, [first, second].into());

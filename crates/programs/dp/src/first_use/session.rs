@@ -1,4 +1,5 @@
-//! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's stream stays open while the other is down.
+//! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's
+//! stream stays open while the other is down.
 
 use super::{
     machine::Machine,
@@ -34,9 +35,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-const PATH: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
+const PATH: &str =
+    "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 const GRPC: &str = "application/grpc";
-/// The pause before the next stream to the control plane is random, up to a limit that doubles from the first of these to the second.
+/// The pause before the next stream to the control plane is random, up to a limit that doubles from
+/// the first of these to the second.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 /// The shortest time between two reports of what is loaded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,9 +82,12 @@ impl Drop for Session {
     }
 }
 
-/// Serves an Envoy until dropped. The `session` takes its delta ADS stream, and the `relay` all others.
+/// Serves an Envoy until dropped. The `session` takes its delta ADS stream, and the `relay` all
+/// others.
 pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<Arc<Session>>) {
-    let Some(session) = session else { return relay.serve(listener).await };
+    let Some(session) = session else {
+        return relay.serve(listener).await;
+    };
     let (opened, mut streams) = mpsc::unbounded();
     let serve = |stream| {
         let (relay, opened) = (relay.clone(), opened.clone());
@@ -94,11 +100,16 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
                 let (outbox, body) = Outbox::new();
                 let _ = opened.unbounded_send((request.into_body(), outbox));
                 let mut response = Response::new(body);
-                response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
+                response
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
                 Ok::<_, Infallible>(response)
             }
         });
-        futures::TryFutureExt::err_into(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service))
+        futures::TryFutureExt::err_into(
+            http2::Builder::new(TokioExecutor::new())
+                .serve_connection(TokioIo::new(stream), service),
+        )
     };
     let follow = async {
         let mut next = streams.next().await;
@@ -114,7 +125,11 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
                 () = session.follow_control_plane(&relay) => None,
             };
             session.close_streams();
-            next = if newer.is_some() { newer } else { streams.next().await };
+            next = if newer.is_some() {
+                newer
+            } else {
+                streams.next().await
+            };
         }
     };
     tokio::join!(accept_all(|| listener.accept(), serve), follow);
@@ -122,8 +137,19 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
 
 impl Session {
     pub(super) fn new(machine: Machine, changed: watch::Sender<()>) -> Arc<Session> {
-        let state = State { machine, envoy: None, control_plane: None, is_connected: false, is_feature_unknown: false, question: None, questions: 0 };
-        Arc::new(Session { state: Mutex::new(state), changed })
+        let state = State {
+            machine,
+            envoy: None,
+            control_plane: None,
+            is_connected: false,
+            is_feature_unknown: false,
+            question: None,
+            questions: 0,
+        };
+        Arc::new(Session {
+            state: Mutex::new(state),
+            changed,
+        })
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
@@ -135,8 +161,18 @@ impl Session {
         let mut state = self.state.lock();
         event(&mut state.machine);
         let output = state.machine.poll();
-        state.envoy.iter().for_each(|envoy| output.to_envoy.iter().for_each(|response| envoy.send(response)));
-        state.control_plane.iter().for_each(|server| output.to_control_plane.iter().for_each(|request| server.send(request)));
+        state.envoy.iter().for_each(|envoy| {
+            output
+                .to_envoy
+                .iter()
+                .for_each(|response| envoy.send(response))
+        });
+        state.control_plane.iter().for_each(|server| {
+            output
+                .to_control_plane
+                .iter()
+                .for_each(|request| server.send(request))
+        });
         self.changed.send_replace(());
     }
 
@@ -146,8 +182,16 @@ impl Session {
         if state.machine.may_be_batched() {
             state.questions += 1;
             let (nonce, report) = (state.questions.to_string(), Some(state.machine.report()));
-            let request = wire::Request { type_url: REPORT_TYPE.to_owned(), nonce, report, ..Default::default() };
-            state.control_plane.iter().for_each(|server| server.send(&request));
+            let request = wire::Request {
+                type_url: REPORT_TYPE.to_owned(),
+                nonce,
+                report,
+                ..Default::default()
+            };
+            state
+                .control_plane
+                .iter()
+                .for_each(|server| server.send(&request));
             state.question = Some(request.nonce);
         }
     }
@@ -186,20 +230,31 @@ impl Session {
 
     /// Keeps a stream to the control plane open, until dropped.
     async fn follow_control_plane(&self, relay: &Relay) {
-        let (mut limit, mut last_status, mut warning) = (BACKOFF.0, String::new(), ThrottledWarning::default());
+        let (mut limit, mut last_status, mut warning) =
+            (BACKOFF.0, String::new(), ThrottledWarning::default());
         loop {
             relay.turn().await;
             let (start, mut has_responded) = (Instant::now(), false);
             let end = self.stream(relay, &mut has_responded).await;
             let has_lasted = self.is_connected() && start.elapsed() > BACKOFF.1;
             self.close_upstream();
-            limit = if has_responded || has_lasted { BACKOFF.0 } else { (limit * 2).min(BACKOFF.1) };
+            limit = if has_responded || has_lasted {
+                BACKOFF.0
+            } else {
+                (limit * 2).min(BACKOFF.1)
+            };
             if let Err(e) = end {
-                // A new reason of the control plane, such as an expired token, must not be hidden by the outage before it.
-                if matches!(e.downcast_ref(), Some(StreamError::Status(..))) && std::mem::replace(&mut last_status, e.to_string()) != last_status {
+                // A new reason of the control plane, such as an expired token, must not be hidden
+                // by the outage before it.
+                if matches!(e.downcast_ref(), Some(StreamError::Status(..)))
+                    && std::mem::replace(&mut last_status, e.to_string()) != last_status
+                {
                     warning = ThrottledWarning::default();
                 }
-                warning.log(format_args!("no xDS stream to the control plane, so the proxy keeps its configuration: {e:#}"));
+                warning.log(format_args!(
+                    "no xDS stream to the control plane, so the proxy keeps its configuration: \
+                     {e:#}"
+                ));
             }
             sleep(limit * (RandomState::new().hash_one(start) % 1000) as u32 / 1000).await;
         }
@@ -210,7 +265,15 @@ impl Session {
         self.state.lock().control_plane = Some(outbox);
         // Kuma sends no headers before it has the first request.
         self.step(Machine::on_upstream_opened);
-        let (head, body) = relay.open(Request::post(PATH).header(CONTENT_TYPE, GRPC).header("te", "trailers").body(body)?).await?.into_parts();
+        let (head, body) = relay
+            .open(
+                Request::post(PATH)
+                    .header(CONTENT_TYPE, GRPC)
+                    .header("te", "trailers")
+                    .body(body)?,
+            )
+            .await?
+            .into_parts();
         anyhow::ensure!(head.status.is_success(), "it has returned {}", head.status);
         if let Some(status) = wire::status(&head.headers) {
             return Err(status.into());
@@ -229,11 +292,16 @@ impl Session {
             if !std::mem::replace(has_responded, true) {
                 self.state.lock().is_feature_unknown = !knows_feature;
                 if !knows_feature {
-                    say_all_is_loaded("the control plane does not know --load-services on-first-use");
+                    say_all_is_loaded(
+                        "the control plane does not know --load-services on-first-use",
+                    );
                 }
             }
             if response.type_url == REPORT_TYPE {
-                self.state.lock().question.take_if(|nonce| *nonce == response.nonce);
+                self.state
+                    .lock()
+                    .question
+                    .take_if(|nonce| *nonce == response.nonce);
                 self.changed.send_replace(());
             } else {
                 self.step(|machine| machine.on_response(response));
@@ -246,12 +314,21 @@ impl Session {
         let (mut changes, mut revision, mut last) = (self.changed.subscribe(), None, None);
         loop {
             let report = self.read(|machine| {
-                let is_new = machine.can_report() && revision.replace(machine.revision()) != Some(machine.revision());
+                let is_new = machine.can_report()
+                    && revision.replace(machine.revision()) != Some(machine.revision());
                 is_new.then(|| machine.report())
             });
             if report.is_some() && report != last {
-                let request = wire::Request { type_url: REPORT_TYPE.to_owned(), report, ..Default::default() };
-                self.state.lock().control_plane.iter().for_each(|server| server.send(&request));
+                let request = wire::Request {
+                    type_url: REPORT_TYPE.to_owned(),
+                    report,
+                    ..Default::default()
+                };
+                self.state
+                    .lock()
+                    .control_plane
+                    .iter()
+                    .for_each(|server| server.send(&request));
                 last = request.report;
                 sleep(REPORT_INTERVAL).await;
             } else if changes.changed().await.is_err() {

@@ -115,15 +115,25 @@ pub enum StreamError {
 
 /// Returns the status in the trailers of a stream, or in the headers of one that has no messages.
 pub fn status(headers: &HeaderMap) -> Option<StreamError> {
-    let text = |name| headers.get(name).map(|value| percent_encoding::percent_decode(value.as_bytes()).decode_utf8_lossy().into_owned());
-    Some(StreamError::Status(text("grpc-status")?, text("grpc-message").unwrap_or_default()))
+    let text = |name| {
+        headers.get(name).map(|value| {
+            percent_encoding::percent_decode(value.as_bytes())
+                .decode_utf8_lossy()
+                .into_owned()
+        })
+    };
+    Some(StreamError::Status(
+        text("grpc-status")?,
+        text("grpc-message").unwrap_or_default(),
+    ))
 }
 
 pub fn framed(message: &impl Message) -> Bytes {
     ikada_otlp_client::frame(&message.encode_to_vec(), false)
 }
 
-/// Reads the messages of a gRPC stream. It keeps no buffer between two of them, since one may have the whole configuration.
+/// Reads the messages of a gRPC stream. It keeps no buffer between two of them, since one may have
+/// the whole configuration.
 pub struct Messages<B> {
     body: B,
     unread: Bytes,
@@ -131,7 +141,10 @@ pub struct Messages<B> {
 
 impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Messages<B> {
     pub fn new(body: B) -> Self {
-        Messages { body, unread: Bytes::new() }
+        Messages {
+            body,
+            unread: Bytes::new(),
+        }
     }
 
     async fn read(&mut self, length: usize) -> Result<Vec<u8>, StreamError> {
@@ -139,9 +152,18 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Messages<B> {
         while bytes.len() < length {
             if self.unread.is_empty() {
                 let frame = self.body.frame().await.ok_or(StreamError::Ended)??;
-                self.unread = frame.into_data().map_err(|frame| frame.trailers_ref().and_then(status).unwrap_or(StreamError::Ended))?;
+                self.unread = frame.into_data().map_err(|frame| {
+                    frame
+                        .trailers_ref()
+                        .and_then(status)
+                        .unwrap_or(StreamError::Ended)
+                })?;
             }
-            bytes.extend_from_slice(&self.unread.split_to(self.unread.len().min(length - bytes.len())));
+            bytes.extend_from_slice(
+                &self
+                    .unread
+                    .split_to(self.unread.len().min(length - bytes.len())),
+            );
         }
         Ok(bytes)
     }
@@ -165,17 +187,30 @@ mod tests {
 
     #[tokio::test]
     async fn messages_are_read_however_they_are_cut_and_the_status_follows() {
-        let sent = ["", "first", "second"].map(|nonce| Request { nonce: nonce.into(), ..Default::default() });
+        let sent = ["", "first", "second"].map(|nonce| Request {
+            nonce: nonce.into(),
+            ..Default::default()
+        });
         let bytes: Vec<u8> = sent.iter().flat_map(framed).collect();
         for size in 1..=bytes.len() {
-            let trailers = [("grpc-status", "16"), ("grpc-message", "bad%20token")].map(|(n, v)| (n.parse().unwrap(), v.parse().unwrap()));
-            let frames = bytes.chunks(size).map(|chunk| Frame::data(Bytes::copy_from_slice(chunk)));
-            let frames = frames.chain([Frame::trailers(HeaderMap::from_iter(trailers))]).map(Ok::<_, hyper::Error>);
-            let mut messages = Messages::new(http_body_util::StreamBody::new(futures::stream::iter(frames)));
+            let trailers = [("grpc-status", "16"), ("grpc-message", "bad%20token")]
+                .map(|(n, v)| (n.parse().unwrap(), v.parse().unwrap()));
+            let frames = bytes
+                .chunks(size)
+                .map(|chunk| Frame::data(Bytes::copy_from_slice(chunk)));
+            let frames = frames
+                .chain([Frame::trailers(HeaderMap::from_iter(trailers))])
+                .map(Ok::<_, hyper::Error>);
+            let mut messages = Messages::new(http_body_util::StreamBody::new(
+                futures::stream::iter(frames),
+            ));
             for request in &sent {
                 assert_eq!(messages.next::<Request>().await.unwrap(), *request);
             }
-            assert_eq!(messages.next::<Request>().await.unwrap_err().to_string(), "the stream has ended with gRPC status 16: bad token");
+            assert_eq!(
+                messages.next::<Request>().await.unwrap_err().to_string(),
+                "the stream has ended with gRPC status 16: bad token"
+            );
         }
     }
 }

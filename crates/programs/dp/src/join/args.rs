@@ -18,23 +18,38 @@ Examples:
   ikada-dp join --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem --port 8080"
 )]
 pub struct Join {
-    /// The token from `ikadactl enroll`; - reads it from standard input, where other users cannot see it
+    /// The token from `ikadactl enroll`; - reads it from standard input, where other users cannot
+    /// see it
     #[arg(required_unless_present = "auth_type", conflicts_with = "auth_type")]
     pub token: Option<String>,
     /// With --auth-type, connect to the control plane at these addresses, separated by commas
-    #[arg(long, value_name = "URL", requires = "auth_type", conflicts_with = "token")]
+    #[arg(
+        long,
+        value_name = "URL",
+        requires = "auth_type",
+        conflicts_with = "token"
+    )]
     pub cp_address: Option<String>,
-    /// With --auth-type, receive requests on this port [default for an ingress: 10001, for an egress: 10002]
+    /// With --auth-type, receive requests on this port [default for an ingress: 10001, for an
+    /// egress: 10002]
     #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
-    /// With --auth-type, give the service this protocol, unless its role has the tag kuma.io/protocol [default: http]
+    /// With --auth-type, give the service this protocol, unless its role has the tag
+    /// kuma.io/protocol [default: http]
     #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
     pub protocol: Option<String>,
-    /// Redirect this machine's traffic through the sidecar, so that applications call services by name
+    /// Redirect this machine's traffic through the sidecar, so that applications call services by
+    /// name
     #[arg(long)]
     pub transparent_proxy: bool,
-    /// Do not redirect inbound connections to these ports; SSH ports and those of a control plane on this machine are always excluded
-    #[arg(long, value_name = "PORTS", value_delimiter = ',', requires = "transparent_proxy")]
+    /// Do not redirect inbound connections to these ports; SSH ports and those of a control plane
+    /// on this machine are always excluded
+    #[arg(
+        long,
+        value_name = "PORTS",
+        value_delimiter = ',',
+        requires = "transparent_proxy"
+    )]
     pub exclude_inbound_ports: Vec<String>,
     /// Make a service's port available on a port of localhost (repeatable)
     #[arg(long, value_name = "LOCAL_PORT:SERVICE:PORT", value_parser = outbound, conflicts_with = "transparent_proxy")]
@@ -42,16 +57,20 @@ pub struct Join {
     /// Forward inbound connections to this port of the application [default: the service's port]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub service_port: Option<u16>,
-    /// Forward inbound connections to this address [default: 127.0.0.1, or with --transparent-proxy the machine's address]
+    /// Forward inbound connections to this address [default: 127.0.0.1, or with --transparent-proxy
+    /// the machine's address]
     #[arg(long, value_name = "IP")]
     pub service_address: Option<IpAddr>,
-    /// Get requests only while the application passes this probe: tcp, or an HTTP path such as /healthz
+    /// Get requests only while the application passes this probe: tcp, or an HTTP path such as
+    /// /healthz
     #[arg(long, value_name = "tcp|PATH", value_parser = probe)]
     pub service_probe: Option<Value>,
-    /// Run the rate limit service of MeshGlobalRateLimit in place of an application; the token must have the protocol grpc
+    /// Run the rate limit service of MeshGlobalRateLimit in place of an application; the token must
+    /// have the protocol grpc
     #[arg(long, conflicts_with_all = ["transparent_proxy", "service_port", "service_address", "service_probe"])]
     pub rate_limit_service: bool,
-    /// Keep its counters in the Redis or Valkey whose URL is in this file; a join without this flag returns to counters in memory
+    /// Keep its counters in the Redis or Valkey whose URL is in this file; a join without this flag
+    /// returns to counters in memory
     #[arg(long, value_name = "FILE", requires = "rate_limit_service")]
     pub redis_url_file: Option<PathBuf>,
     /// Give the proxy this name, which must be unique in its zone [default: SERVICE-HOSTNAME]
@@ -66,7 +85,8 @@ pub struct Join {
     /// Tell other zones this port of an ingress [default: the port that it listens on]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub advertised_port: Option<u16>,
-    /// Verify the control plane with this CA instead of the one that the token names, if the nodes have your own certificates; --auth-type needs it
+    /// Verify the control plane with this CA instead of the one that the token names, if the nodes
+    /// have your own certificates; --auth-type needs it
     #[arg(long, value_name = "FILE")]
     pub ca_cert_file: Option<PathBuf>,
     /// Run this Envoy binary [default: the one of an earlier join, or envoy in PATH]
@@ -78,7 +98,8 @@ pub struct Join {
     /// Serve /ready on this loopback port [default: 9902, or a free one if another proxy has that]
     #[arg(long, env = "KUMA_READINESS_PORT", value_name = "PORT", value_parser = clap::value_parser!(u16).range(2..))]
     pub readiness_port: Option<u16>,
-    /// Serve Envoy's admin API to the control plane on this port [default: the readiness port minus 1]
+    /// Serve Envoy's admin API to the control plane on this port [default: the readiness port minus
+    /// 1]
     #[arg(long, env = "IKADA_DATAPLANE_ADMIN_PORT", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub admin_port: Option<u16>,
     #[command(flatten)]
@@ -104,21 +125,35 @@ fn probe(text: &str) -> Result<Value, String> {
 }
 
 fn outbound(text: &str) -> Result<Outbound, String> {
-    let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0).ok_or_else(|| format!("{text:?} is not a port"));
+    let port = |text: &str| {
+        text.parse::<u16>()
+            .ok()
+            .filter(|port| *port != 0)
+            .ok_or_else(|| format!("{text:?} is not a port"))
+    };
     match text.split(':').collect::<Vec<_>>()[..] {
-        [local, service, remote] if !service.is_empty() => {
-            Ok(Outbound { local_port: port(local)?, service: service.to_owned(), port: port(remote)? })
-        }
-        _ => Err("write LOCAL_PORT:SERVICE:PORT, such as 10001:web:8080, or 10001:west/web:8080 for a service of another zone".to_owned()),
+        [local, service, remote] if !service.is_empty() => Ok(Outbound {
+            local_port: port(local)?,
+            service: service.to_owned(),
+            port: port(remote)?,
+        }),
+        _ => Err(
+            "write LOCAL_PORT:SERVICE:PORT, such as 10001:web:8080, or 10001:west/web:8080 for a \
+             service of another zone"
+                .to_owned(),
+        ),
     }
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "It drains and stops the proxy, and removes its files and firewall rules. The control plane then deletes the Dataplane.
+#[command(
+    after_help = "It drains and stops the proxy, and removes its files and firewall rules. The \
+                  control plane then deletes the Dataplane.
 
 Examples:
   ikada-dp leave
-  ikada-dp leave web")]
+  ikada-dp leave web"
+)]
 pub struct Leave {
     /// The service, or ingress or egress; needed if this machine has several proxies
     pub service: Option<String>,

@@ -1,4 +1,5 @@
-//! Joins with the identity that a cloud gives the machine. The control plane says what the proxy is, and no token is stored.
+//! Joins with the identity that a cloud gives the machine. The control plane says what the proxy
+//! is, and no token is stored.
 
 use super::args::Join;
 use crate::{
@@ -19,26 +20,79 @@ const METADATA_ENDPOINT: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
     let claims = unverified_claims(token).context("the control plane returned no token")?;
     match claims["Scope"][0].as_str() {
-        Some("ingress") => return Ok(ProxyRole::Ingress { port: args.port.unwrap_or(10001) }),
-        Some("egress") => return Ok(ProxyRole::Egress { port: args.port.unwrap_or(10002) }),
+        Some("ingress") => {
+            return Ok(ProxyRole::Ingress {
+                port: args.port.unwrap_or(10001),
+            });
+        }
+        Some("egress") => {
+            return Ok(ProxyRole::Egress {
+                port: args.port.unwrap_or(10002),
+            });
+        }
         _ => {}
     }
-    let DataplaneClaims { mesh, tags, workload, .. } = serde_json::from_value(claims)?;
-    let mut tags: BTreeMap<_, _> = tags.into_iter().filter_map(|(name, values)| Some((name, values.into_iter().next()?))).collect();
-    let service = tags.remove(TAG_SERVICE).with_context(|| format!("this machine's identity has no {TAG_SERVICE}, which `join` needs"))?;
-    let protocol = tags.remove(TAG_PROTOCOL).or(args.protocol.clone()).unwrap_or_else(|| "http".to_owned());
-    let port = args.port.with_context(|| format!("this machine is the service {service}: give its --port"))?;
-    let labels = (!workload.is_empty()).then(|| (WORKLOAD.to_owned(), workload)).into_iter().collect();
-    Ok(ProxyRole::Sidecar { workload: Workload { mesh, service, tags, labels }, port, protocol })
+    let DataplaneClaims {
+        mesh,
+        tags,
+        workload,
+        ..
+    } = serde_json::from_value(claims)?;
+    let mut tags: BTreeMap<_, _> = tags
+        .into_iter()
+        .filter_map(|(name, values)| Some((name, values.into_iter().next()?)))
+        .collect();
+    let service = tags.remove(TAG_SERVICE).with_context(|| {
+        format!("this machine's identity has no {TAG_SERVICE}, which `join` needs")
+    })?;
+    let protocol = tags
+        .remove(TAG_PROTOCOL)
+        .or(args.protocol.clone())
+        .unwrap_or_else(|| "http".to_owned());
+    let port = args
+        .port
+        .with_context(|| format!("this machine is the service {service}: give its --port"))?;
+    let labels = (!workload.is_empty())
+        .then(|| (WORKLOAD.to_owned(), workload))
+        .into_iter()
+        .collect();
+    Ok(ProxyRole::Sidecar {
+        workload: Workload {
+            mesh,
+            service,
+            tags,
+            labels,
+        },
+        port,
+        protocol,
+    })
 }
 
 /// Logs in, and returns what `ikadactl enroll` would have given this machine.
 pub async fn invitation(args: &Join, ca_pem: Option<&str>) -> anyhow::Result<ProxyInvitation> {
-    ensure!(args.auth.auth_type != Some(AuthType::Github), "a service cannot use the credentials of a job: use `ikada-dp run --auth-type github`");
-    let (urls, ca_pem) = args.cp_address.as_deref().zip(ca_pem).context("--auth-type needs --cp-address and --ca-cert-file")?;
-    let trust = ServerTrust { ca_pem: Some(ca_pem.to_owned()), skip_verify: false };
-    let token = Login::new(&args.auth, urls, trust)?.token_within(MAX_WAIT).await?;
-    Ok(ProxyInvitation { addresses: addresses(urls), follows_nodes: false, ca_hash: fingerprint(ca_pem), role: role(&token, args)?, token })
+    ensure!(
+        args.auth.auth_type != Some(AuthType::Github),
+        "a service cannot use the credentials of a job: use `ikada-dp run --auth-type github`"
+    );
+    let (urls, ca_pem) = args
+        .cp_address
+        .as_deref()
+        .zip(ca_pem)
+        .context("--auth-type needs --cp-address and --ca-cert-file")?;
+    let trust = ServerTrust {
+        ca_pem: Some(ca_pem.to_owned()),
+        skip_verify: false,
+    };
+    let token = Login::new(&args.auth, urls, trust)?
+        .token_within(MAX_WAIT)
+        .await?;
+    Ok(ProxyInvitation {
+        addresses: addresses(urls),
+        follows_nodes: false,
+        ca_hash: fingerprint(ca_pem),
+        role: role(&token, args)?,
+        token,
+    })
 }
 
 /// Makes the proxy log in as `join` did. After a join with a token, it does not log in.
@@ -49,7 +103,10 @@ pub fn configure(auth: &Auth, environment: &mut Environment) -> anyhow::Result<(
             None => environment.remove(name),
         }
     }
-    if let Some(url) = std::env::var(METADATA_ENDPOINT).ok().filter(|_| auth.auth_type == Some(AuthType::Aws)) {
+    if let Some(url) = std::env::var(METADATA_ENDPOINT)
+        .ok()
+        .filter(|_| auth.auth_type == Some(AuthType::Aws))
+    {
         environment.set(METADATA_ENDPOINT, &url)?;
     }
     Ok(())

@@ -24,14 +24,27 @@ pub fn instance(role: &ProxyRole) -> &str {
 }
 
 pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
-    let for_service = args.service_port.is_some() || args.service_address.is_some() || args.service_probe.is_some();
+    let for_service = args.service_port.is_some()
+        || args.service_address.is_some()
+        || args.service_probe.is_some();
     let for_sidecar = args.transparent_proxy || !args.outbound.is_empty() || for_service;
     let is_sidecar = matches!(role, ProxyRole::Sidecar { .. });
-    ensure!(is_sidecar || !for_sidecar, "this token is not for a sidecar, so --transparent-proxy, --outbound and --service-… do not apply");
+    ensure!(
+        is_sidecar || !for_sidecar,
+        "this token is not for a sidecar, so --transparent-proxy, --outbound and --service-… do \
+         not apply"
+    );
     let is_grpc = matches!(role, ProxyRole::Sidecar { protocol, .. } if protocol == "grpc");
-    ensure!(is_grpc || !args.rate_limit_service, "--rate-limit-service needs a token from `ikadactl enroll ratelimit --port PORT --protocol grpc`");
+    ensure!(
+        is_grpc || !args.rate_limit_service,
+        "--rate-limit-service needs a token from `ikadactl enroll ratelimit --port PORT \
+         --protocol grpc`"
+    );
     let for_ingress = args.advertised_address.is_some() || args.advertised_port.is_some();
-    ensure!(kind(role) == ProxyKind::Ingress || !for_ingress, "this token is not for a zone ingress, so --advertised-… does not apply");
+    ensure!(
+        kind(role) == ProxyKind::Ingress || !for_ingress,
+        "this token is not for a zone ingress, so --advertised-… does not apply"
+    );
     Ok(())
 }
 
@@ -43,38 +56,74 @@ fn tags(workload: &Workload) -> Value {
 
 fn outbound(outbound: &Outbound) -> Value {
     let mut backend = match outbound.service.split_once('/') {
-        Some((zone, service)) => json!({"labels": {"kuma.io/display-name": service, "kuma.io/zone": zone}}),
+        Some((zone, service)) => {
+            json!({"labels": {"kuma.io/display-name": service, "kuma.io/zone": zone}})
+        }
         None => json!({"name": outbound.service}),
     };
     (backend["kind"], backend["port"]) = (json!("MeshService"), json!(outbound.port));
     json!({"port": outbound.local_port, "backendRef": backend})
 }
 
-/// `address` is the machine's address of now. It is written only if the operator has given it, so a proxy follows an address that DHCP changes.
-pub fn build(role: &ProxyRole, args: &Join, name: &str, address: IpAddr, admin_port: Option<u16>) -> anyhow::Result<Value> {
+/// `address` is the machine's address of now. It is written only if the operator has given it, so a
+/// proxy follows an address that DHCP changes.
+pub fn build(
+    role: &ProxyRole,
+    args: &Join,
+    name: &str,
+    address: IpAddr,
+    admin_port: Option<u16>,
+) -> anyhow::Result<Value> {
     let mut networking = match role {
-        ProxyRole::Sidecar { workload, port, protocol } => {
-            let mut inbound = json!({"port": port, "servicePort": args.service_port.unwrap_or(*port), "tags": tags(workload)});
+        ProxyRole::Sidecar {
+            workload,
+            port,
+            protocol,
+        } => {
+            let mut inbound = json!({
+                "port": port,
+                "servicePort": args.service_port.unwrap_or(*port),
+                "tags": tags(workload),
+            });
             inbound["tags"]["kuma.io/protocol"] = json!(protocol);
-            // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It only has to differ from the inbound's.
+            // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It
+            // only has to differ from the inbound's.
             if args.rate_limit_service {
                 inbound["servicePort"] = json!(if *port == 1 { 2 } else { 1 });
             }
             if let Some(probe) = &args.service_probe {
                 inbound["serviceProbe"] = probe.clone();
             }
-            // Without redirection Envoy listens on the machine's address itself, and would forward to its own port.
-            if let Some(to) = args.service_address.or((!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into())) {
-                let is_loop = !args.transparent_proxy && to == address && inbound["servicePort"] == *port;
-                ensure!(!is_loop, "the proxy and the application cannot both listen on {to}:{port}: set --service-port");
+            // Without redirection Envoy listens on the machine's address itself, and would forward
+            // to its own port.
+            if let Some(to) = args
+                .service_address
+                .or((!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into()))
+            {
+                let is_loop =
+                    !args.transparent_proxy && to == address && inbound["servicePort"] == *port;
+                ensure!(
+                    !is_loop,
+                    "the proxy and the application cannot both listen on {to}:{port}: set \
+                     --service-port"
+                );
                 inbound["serviceAddress"] = json!(to);
             }
             json!({"inbound": [inbound]})
         }
-        ProxyRole::Gateway { workload } => json!({"gateway": {"type": "BUILTIN", "tags": tags(workload)}}),
+        ProxyRole::Gateway { workload } => {
+            json!({"gateway": {"type": "BUILTIN", "tags": tags(workload)}})
+        }
         ProxyRole::Ingress { port } => {
-            let advertised = args.advertised_address.clone().unwrap_or_else(|| address.to_string());
-            json!({"port": port, "advertisedAddress": advertised, "advertisedPort": args.advertised_port.unwrap_or(*port)})
+            let advertised = args
+                .advertised_address
+                .clone()
+                .unwrap_or_else(|| address.to_string());
+            json!({
+                "port": port,
+                "advertisedAddress": advertised,
+                "advertisedPort": args.advertised_port.unwrap_or(*port),
+            })
         }
         ProxyRole::Egress { port } => json!({"port": port}),
     };
@@ -85,18 +134,28 @@ pub fn build(role: &ProxyRole, args: &Join, name: &str, address: IpAddr, admin_p
     if let Some(port) = admin_port {
         networking["admin"] = json!({"port": port});
     }
-    let mut resource = json!({"type": kind(role).resource().name(), "name": name, "networking": networking});
+    let mut resource =
+        json!({"type": kind(role).resource().name(), "name": name, "networking": networking});
     if let ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } = role {
         resource["mesh"] = json!(workload.mesh);
         resource["labels"] = json!({"app": workload.service});
         resource["labels"][labels::WORKLOAD] = json!(workload.service);
-        workload.labels.iter().for_each(|(name, value)| resource["labels"][name] = json!(value));
+        workload
+            .labels
+            .iter()
+            .for_each(|(name, value)| resource["labels"][name] = json!(value));
     }
     decode::decode(kind(role).resource(), &resource).map_err(|e| match e {
         DecodeError::Malformed(reason) => anyhow!("the proxy's definition is not valid: {reason}"),
-        DecodeError::Invalid(all) => anyhow!("the proxy's definition is not valid{}", all.iter().map(|v| format!("\n* {v}")).collect::<String>()),
+        DecodeError::Invalid(all) => anyhow!(
+            "the proxy's definition is not valid{}",
+            all.iter().map(|v| format!("\n* {v}")).collect::<String>()
+        ),
     })?;
-    if let Some(networking) = resource["networking"].as_object_mut().filter(|_| args.address.is_none()) {
+    if let Some(networking) = resource["networking"]
+        .as_object_mut()
+        .filter(|_| args.address.is_none())
+    {
         networking.remove("address");
     }
     Ok(resource)

@@ -1,4 +1,5 @@
-//! Gets the control plane's CA and the proxy's own token. What an earlier join has stored is kept only if the control plane still accepts it.
+//! Gets the control plane's CA and the proxy's own token. What an earlier join has stored is kept
+//! only if the control plane still accepts it.
 
 use crate::{
     control_plane::call::{self, Rejected},
@@ -25,12 +26,23 @@ pub struct Stored {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("its CA is not the one that the token names, so it is another control plane or needs --ca-cert-file")]
+#[error(
+    "its CA is not the one that the token names, so it is another control plane or needs \
+     --ca-cert-file"
+)]
 struct OtherCa;
 
-/// The CA arrives over a connection that is not verified. Only its hash makes it trusted, and the token is sent only after that.
+/// The CA arrives over a connection that is not verified. Only its hash makes it trusted, and the
+/// token is sent only after that.
 async fn fetch_ca(url: &str, hash: &str) -> anyhow::Result<String> {
-    let client = http_client(url, &ServerTrust { ca_pem: None, skip_verify: true }, call::TIMEOUT)?;
+    let client = http_client(
+        url,
+        &ServerTrust {
+            ca_pem: None,
+            skip_verify: true,
+        },
+        call::TIMEOUT,
+    )?;
     let pem = call::send(client.get(format!("{url}{}", check_in::CA_PATH))).await?;
     ensure!(fingerprint(&pem) == hash, OtherCa);
     Ok(pem)
@@ -48,35 +60,81 @@ struct Candidates<'a> {
 impl<'a> Candidates<'a> {
     fn new(invitation: &ProxyInvitation, name: &'a str, stored: &Stored) -> Candidates<'a> {
         let is_own = |token: &String| {
-            let has_name = token::name(token).is_some_and(|bound| bound == name || check_in::original_name(&bound) == name);
-            has_name && token::id(token) == token::id(&invitation.token) && token.bytes().all(|byte| byte.is_ascii_graphic())
+            let has_name = token::name(token)
+                .is_some_and(|bound| bound == name || check_in::original_name(&bound) == name);
+            has_name
+                && token::id(token) == token::id(&invitation.token)
+                && token.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        let [joined, renewed] = [&stored.token, &stored.renewed].map(|token| token.as_ref().map(|token| token.trim().to_owned()));
-        let current = joined.clone().filter(is_own).map(|joined| token::newest(joined, renewed.clone())).filter(is_own);
-        let others = [joined, renewed].into_iter().flatten().filter(|token| is_own(token) && Some(token) != current.as_ref());
-        Candidates { others: others.chain([invitation.token.clone()]).collect(), current, name }
+        let [joined, renewed] = [&stored.token, &stored.renewed]
+            .map(|token| token.as_ref().map(|token| token.trim().to_owned()));
+        let current = joined
+            .clone()
+            .filter(is_own)
+            .map(|joined| token::newest(joined, renewed.clone()))
+            .filter(is_own);
+        let others = [joined, renewed]
+            .into_iter()
+            .flatten()
+            .filter(|token| is_own(token) && Some(token) != current.as_ref());
+        Candidates {
+            others: others.chain([invitation.token.clone()]).collect(),
+            current,
+            name,
+        }
     }
 
     async fn try_with(&self, url: &str, ca_pem: &str) -> anyhow::Result<Credentials> {
-        let trust = ServerTrust { ca_pem: Some(ca_pem.to_owned()), skip_verify: false };
+        let trust = ServerTrust {
+            ca_pem: Some(ca_pem.to_owned()),
+            skip_verify: false,
+        };
         let mut outcome = Err(anyhow::anyhow!("there is no token"));
         for token in self.current.iter().chain(&self.others) {
             // A clone keeps its name.
             let renew_as = token::name(token).or_else(|| Some(self.name.to_owned()));
-            outcome = call::check_in(url, &trust, token, &check_in::Request { renew_as, ..Default::default() }).await.and_then(|response| {
+            outcome = call::check_in(
+                url,
+                &trust,
+                token,
+                &check_in::Request {
+                    renew_as,
+                    ..Default::default()
+                },
+            )
+            .await
+            .and_then(|response| {
                 let renewed = response.token.context("it returned no token")?;
-                Ok(Credentials { ca_pem: ca_pem.to_owned(), token: (Some(token) != self.current.as_ref()).then_some(renewed) })
+                Ok(Credentials {
+                    ca_pem: ca_pem.to_owned(),
+                    token: (Some(token) != self.current.as_ref()).then_some(renewed),
+                })
             });
             if !outcome.as_ref().is_err_and(|e| e.is::<Rejected>()) {
                 break;
             }
         }
-        outcome.map_err(|e| if format!("{e:#}").contains("not valid for name") { e.context(crate::bootstrap::WRONG_NAME) } else { e })
+        outcome.map_err(|e| {
+            if format!("{e:#}").contains("not valid for name") {
+                e.context(crate::bootstrap::WRONG_NAME)
+            } else {
+                e
+            }
+        })
     }
 }
 
-async fn with_node(url: &str, hash: &str, tokens: &Candidates<'_>, given_ca: Option<&str>, stored_ca: Option<&str>) -> anyhow::Result<Credentials> {
-    ensure!(url.starts_with("https://"), "the address does not begin with https://");
+async fn with_node(
+    url: &str,
+    hash: &str,
+    tokens: &Candidates<'_>,
+    given_ca: Option<&str>,
+    stored_ca: Option<&str>,
+) -> anyhow::Result<Credentials> {
+    ensure!(
+        url.starts_with("https://"),
+        "the address does not begin with https://"
+    );
     if let Some(given) = given_ca {
         return tokens.try_with(url, given).await;
     }
@@ -91,12 +149,15 @@ async fn with_node(url: &str, hash: &str, tokens: &Candidates<'_>, given_ca: Opt
 }
 
 fn is_unexpired(token: &str) -> bool {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
     unverified_validity(token).is_some_and(|(_, end)| u64::try_from(end).is_ok_and(|end| end > now))
 }
 
-/// Tries each node once. If none answers, stored credentials that look right are kept, so that a machine can boot before its control plane.
-/// `warn` is then told why.
+/// Tries each node once. If none answers, stored credentials that look right are kept, so that a
+/// machine can boot before its control plane. `warn` is then told why.
 pub async fn exchange(
     invitation: &ProxyInvitation,
     name: &str,
@@ -104,9 +165,21 @@ pub async fn exchange(
     stored: &Stored,
     warn: impl Fn(&str),
 ) -> anyhow::Result<Credentials> {
-    let (tokens, mut reasons, mut is_other_cluster) = (Candidates::new(invitation, name, stored), String::new(), false);
+    let (tokens, mut reasons, mut is_other_cluster) = (
+        Candidates::new(invitation, name, stored),
+        String::new(),
+        false,
+    );
     for url in &invitation.addresses {
-        match with_node(url, &invitation.ca_hash, &tokens, given_ca, stored.ca_pem.as_deref()).await {
+        match with_node(
+            url,
+            &invitation.ca_hash,
+            &tokens,
+            given_ca,
+            stored.ca_pem.as_deref(),
+        )
+        .await
+        {
             Err(e) if !e.is::<Rejected>() => {
                 is_other_cluster |= e.is::<OtherCa>();
                 reasons += &format!("\n* {url}: {e:#}");
@@ -114,11 +187,21 @@ pub async fn exchange(
             result => return result,
         }
     }
-    let ca_pem = given_ca.or(stored.ca_pem.as_deref()).filter(|pem| ikada_pki::certificates_der(pem).is_ok_and(|all| !all.is_empty()));
-    match ca_pem.filter(|_| !is_other_cluster && tokens.current.as_deref().is_some_and(is_unexpired)) {
+    let ca_pem = given_ca
+        .or(stored.ca_pem.as_deref())
+        .filter(|pem| ikada_pki::certificates_der(pem).is_ok_and(|all| !all.is_empty()));
+    match ca_pem
+        .filter(|_| !is_other_cluster && tokens.current.as_deref().is_some_and(is_unexpired))
+    {
         Some(ca_pem) => {
-            warn(&format!("Warning: the stored token is kept unverified, because no node could be asked:{}", reasons.replace("\n*", "")));
-            Ok(Credentials { ca_pem: ca_pem.to_owned(), token: None })
+            warn(&format!(
+                "Warning: the stored token is kept unverified, because no node could be asked:{}",
+                reasons.replace("\n*", "")
+            ));
+            Ok(Credentials {
+                ca_pem: ca_pem.to_owned(),
+                token: None,
+            })
         }
         None => bail!("no node of the control plane could be used{reasons}"),
     }

@@ -1,4 +1,5 @@
-//! `ikada-dp join` and `leave`. Everything that can be checked is checked before the first file is written.
+//! `ikada-dp join` and `leave`. Everything that can be checked is checked before the first file is
+//! written.
 
 pub mod args;
 mod cloud;
@@ -26,7 +27,10 @@ use std::{
 };
 
 const PROGRAM: &str = "/usr/bin/ikada-dp";
-const UNIT: (&str, &str) = ("ikada-dp@.service", include_str!("../../../../../deploy/systemd/ikada-dp@.service"));
+const UNIT: (&str, &str) = (
+    "ikada-dp@.service",
+    include_str!("../../../../../deploy/systemd/ikada-dp@.service"),
+);
 const USERS: &str = include_str!("../../../../../deploy/sysusers.d/ikada-dp.conf");
 const DIRECTORY: &str = "/etc/ikada/dp";
 const FIRST_READINESS_PORT: u16 = 9902;
@@ -53,7 +57,8 @@ impl Instance<'_> {
         format!("{DIRECTORY}/{}.{extension}", self.name)
     }
 
-    /// systemd keeps the state of a unit with `DynamicUser` below `/var/lib/private`, and links to it.
+    /// systemd keeps the state of a unit with `DynamicUser` below `/var/lib/private`, and links to
+    /// it.
     fn remove_state(&self) -> anyhow::Result<()> {
         for parent in ["/var/lib/private/ikada-dp", "/var/lib/ikada-dp"] {
             self.machine.remove(&format!("{parent}/{}", self.name))?;
@@ -67,9 +72,17 @@ impl Instance<'_> {
 
     /// A file that cannot be read counts as missing.
     fn stored(&self) -> Stored {
-        let [ca_pem, token, renewed] =
-            [self.file("ca.pem"), self.file("token"), self.state_file(token::RENEWED_FILE)].map(|file| self.machine.read(&file).ok().flatten());
-        Stored { ca_pem, token, renewed }
+        let [ca_pem, token, renewed] = [
+            self.file("ca.pem"),
+            self.file("token"),
+            self.state_file(token::RENEWED_FILE),
+        ]
+        .map(|file| self.machine.read(&file).ok().flatten());
+        Stored {
+            ca_pem,
+            token,
+            renewed,
+        }
     }
 
     /// Writes what has changed of the credentials, also over a file that is damaged.
@@ -78,12 +91,18 @@ impl Instance<'_> {
             if self.machine.read(&self.file(extension)).is_err() {
                 self.machine.remove(&self.file(extension))?;
             }
-            self.machine.configure(&self.unit(), &self.file(extension), content, mode)
+            self.machine
+                .configure(&self.unit(), &self.file(extension), content, mode)
         };
         write("ca.pem", &credentials.ca_pem, 0o644)?;
         if let Some(token) = &credentials.token {
-            // The proxy might prefer the renewed token that was not accepted. It must not write that again either.
-            if self.machine.path(&self.state_file(token::RENEWED_FILE)).exists() {
+            // The proxy might prefer the renewed token that was not accepted. It must not write
+            // that again either.
+            if self
+                .machine
+                .path(&self.state_file(token::RENEWED_FILE))
+                .exists()
+            {
                 self.machine.stop(&self.unit())?;
                 self.machine.remove(&self.state_file(token::RENEWED_FILE))?;
             }
@@ -94,11 +113,23 @@ impl Instance<'_> {
 
     /// What the unit runs, for a machine without systemd.
     fn command(&self, environment: &Environment) -> anyhow::Result<Command> {
-        let (mut command, path) = (Command::new(std::env::current_exe()?), |path: String| self.machine.path(&path));
-        command.args(["run", "--hot-restart"]).envs(environment.variables());
-        command.arg("--dataplane-file").arg(path(self.file("yaml"))).arg("--dataplane-token-file").arg(path(self.file("token")));
-        command.arg("--work-dir").arg(path(format!("/run/ikada-dp-{}", self.name)));
-        command.arg("--state-dir").arg(path(format!("/var/lib/ikada-dp/{}", self.name)));
+        let (mut command, path) = (Command::new(std::env::current_exe()?), |path: String| {
+            self.machine.path(&path)
+        });
+        command
+            .args(["run", "--hot-restart"])
+            .envs(environment.variables());
+        command
+            .arg("--dataplane-file")
+            .arg(path(self.file("yaml")))
+            .arg("--dataplane-token-file")
+            .arg(path(self.file("token")));
+        command
+            .arg("--work-dir")
+            .arg(path(format!("/run/ikada-dp-{}", self.name)));
+        command
+            .arg("--state-dir")
+            .arg(path(format!("/var/lib/ikada-dp/{}", self.name)));
         let machine_id = self.machine.path("/etc/machine-id");
         if machine_id.exists() {
             command.arg("--machine-id-file").arg(machine_id);
@@ -111,10 +142,24 @@ impl Instance<'_> {
         let mut wait = self.machine.wait(&unit);
         loop {
             let mut reason = "it is starting".to_owned();
-            for ip in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
-                match admin::fetch(&AdminAddress::Tcp(ip, port), http::Request::get("/ready"), Duration::from_secs(5)).await {
+            for ip in [
+                IpAddr::from(Ipv4Addr::LOCALHOST),
+                Ipv6Addr::LOCALHOST.into(),
+            ] {
+                match admin::fetch(
+                    &AdminAddress::Tcp(ip, port),
+                    http::Request::get("/ready"),
+                    Duration::from_secs(5),
+                )
+                .await
+                {
                     Ok(answer) if answer.status().is_success() => return Ok(wait.until_active()?),
-                    Ok(answer) => reason = format!("Envoy has no configuration yet ({})", String::from_utf8_lossy(answer.body())),
+                    Ok(answer) => {
+                        reason = format!(
+                            "Envoy has no configuration yet ({})",
+                            String::from_utf8_lossy(answer.body())
+                        )
+                    }
                     Err(_) => {}
                 }
             }
@@ -125,30 +170,69 @@ impl Instance<'_> {
 
 /// The proxies that have a file here, with their variables.
 fn instances(machine: &Machine) -> anyhow::Result<BTreeMap<String, Environment>> {
-    let files = std::fs::read_dir(machine.path(DIRECTORY)).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let names = files.filter_map(|file| Some(file.strip_suffix(".yaml").or(file.strip_suffix(".env"))?.to_owned()));
-    names.map(|name| Ok((name.clone(), machine.environment(&format!("{DIRECTORY}/{name}.env"))?))).collect()
+    let files = std::fs::read_dir(machine.path(DIRECTORY))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok());
+    let names = files.filter_map(|file| {
+        Some(
+            file.strip_suffix(".yaml")
+                .or(file.strip_suffix(".env"))?
+                .to_owned(),
+        )
+    });
+    names
+        .map(|name| {
+            Ok((
+                name.clone(),
+                machine.environment(&format!("{DIRECTORY}/{name}.env"))?,
+            ))
+        })
+        .collect()
 }
 
 fn readiness_port_of(environment: &Environment) -> Option<u16> {
-    environment.get(READINESS_PORT)?.parse().ok().filter(|port| *port > 1)
+    environment
+        .get(READINESS_PORT)?
+        .parse()
+        .ok()
+        .filter(|port| *port > 1)
 }
 
-/// The first readiness port that is free together with the admin port below it. A stopped proxy keeps its ports.
+/// The first readiness port that is free together with the admin port below it. A stopped proxy
+/// keeps its ports.
 fn free_readiness_port(others: &BTreeMap<String, Environment>) -> anyhow::Result<u16> {
-    let is_claimed = |port: u16| others.values().any(|other| readiness_port_of(other).unwrap_or(FIRST_READINESS_PORT) == port);
+    let is_claimed = |port: u16| {
+        others
+            .values()
+            .any(|other| readiness_port_of(other).unwrap_or(FIRST_READINESS_PORT) == port)
+    };
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
-    let found = (FIRST_READINESS_PORT..9999).step_by(2).find(|port| !is_claimed(*port) && is_free(*port) && is_free(port - 1));
+    let found = (FIRST_READINESS_PORT..9999)
+        .step_by(2)
+        .find(|port| !is_claimed(*port) && is_free(*port) && is_free(port - 1));
     found.context("no port from 9902 to 9998 is free: set --readiness-port")
 }
 
-async fn find_envoy(machine: &Machine, args: &Join, environment: &Environment) -> anyhow::Result<PathBuf> {
-    let named = args.binary_path.clone().unwrap_or_else(|| environment.get(BINARY).unwrap_or("envoy").into());
+async fn find_envoy(
+    machine: &Machine,
+    args: &Join,
+    environment: &Environment,
+) -> anyhow::Result<PathBuf> {
+    let named = args
+        .binary_path
+        .clone()
+        .unwrap_or_else(|| environment.get(BINARY).unwrap_or("envoy").into());
     let binary = std::path::absolute(envoy::find(&named)?)?;
     machine.check_visible(&binary)?;
     let version = envoy::version(&binary).await?;
     if let Some(warning) = version.warning() {
-        ensure!(args.allow_old_envoy || !version.is_too_old(), "{}: {warning}; upgrade it, or give --allow-old-envoy", binary.display());
+        ensure!(
+            args.allow_old_envoy || !version.is_too_old(),
+            "{}: {warning}; upgrade it, or give --allow-old-envoy",
+            binary.display()
+        );
         machine.say(&format!("Warning: {warning}"));
     }
     Ok(binary)
@@ -159,61 +243,144 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
         Some(name) => name.clone(),
         None => {
             let host = host::name()?;
-            ensure!(host.split('.').next() != Some("localhost"), "this machine has no host name that could name the proxy: set --name");
-            if host.starts_with(&format!("{instance}-")) { host } else { format!("{instance}-{host}") }
+            ensure!(
+                host.split('.').next() != Some("localhost"),
+                "this machine has no host name that could name the proxy: set --name"
+            );
+            if host.starts_with(&format!("{instance}-")) {
+                host
+            } else {
+                format!("{instance}-{host}")
+            }
         }
     };
-    name_error(&name).map_or(Ok(name.clone()), |problem| bail!("{name:?} cannot name a proxy ({problem}): set --name"))
+    name_error(&name).map_or(Ok(name.clone()), |problem| {
+        bail!("{name:?} cannot name a proxy ({problem}): set --name")
+    })
 }
 
 pub async fn join(args: &Join) -> anyhow::Result<()> {
-    let given_ca = args.ca_cert_file.as_deref().map(|file| read_file(file, "CA certificate")).transpose()?;
-    let invitation = match args.token.as_deref().map(Invitation::from_argument).transpose()? {
+    let given_ca = args
+        .ca_cert_file
+        .as_deref()
+        .map(|file| read_file(file, "CA certificate"))
+        .transpose()?;
+    let invitation = match args
+        .token
+        .as_deref()
+        .map(Invitation::from_argument)
+        .transpose()?
+    {
         Some(Invitation::Proxy(invitation)) => invitation,
         Some(other) => bail!(other.wrong_command()),
         None => cloud::invitation(args, given_ca.as_deref()).await?,
     };
     let (role, machine) = (&invitation.role, &Machine::open(&args.machine)?);
-    let instance = Instance { machine, name: definition::instance(role) };
-    ensure!(name_error(instance.name).is_none(), "the token's service {:?} cannot name a file", instance.name);
+    let instance = Instance {
+        machine,
+        name: definition::instance(role),
+    };
+    ensure!(
+        name_error(instance.name).is_none(),
+        "the token's service {:?} cannot name a file",
+        instance.name
+    );
     definition::check_flags(role, args)?;
     let mut others = instances(machine)?;
     let mut environment = others.remove(instance.name).unwrap_or_default();
-    if let Some((other, _)) = others.iter().find(|(_, other)| other.get(REDIRECT).is_some()) {
+    if let Some((other, _)) = others
+        .iter()
+        .find(|(_, other)| other.get(REDIRECT).is_some())
+    {
         let is_sidecar = matches!(role, ikada_enroll::ProxyRole::Sidecar { .. });
-        ensure!(!is_sidecar, "this machine's traffic is redirected to the sidecar of {other}, so it cannot have a second one");
-        machine.say(&format!("Warning: inbound connections go to the sidecar of {other}; exclude this proxy's ports in {}", transparent::CONFIG));
+        ensure!(
+            !is_sidecar,
+            "this machine's traffic is redirected to the sidecar of {other}, so it cannot have a \
+             second one"
+        );
+        machine.say(&format!(
+            "Warning: inbound connections go to the sidecar of {other}; exclude this proxy's \
+             ports in {}",
+            transparent::CONFIG
+        ));
     }
     if let Some(other) = others.keys().next().filter(|_| args.transparent_proxy) {
-        machine
-            .say(&format!("Warning: inbound connections to the proxy of {other} are redirected too, unless --exclude-inbound-ports has its ports"));
+        machine.say(&format!(
+            "Warning: inbound connections to the proxy of {other} are redirected too, unless \
+             --exclude-inbound-ports has its ports"
+        ));
     }
     let was_transparent = environment.get(REDIRECT).is_some();
-    ensure!(args.transparent_proxy || !was_transparent, "this sidecar is transparent: give --transparent-proxy again, or run `ikada-dp leave` first");
+    ensure!(
+        args.transparent_proxy || !was_transparent,
+        "this sidecar is transparent: give --transparent-proxy again, or run `ikada-dp leave` \
+         first"
+    );
 
-    let (name, urls) = (proxy_name(args, instance.name)?, invitation.addresses.join(","));
+    let (name, urls) = (
+        proxy_name(args, instance.name)?,
+        invitation.addresses.join(","),
+    );
     let binary = find_envoy(machine, args, &environment).await?;
-    let readiness_port = args.readiness_port.or(readiness_port_of(&environment)).map_or_else(|| free_readiness_port(&others), Ok)?;
-    let address = args.address.map_or_else(|| host::address_towards(&urls, Duration::ZERO).context("give --address"), Ok)?;
+    let readiness_port = args
+        .readiness_port
+        .or(readiness_port_of(&environment))
+        .map_or_else(|| free_readiness_port(&others), Ok)?;
+    let address = args.address.map_or_else(
+        || host::address_towards(&urls, Duration::ZERO).context("give --address"),
+        Ok,
+    )?;
     // The first proxy of a machine takes the admin port that the control plane has chosen.
-    let admin_port = args.admin_port.or((readiness_port != FIRST_READINESS_PORT).then(|| readiness_port - 1));
+    let admin_port = args
+        .admin_port
+        .or((readiness_port != FIRST_READINESS_PORT).then(|| readiness_port - 1));
     let definition = definition::build(role, args, &name, address, admin_port)?;
     let (previous, text) = (machine.read(&instance.file("yaml"))?, to_yaml(&definition)?);
-    let present = previous.as_deref().and_then(|text| ikada_cli::parse_yaml(text).ok()).unwrap_or_default();
-    if let Some(field) = ["type", "mesh"].into_iter().find(|field| present[*field].is_string() && present[*field] != definition[*field]) {
-        bail!("this machine's proxy {0} has the {field} {1}: run `ikada-dp leave {0}` to replace it", instance.name, present[field]);
+    let present = previous
+        .as_deref()
+        .and_then(|text| ikada_cli::parse_yaml(text).ok())
+        .unwrap_or_default();
+    if let Some(field) = ["type", "mesh"]
+        .into_iter()
+        .find(|field| present[*field].is_string() && present[*field] != definition[*field])
+    {
+        bail!(
+            "this machine's proxy {0} has the {field} {1}: run `ikada-dp leave {0}` to replace it",
+            instance.name,
+            present[field]
+        );
     }
-    let redirection = args.transparent_proxy.then(|| transparent::configuration(machine, args, &invitation.addresses)).transpose()?;
+    let redirection = args
+        .transparent_proxy
+        .then(|| transparent::configuration(machine, args, &invitation.addresses))
+        .transpose()?;
     let real = |path: &str| machine.path(path).to_string_lossy().into_owned();
     environment.set("KUMA_CONTROL_PLANE_URL", &urls)?;
-    environment.set("KUMA_CONTROL_PLANE_CA_CERT_FILE", &real(&instance.file("ca.pem")))?;
-    environment.set("IKADA_CONTROL_PLANE_FOLLOW_NODES", &invitation.follows_nodes.to_string())?;
+    environment.set(
+        "KUMA_CONTROL_PLANE_CA_CERT_FILE",
+        &real(&instance.file("ca.pem")),
+    )?;
+    environment.set(
+        "IKADA_CONTROL_PLANE_FOLLOW_NODES",
+        &invitation.follows_nodes.to_string(),
+    )?;
     environment.set("KUMA_DATAPLANE_PROXY_TYPE", definition::kind(role).as_str())?;
     environment.set(BINARY, &binary.to_string_lossy())?;
     environment.set(READINESS_PORT, &readiness_port.to_string())?;
-    let redis_url = args.redis_url_file.as_deref().map(crate::rate_limit::read_redis_url).transpose()?.map(|(url, _)| url);
+    let redis_url = args
+        .redis_url_file
+        .as_deref()
+        .map(crate::rate_limit::read_redis_url)
+        .transpose()?
+        .map(|(url, _)| url);
     let redis_file = redis_url.as_ref().map(|_| real(&instance.file("redis")));
-    for (name, value) in [(RATE_LIMIT_SERVICE, args.rate_limit_service.then_some("true")), (REDIS_URL_FILE, redis_file.as_deref())] {
+    for (name, value) in [
+        (
+            RATE_LIMIT_SERVICE,
+            args.rate_limit_service.then_some("true"),
+        ),
+        (REDIS_URL_FILE, redis_file.as_deref()),
+    ] {
         match value {
             Some(value) => environment.set(name, value)?,
             None => environment.remove(name),
@@ -228,8 +395,20 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     }
     cloud::configure(&args.auth, &mut environment)?;
     let credentials = match given_ca {
-        Some(ca_pem) if args.token.is_none() => Credentials { ca_pem, token: None },
-        _ => exchange::exchange(&invitation, &name, given_ca.as_deref(), &instance.stored(), |warning| machine.say(warning)).await?,
+        Some(ca_pem) if args.token.is_none() => Credentials {
+            ca_pem,
+            token: None,
+        },
+        _ => {
+            exchange::exchange(
+                &invitation,
+                &name,
+                given_ca.as_deref(),
+                &instance.stored(),
+                |warning| machine.say(warning),
+            )
+            .await?
+        }
     };
 
     let unit = instance.unit();
@@ -237,7 +416,10 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     machine.install_unit(UNIT.0, UNIT.1, PROGRAM)?;
     machine.configure(&unit, &instance.file("env"), &environment.text(), 0o644)?;
     if let Some(previous) = previous.filter(|previous| *previous != text) {
-        machine.say("Warning: the proxy's definition is replaced, so changes that you made in it are only in the .orig file");
+        machine.say(
+            "Warning: the proxy's definition is replaced, so changes that you made in it are only \
+             in the .orig file",
+        );
         machine.write(&instance.file("yaml.orig"), &previous, 0o600)?;
     }
     machine.configure(&unit, &instance.file("yaml"), &text, 0o644)?;
@@ -248,7 +430,12 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     instance.store(&credentials)?;
     if args.token.is_none() {
         // An earlier enrollment must not leave its secrets.
-        [instance.file("token"), instance.state_file(token::RENEWED_FILE)].iter().try_for_each(|file| machine.remove(file))?;
+        [
+            instance.file("token"),
+            instance.state_file(token::RENEWED_FILE),
+        ]
+        .iter()
+        .try_for_each(|file| machine.remove(file))?;
     }
     let start = async {
         if let Some(configuration) = &redirection {
@@ -257,11 +444,24 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         machine.start(&unit, Some(&mut instance.command(&environment)?))?;
         instance.wait_until_ready(readiness_port).await
     };
-    start.await.with_context(|| format!("the proxy is set up but not ready (join again, or undo it with `ikada-dp leave {}`)", instance.name))?;
+    start.await.with_context(|| {
+        format!(
+            "the proxy is set up but not ready (join again, or undo it with `ikada-dp leave {}`)",
+            instance.name
+        )
+    })?;
     let id = token::id(&invitation.token).unwrap_or_default();
-    let recorded = machine.read(&instance.state_file(clone::RECORD_FILE)).ok().flatten().and_then(|text| clone::recorded_name(&text));
-    let name = recorded.filter(|recorded| original_name(recorded) == name).unwrap_or(name);
-    machine.finish(&format!("The proxy {name} at {address} is ready. Its token has the id {id}."));
+    let recorded = machine
+        .read(&instance.state_file(clone::RECORD_FILE))
+        .ok()
+        .flatten()
+        .and_then(|text| clone::recorded_name(&text));
+    let name = recorded
+        .filter(|recorded| original_name(recorded) == name)
+        .unwrap_or(name);
+    machine.finish(&format!(
+        "The proxy {name} at {address} is ready. Its token has the id {id}."
+    ));
     Ok(())
 }
 
@@ -269,13 +469,31 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
     let machine = &Machine::open(&args.machine)?;
     let mut all = instances(machine)?;
     let names = all.keys().cloned().collect::<Vec<_>>();
-    ensure!(args.service.is_some() || names.len() < 2, "this machine has several proxies: name one of {}", names.join(", "));
-    let Some((name, environment)) = args.service.as_ref().or(names.first()).and_then(|name| all.remove_entry(name)) else {
-        let present = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        machine.finish(&format!("There is no such proxy to remove; this machine has {present}."));
+    ensure!(
+        args.service.is_some() || names.len() < 2,
+        "this machine has several proxies: name one of {}",
+        names.join(", ")
+    );
+    let Some((name, environment)) = args
+        .service
+        .as_ref()
+        .or(names.first())
+        .and_then(|name| all.remove_entry(name))
+    else {
+        let present = if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        };
+        machine.finish(&format!(
+            "There is no such proxy to remove; this machine has {present}."
+        ));
         return Ok(());
     };
-    let instance = Instance { machine, name: &name };
+    let instance = Instance {
+        machine,
+        name: &name,
+    };
     machine.disable(&instance.unit())?;
     if environment.get(REDIRECT).is_some() {
         transparent::remove(machine)?;

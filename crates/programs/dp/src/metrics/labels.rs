@@ -1,4 +1,5 @@
-//! The labels of one series. A proxy has hundreds of thousands, and a map would take ten times their text. Pure.
+//! The labels of one series. A proxy has hundreds of thousands, and a map would take ten times
+//! their text. Pure.
 
 use super::text::Labels;
 use std::{collections::BTreeMap, fmt::Write};
@@ -34,11 +35,14 @@ impl Packed {
 
     /// Its own, then those of the `common` ones that it lacks.
     pub fn and<'a>(&'a self, common: &'a Labels) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.iter().chain(borrowed(common).filter(|(name, _)| self.get(name).is_none()))
+        self.iter()
+            .chain(borrowed(common).filter(|(name, _)| self.get(name).is_none()))
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find(|label| label.0 == name).map(|label| label.1)
+        self.iter()
+            .find(|label| label.0 == name)
+            .map(|label| label.1)
     }
 
     pub fn with(&self, name: &str, value: &str) -> Packed {
@@ -59,7 +63,9 @@ impl From<Labels> for Packed {
 }
 
 fn borrowed(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
-    labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
 }
 
 #[cfg(test)]
@@ -68,9 +74,20 @@ mod tests {
 
     #[test]
     fn a_series_takes_little_more_than_its_line() {
-        let line = r#"envoy_cluster_upstream_rq_time_bucket{le="1:é",envoy_cluster_name="web",zone=""} 1"#;
-        let sample = parse(line).unwrap().pop_first().unwrap().1.samples.remove(0);
+        let line =
+            r#"envoy_cluster_upstream_rq_time_bucket{le="1:é",envoy_cluster_name="web",zone=""} 1"#;
+        let sample = parse(line)
+            .unwrap()
+            .pop_first()
+            .unwrap()
+            .1
+            .samples
+            .remove(0);
         assert!(size_of_val(&sample) + sample.labels.0.len() < 2 * line.len());
-        assert!(sample.labels.iter().eq([("envoy_cluster_name", "web"), ("le", "1:é"), ("zone", "")]));
+        assert!(sample.labels.iter().eq([
+            ("envoy_cluster_name", "web"),
+            ("le", "1:é"),
+            ("zone", "")
+        ]));
     }
 }

@@ -9,15 +9,17 @@ use opentelemetry_proto::tonic::{
     collector::metrics::v1::ExportMetricsServiceRequest as Request,
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value},
     metrics::v1::{
-        AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum, Summary,
-        SummaryDataPoint, metric::Data, number_data_point, summary_data_point::ValueAtQuantile,
+        AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint,
+        ResourceMetrics, ScopeMetrics, Sum, Summary, SummaryDataPoint, metric::Data,
+        number_data_point, summary_data_point::ValueAtQuantile,
     },
     resource::v1::Resource,
 };
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// A request, and a metric in it, is closed when it has this many bytes: twice that in all. Collectors take 4 MiB.
+/// A request, and a metric in it, is closed when it has this many bytes: twice that in all.
+/// Collectors take 4 MiB.
 const REQUEST_SIZE: usize = 1 << 20;
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
 
@@ -40,22 +42,38 @@ struct Distribution {
 }
 
 fn attribute(key: &str, value: &str) -> KeyValue {
-    let value = AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) };
-    KeyValue { key: key.to_owned(), value: Some(value), ..KeyValue::default() }
+    let value = AnyValue {
+        value: Some(any_value::Value::StringValue(value.to_owned())),
+    };
+    KeyValue {
+        key: key.to_owned(),
+        value: Some(value),
+        ..KeyValue::default()
+    }
 }
 
-fn distributions(samples: Vec<Sample>, step_label: &str) -> impl Iterator<Item = (Packed, Distribution)> {
+fn distributions(
+    samples: Vec<Sample>,
+    step_label: &str,
+) -> impl Iterator<Item = (Packed, Distribution)> {
     let mut all = BTreeMap::<Packed, Distribution>::new();
     for sample in samples {
-        let step = sample.labels.get(step_label).and_then(|step| step.parse::<f64>().ok());
+        let step = sample
+            .labels
+            .get(step_label)
+            .and_then(|step| step.parse::<f64>().ok());
         let one = all.entry(sample.labels.without(step_label)).or_default();
         match (sample.suffix, step) {
             ("_sum", _) => one.sum = Some(sample.value),
             ("_count", _) | (_, Some(f64::INFINITY)) => one.count = sample.value,
-            (_, step) => one.steps.extend(step.filter(|step| step.is_finite()).map(|step| (step, sample.value))),
+            (_, step) => one.steps.extend(
+                step.filter(|step| step.is_finite())
+                    .map(|step| (step, sample.value)),
+            ),
         }
     }
-    all.values_mut().for_each(|one| one.steps.sort_by(|a, b| a.0.total_cmp(&b.0)));
+    all.values_mut()
+        .for_each(|one| one.steps.sort_by(|a, b| a.0.total_cmp(&b.0)));
     all.into_iter()
 }
 
@@ -65,7 +83,9 @@ fn in_pieces<M: Message>(messages: impl Iterator<Item = M>) -> impl Iterator<Ite
     std::iter::from_fn(move || {
         let (mut piece, mut size) = (Vec::new(), 0);
         while size < REQUEST_SIZE {
-            let Some(message) = messages.next() else { break };
+            let Some(message) = messages.next() else {
+                break;
+            };
             size += message.encoded_len();
             piece.push(message);
         }
@@ -78,43 +98,102 @@ impl Export<'_> {
     pub fn requests(&self, scopes: Vec<Scope>) -> Vec<Vec<u8>> {
         let mut requests = Vec::new();
         for scope in scopes {
-            let metrics = scope.families.into_iter().flat_map(|(name, family)| self.metrics(name, family));
-            requests.extend(in_pieces(metrics).map(|metrics| self.request(scope.name.as_deref().unwrap_or("kuma"), metrics).encode_to_vec()));
+            let metrics = scope
+                .families
+                .into_iter()
+                .flat_map(|(name, family)| self.metrics(name, family));
+            requests.extend(in_pieces(metrics).map(|metrics| {
+                self.request(scope.name.as_deref().unwrap_or("kuma"), metrics)
+                    .encode_to_vec()
+            }));
         }
         requests
     }
 
     fn request(&self, scope: &str, metrics: Vec<Metric>) -> Request {
-        let service = self.labels.get("kuma.workload").or(self.labels.get("service")).map_or(self.instance, String::as_str);
-        let attributes = vec![attribute("service.name", service), attribute("service.instance.id", self.instance)];
-        let scope = InstrumentationScope { name: scope.to_owned(), ..InstrumentationScope::default() };
-        let scope_metrics = vec![ScopeMetrics { scope: Some(scope), metrics, ..ScopeMetrics::default() }];
-        let resource = Some(Resource { attributes, ..Resource::default() });
-        Request { resource_metrics: vec![ResourceMetrics { resource, scope_metrics, ..ResourceMetrics::default() }] }
+        let service = self
+            .labels
+            .get("kuma.workload")
+            .or(self.labels.get("service"))
+            .map_or(self.instance, String::as_str);
+        let attributes = vec![
+            attribute("service.name", service),
+            attribute("service.instance.id", self.instance),
+        ];
+        let scope = InstrumentationScope {
+            name: scope.to_owned(),
+            ..InstrumentationScope::default()
+        };
+        let scope_metrics = vec![ScopeMetrics {
+            scope: Some(scope),
+            metrics,
+            ..ScopeMetrics::default()
+        }];
+        let resource = Some(Resource {
+            attributes,
+            ..Resource::default()
+        });
+        Request {
+            resource_metrics: vec![ResourceMetrics {
+                resource,
+                scope_metrics,
+                ..ResourceMetrics::default()
+            }],
+        }
     }
 
     /// A large family becomes several metrics of one name. A series is never divided.
-    fn metrics(&self, name: String, Family { kind, help, samples }: Family) -> impl Iterator<Item = Metric> + '_ {
-        let numbers = move |samples: Vec<Sample>| in_pieces(samples.into_iter().map(move |sample| self.number(&sample)));
+    fn metrics(
+        &self,
+        name: String,
+        Family {
+            kind,
+            help,
+            samples,
+        }: Family,
+    ) -> impl Iterator<Item = Metric> + '_ {
+        let numbers = move |samples: Vec<Sample>| {
+            in_pieces(samples.into_iter().map(move |sample| self.number(&sample)))
+        };
         let pieces: Box<dyn Iterator<Item = Data> + '_> = match kind {
-            Kind::Counter => {
-                Box::new(numbers(samples).map(|data_points| Data::Sum(Sum { data_points, aggregation_temporality: CUMULATIVE, is_monotonic: true })))
+            Kind::Counter => Box::new(numbers(samples).map(|data_points| {
+                Data::Sum(Sum {
+                    data_points,
+                    aggregation_temporality: CUMULATIVE,
+                    is_monotonic: true,
+                })
+            })),
+            Kind::Gauge | Kind::Untyped => {
+                Box::new(numbers(samples).map(|data_points| Data::Gauge(Gauge { data_points })))
             }
-            Kind::Gauge | Kind::Untyped => Box::new(numbers(samples).map(|data_points| Data::Gauge(Gauge { data_points }))),
             Kind::Histogram => {
-                let pieces = in_pieces(distributions(samples, "le").map(move |d| self.histogram(d)));
-                Box::new(pieces.map(|data_points| Data::Histogram(Histogram { data_points, aggregation_temporality: CUMULATIVE })))
+                let pieces =
+                    in_pieces(distributions(samples, "le").map(move |d| self.histogram(d)));
+                Box::new(pieces.map(|data_points| {
+                    Data::Histogram(Histogram {
+                        data_points,
+                        aggregation_temporality: CUMULATIVE,
+                    })
+                }))
             }
             Kind::Summary => {
-                let pieces = in_pieces(distributions(samples, "quantile").map(move |d| self.summary(d)));
+                let pieces =
+                    in_pieces(distributions(samples, "quantile").map(move |d| self.summary(d)));
                 Box::new(pieces.map(|data_points| Data::Summary(Summary { data_points })))
             }
         };
-        pieces.map(move |data| Metric { name: name.clone(), description: help.clone(), data: Some(data), ..Metric::default() })
+        pieces.map(move |data| Metric {
+            name: name.clone(),
+            description: help.clone(),
+            data: Some(data),
+            ..Metric::default()
+        })
     }
 
     fn attributes(&self, own: &Packed) -> Vec<KeyValue> {
-        own.and(self.labels).map(|(key, value)| attribute(key, value)).collect()
+        own.and(self.labels)
+            .map(|(key, value)| attribute(key, value))
+            .collect()
     }
 
     fn number(&self, sample: &Sample) -> NumberDataPoint {
@@ -153,7 +232,11 @@ impl Export<'_> {
             time_unix_nano: self.time,
             count: lines.count as u64,
             sum: lines.sum.unwrap_or_default(),
-            quantile_values: lines.steps.into_iter().map(|(quantile, value)| ValueAtQuantile { quantile, value }).collect(),
+            quantile_values: lines
+                .steps
+                .into_iter()
+                .map(|(quantile, value)| ValueAtQuantile { quantile, value })
+                .collect(),
             ..SummaryDataPoint::default()
         }
     }
@@ -167,23 +250,57 @@ mod tests {
     fn many_metrics_take_several_requests() {
         let families = parse(&(0..50).map(|n| format!("m{n} 1\n")).collect::<String>()).unwrap();
         let labels = Labels::from([("long".to_owned(), "x".repeat(100_000))]);
-        let requests = Export { labels: &labels, instance: "web", start: 1, time: 2 }.requests(vec![Scope { name: None, families }]);
-        let counts = requests.iter().map(|bytes| Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0].metrics.len());
+        let requests = Export {
+            labels: &labels,
+            instance: "web",
+            start: 1,
+            time: 2,
+        }
+        .requests(vec![Scope {
+            name: None,
+            families,
+        }]);
+        let counts = requests.iter().map(|bytes| {
+            Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0]
+                .metrics
+                .len()
+        });
         assert_eq!(counts.collect::<Vec<_>>(), [11, 11, 11, 11, 6]);
     }
 
     #[test]
     fn one_large_family_takes_several_requests() {
         let labels = Labels::from([("long".to_owned(), "x".repeat(10_000))]);
-        for (kind, names) in [("counter", &["m"][..]), ("gauge", &["m"]), ("histogram", &["m_sum", "m_count"]), ("summary", &["m_sum", "m_count"])] {
-            let lines: String = names.iter().flat_map(|name| (0..500).map(move |n| format!("{name}{{n=\"{n}\"}} 1\n"))).collect();
+        for (kind, names) in [
+            ("counter", &["m"][..]),
+            ("gauge", &["m"]),
+            ("histogram", &["m_sum", "m_count"]),
+            ("summary", &["m_sum", "m_count"]),
+        ] {
+            let lines: String = names
+                .iter()
+                .flat_map(|name| (0..500).map(move |n| format!("{name}{{n=\"{n}\"}} 1\n")))
+                .collect();
             let families = parse(&format!("# TYPE m {kind}\n{lines}")).unwrap();
             let mut points = 0;
-            for bytes in (Export { labels: &labels, instance: "web", start: 1, time: 2 }).requests(vec![Scope { name: None, families }]) {
+            for bytes in (Export {
+                labels: &labels,
+                instance: "web",
+                start: 1,
+                time: 2,
+            })
+            .requests(vec![Scope {
+                name: None,
+                families,
+            }]) {
                 assert!(bytes.len() < 4 << 20, "{kind}");
-                let m = Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0].metrics.remove(0);
+                let m = Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0]
+                    .metrics
+                    .remove(0);
                 points += match m.data.unwrap() {
-                    Data::Sum(Sum { data_points, .. }) | Data::Gauge(Gauge { data_points }) => data_points.len(),
+                    Data::Sum(Sum { data_points, .. }) | Data::Gauge(Gauge { data_points }) => {
+                        data_points.len()
+                    }
                     Data::Histogram(histogram) => histogram.data_points.len(),
                     Data::Summary(summary) => summary.data_points.len(),
                     Data::ExponentialHistogram(_) => 0,

@@ -1,4 +1,5 @@
-//! Prometheus's text format. OpenMetrics is read too, for applications that speak nothing else. Pure.
+//! Prometheus's text format. OpenMetrics is read too, for applications that speak nothing else.
+//! Pure.
 
 use super::labels::Packed;
 use std::{collections::BTreeMap, fmt::Write};
@@ -53,18 +54,26 @@ pub struct Sample {
     pub time: Option<i64>,
 }
 
-/// Reads a whole text. The error names the first line that cannot be read, or the bound that is passed.
+/// Reads a whole text. The error names the first line that cannot be read, or the bound that is
+/// passed.
 pub fn parse(text: &str) -> Result<Families, String> {
     if text.lines().nth(MAX_LINES).is_some() {
         return Err(format!("the response has more than {MAX_LINES} lines"));
     }
     let is_open_metrics = text.trim_end().ends_with("# EOF");
     let mut families = Families::new();
-    for (at, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty()) {
+    for (at, line) in text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(str::trim)
+        .enumerate()
+        .filter(|(_, line)| !line.is_empty())
+    {
         if let Some(comment) = line.strip_prefix('#') {
             describe(&mut families, comment, is_open_metrics);
         } else {
-            let (name, sample) = sample(line, is_open_metrics).ok_or_else(|| format!("line {} is not in Prometheus's format", at + 1))?;
+            let (name, sample) = sample(line, is_open_metrics)
+                .ok_or_else(|| format!("line {} is not in Prometheus's format", at + 1))?;
             add(&mut families, name, sample);
         }
         if families.len() > MAX_FAMILIES {
@@ -80,8 +89,19 @@ fn describe(families: &mut Families, comment: &str, is_open_metrics: bool) {
     let (name, rest) = word(rest);
     let known = [Kind::Counter, Kind::Gauge, Kind::Histogram, Kind::Summary];
     match keyword {
-        "HELP" => families.entry(name.to_owned()).or_default().help = if is_open_metrics { rest.replace("\\\"", "\"") } else { rest.to_owned() },
-        "TYPE" => families.entry(name.to_owned()).or_default().kind = known.into_iter().find(|kind| kind.name() == rest).unwrap_or_default(),
+        "HELP" => {
+            families.entry(name.to_owned()).or_default().help = if is_open_metrics {
+                rest.replace("\\\"", "\"")
+            } else {
+                rest.to_owned()
+            }
+        }
+        "TYPE" => {
+            families.entry(name.to_owned()).or_default().kind = known
+                .into_iter()
+                .find(|kind| kind.name() == rest)
+                .unwrap_or_default()
+        }
         _ => {}
     }
 }
@@ -91,22 +111,36 @@ fn add(families: &mut Families, name: &str, mut sample: Sample) {
         return family.samples.push(sample);
     }
     for suffix in ["_bucket", "_sum", "_count"] {
-        if let Some(family) =
-            name.strip_suffix(suffix).and_then(|base| families.get_mut(base)).filter(|f| matches!(f.kind, Kind::Histogram | Kind::Summary))
+        if let Some(family) = name
+            .strip_suffix(suffix)
+            .and_then(|base| families.get_mut(base))
+            .filter(|f| matches!(f.kind, Kind::Histogram | Kind::Summary))
         {
             sample.suffix = suffix;
             return family.samples.push(sample);
         }
     }
     // OpenMetrics describes a counter without its `_total`.
-    let described = name.strip_suffix("_total").and_then(|base| families.get(base)).filter(|f| f.kind == Kind::Counter && f.samples.is_empty());
-    families.insert(name.to_owned(), Family { samples: vec![sample], ..described.cloned().unwrap_or_default() });
+    let described = name
+        .strip_suffix("_total")
+        .and_then(|base| families.get(base))
+        .filter(|f| f.kind == Kind::Counter && f.samples.is_empty());
+    families.insert(
+        name.to_owned(),
+        Family {
+            samples: vec![sample],
+            ..described.cloned().unwrap_or_default()
+        },
+    );
 }
 
 /// The name that a text begins with, and the rest.
 fn word(text: &str) -> (&str, &str) {
     let text = text.trim_start();
-    let (name, rest) = text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':').unwrap_or(text.len()));
+    let (name, rest) = text.split_at(
+        text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':')
+            .unwrap_or(text.len()),
+    );
     (name, rest.trim_start())
 }
 
@@ -122,10 +156,22 @@ fn sample(line: &str, is_open_metrics: bool) -> Option<(&str, Sample)> {
         None => return None,
     };
     // An exemplar follows a `#`.
-    let mut numbers = rest.split('#').next()?.split_whitespace().map(str::parse::<f64>);
+    let mut numbers = rest
+        .split('#')
+        .next()?
+        .split_whitespace()
+        .map(str::parse::<f64>);
     let (value, time) = (numbers.next()?.ok()?, numbers.next().transpose().ok()?);
     let time = time.map(|time| if is_open_metrics { time * 1000.0 } else { time } as i64);
-    Some((name, Sample { suffix: "", labels: labels.into(), value, time }))
+    Some((
+        name,
+        Sample {
+            suffix: "",
+            labels: labels.into(),
+            value,
+            time,
+        },
+    ))
 }
 
 fn labels(mut rest: &str) -> Option<(Labels, &str)> {
@@ -136,7 +182,11 @@ fn labels(mut rest: &str) -> Option<(Labels, &str)> {
             return Some((labels, after));
         }
         let (name, after) = name(rest)?;
-        let mut chars = after.strip_prefix('=')?.trim_start().strip_prefix('"')?.chars();
+        let mut chars = after
+            .strip_prefix('=')?
+            .trim_start()
+            .strip_prefix('"')?
+            .chars();
         let mut value = String::new();
         loop {
             match chars.next()? {
@@ -153,7 +203,11 @@ fn labels(mut rest: &str) -> Option<(Labels, &str)> {
 /// The nearest name that Prometheus takes for a label.
 pub fn label_name(name: &str) -> String {
     let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    if name.starts_with(|c: char| !c.is_ascii_digit()) { name } else { format!("_{name}") }
+    if name.starts_with(|c: char| !c.is_ascii_digit()) {
+        name
+    } else {
+        format!("_{name}")
+    }
 }
 
 /// In version 0.0.4 of the format. A series gets those of the `common` labels that it lacks.
@@ -167,7 +221,13 @@ pub fn write(out: &mut String, families: &Families, common: &Labels) -> std::fmt
             write!(out, "{name}{}{{", sample.suffix)?;
             for (at, (label, value)) in sample.labels.and(common).enumerate() {
                 write!(out, "{}{label}=\"", if at == 0 { "" } else { "," })?;
-                value.chars().for_each(|c| if matches!(c, '\\' | '"' | '\n') { out.extend(c.escape_default()) } else { out.push(c) });
+                value.chars().for_each(|c| {
+                    if matches!(c, '\\' | '"' | '\n') {
+                        out.extend(c.escape_default())
+                    } else {
+                        out.push(c)
+                    }
+                });
                 out.push('"');
             }
             match sample.value {
@@ -175,7 +235,10 @@ pub fn write(out: &mut String, families: &Families, common: &Labels) -> std::fmt
                 f64::NEG_INFINITY => out.push_str("} -Inf"),
                 value => write!(out, "}} {value}")?,
             }
-            sample.time.iter().try_for_each(|time| write!(out, " {time}"))?;
+            sample
+                .time
+                .iter()
+                .try_for_each(|time| write!(out, " {time}"))?;
             out.push('\n');
         }
     }
@@ -195,20 +258,32 @@ mod tests {
 
     #[test]
     fn open_metrics_becomes_the_older_format() {
-        let text = "# TYPE jobs counter\r\n# HELP jobs Done.\r\njobs_total{a = \"#}\",} 3 1.5 # {trace=\"x\"} 1\r\n\
-                    # TYPE t histogram\nt_bucket{le=\"+Inf\"} 2\nt_sum +Inf\n# EOF\n";
-        let expected = "# HELP jobs_total Done.\n# TYPE jobs_total counter\njobs_total{a=\"#}\"} 3 1500\n\
-                        # TYPE t histogram\nt_bucket{le=\"+Inf\"} 2\nt_sum{} +Inf\n";
+        let text = "# TYPE jobs counter\r\n# HELP jobs Done.\r\njobs_total{a = \"#}\",} 3 1.5 # \
+                    {trace=\"x\"} 1\r\n# TYPE t histogram\nt_bucket{le=\"+Inf\"} 2\nt_sum +Inf\n# \
+                    EOF\n";
+        let expected = "# HELP jobs_total Done.\n# TYPE jobs_total counter\njobs_total{a=\"#}\"} \
+                        3 1500\n# TYPE t histogram\nt_bucket{le=\"+Inf\"} 2\nt_sum{} +Inf\n";
         assert_eq!(written(&parse(text).unwrap()), expected);
         for wrong in ["<html>", "a{b=\"c} 1", "a one", "a.5 1", "1a 1", "a"] {
-            assert_eq!(parse(&format!("good 1\n{wrong}")), Err("line 2 is not in Prometheus's format".to_owned()), "{wrong}");
+            assert_eq!(
+                parse(&format!("good 1\n{wrong}")),
+                Err("line 2 is not in Prometheus's format".to_owned()),
+                "{wrong}"
+            );
         }
     }
 
     #[test]
     fn short_lines_are_bounded_too() {
         assert!(parse(&"a 1\n".repeat(MAX_LINES + 1)).is_err_and(|e| e.ends_with("lines")));
-        assert!(parse(&(0..=MAX_FAMILIES).map(|n| format!("a{n} 1\n")).collect::<String>()).is_err_and(|e| e.ends_with("names")));
+        assert!(
+            parse(
+                &(0..=MAX_FAMILIES)
+                    .map(|n| format!("a{n} 1\n"))
+                    .collect::<String>()
+            )
+            .is_err_and(|e| e.ends_with("names"))
+        );
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Answers Envoy's external authorization filter with the proxy's OPA policy.
 //!
-//! A request without a decision gets a gRPC error, for which Envoy applies `onAgentFailure`. The modules come from the dynamic configuration,
-//! which is polled only while it has some.
+//! A request without a decision gets a gRPC error, for which Envoy applies `onAgentFailure`. The
+//! modules come from the dynamic configuration, which is polled only while it has some.
 
 mod policy;
 mod wire;
@@ -81,20 +81,39 @@ impl std::fmt::Debug for Authorizer {
 
 impl Authorizer {
     pub fn new(source: Source) -> Arc<Authorizer> {
-        let fetched = Mutex::new(Fetched { etag: None, document: watch::Sender::default(), applied: None });
-        Arc::new(Authorizer { source, state: watch::Sender::default(), fetched, observed_bytes: AtomicUsize::new(0), warning: Default::default() })
+        let fetched = Mutex::new(Fetched {
+            etag: None,
+            document: watch::Sender::default(),
+            applied: None,
+        });
+        Arc::new(Authorizer {
+            source,
+            state: watch::Sender::default(),
+            fetched,
+            observed_bytes: AtomicUsize::new(0),
+            warning: Default::default(),
+        })
     }
 
-    /// Fetches and compiles what Envoy has now. This goes on if the caller gives up, so that short timeouts cannot prevent it.
+    /// Fetches and compiles what Envoy has now. This goes on if the caller gives up, so that short
+    /// timeouts cannot prevent it.
     async fn update(self: &Arc<Self>) -> anyhow::Result<State> {
         let this = self.clone();
-        tokio::spawn(async move { this.fetch().await.map(|()| this.state.borrow().clone()) }).await?
+        tokio::spawn(async move { this.fetch().await.map(|()| this.state.borrow().clone()) })
+            .await?
     }
 
     async fn fetch(&self) -> anyhow::Result<()> {
-        let Fetched { etag, document, applied } = &mut *self.fetched.lock().await;
+        let Fetched {
+            etag,
+            document,
+            applied,
+        } = &mut *self.fetched.lock().await;
         // A document that cannot be read must fail again, and so keep a new proxy from being ready.
-        self.source.refresh(PATH, etag, document).await.inspect_err(|_| *etag = None)?;
+        self.source
+            .refresh(PATH, etag, document)
+            .await
+            .inspect_err(|_| *etag = None)?;
         let newest = document.borrow().clone();
         if newest.as_ref().map(Arc::as_ptr) == applied.as_ref().map(Arc::as_ptr) {
             return Ok(());
@@ -106,17 +125,30 @@ impl Authorizer {
             return Ok(());
         };
         let modules = newest.modules.len();
-        match tokio::task::spawn_blocking(move || ikada_rego::isolated(move || Policy::compile(&newest)).flatten()).await? {
+        match tokio::task::spawn_blocking(move || {
+            ikada_rego::isolated(move || Policy::compile(&newest)).flatten()
+        })
+        .await?
+        {
             Ok(policy) => {
                 tracing::info!(modules, "the OPA policy is in use");
                 self.state.send_replace(State::Loaded(Arc::new(policy)));
             }
             // One that only observes would let every request pass.
-            Err(why) if matches!(&*self.state.borrow(), State::Loaded(previous) if previous.enforces()) => {
-                tracing::error!("the new OPA policy cannot be used, so the previous one stays in use: {why}");
+            Err(why)
+                if matches!(
+                    &*self.state.borrow(),
+                    State::Loaded(previous) if previous.enforces()
+                ) =>
+            {
+                tracing::error!(
+                    "the new OPA policy cannot be used, so the previous one stays in use: {why}"
+                );
             }
             Err(why) => {
-                tracing::error!("the OPA policy cannot be used, so requests get no decision: {why}");
+                tracing::error!(
+                    "the OPA policy cannot be used, so requests get no decision: {why}"
+                );
                 self.state.send_replace(State::Broken);
             }
         }
@@ -132,10 +164,16 @@ impl Authorizer {
     pub async fn run(self: Arc<Self>, listener: UnixListener) {
         let follow = async {
             let mut state = self.state.subscribe();
-            while state.wait_for(|state| !matches!(state, State::Absent)).await.is_ok() {
+            while state
+                .wait_for(|state| !matches!(state, State::Absent))
+                .await
+                .is_ok()
+            {
                 tokio::time::sleep(self.source.interval.max(RETRY.0)).await;
                 if let Err(e) = self.update().await {
-                    self.warning.log(format_args!("cannot update the OPA policy, so the previous one stays in use: {e:#}"));
+                    self.warning.log(format_args!(
+                        "cannot update the OPA policy, so the previous one stays in use: {e:#}"
+                    ));
                 }
             }
         };
@@ -144,7 +182,9 @@ impl Authorizer {
             let service = service_fn(move |request| this.clone().answer(request));
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // Envoy resets the stream of each client that gives up, which is no attack.
-            builder.max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
+            builder
+                .max_concurrent_streams(MAX_STREAMS)
+                .max_pending_accept_reset_streams(MAX_STREAMS as usize);
             futures::TryFutureExt::err_into(builder.serve_connection(TokioIo::new(stream), service))
         };
         tokio::join!(follow, accept_all(|| listener.accept(), serve));
@@ -153,7 +193,11 @@ impl Authorizer {
     async fn policy(self: &Arc<Self>) -> anyhow::Result<Arc<Policy>> {
         for attempt in 0..RETRY.1 {
             let known = self.state.borrow().clone();
-            match if matches!(known, State::Absent) { self.update().await? } else { known } {
+            match if matches!(known, State::Absent) {
+                self.update().await?
+            } else {
+                known
+            } {
                 State::Loaded(policy) => return Ok(policy),
                 State::Broken => break,
                 State::Absent if attempt + 1 < RETRY.1 => tokio::time::sleep(RETRY.0).await,
@@ -164,19 +208,34 @@ impl Authorizer {
     }
 
     /// It is `None` if the policy has failed, which that has logged.
-    async fn decide(self: Arc<Self>, request: Request<Incoming>) -> anyhow::Result<Option<Decision>> {
+    async fn decide(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> anyhow::Result<Option<Decision>> {
         let frame = collect(request.into_body(), MAX_QUESTION).await?.to_bytes();
         let (policy, (sender, decision)) = (self.policy().await?, oneshot::channel());
         let job = move || {
-            let question = frame.get(5..).filter(|_| frame[0] == 0 && !sender.is_closed()).and_then(|bytes| CheckRequest::decode(bytes).ok());
-            let Some(input) = question.map(|question| Input::from(ikada_rego::Request::from(question))) else { return };
+            let question = frame
+                .get(5..)
+                .filter(|_| frame[0] == 0 && !sender.is_closed())
+                .and_then(|bytes| CheckRequest::decode(bytes).ok());
+            let Some(input) =
+                question.map(|question| Input::from(ikada_rego::Request::from(question)))
+            else {
+                return;
+            };
             drop(sender.send(policy.decide(&input)));
             if policy.has_shadow() {
                 self.observe(policy, input, frame.len());
             }
         };
-        anyhow::ensure!(workers::DECIDING.offer(job), "too many requests wait for a decision");
-        decision.await.context("Envoy's question cannot be read, or the evaluator has crashed on it")
+        anyhow::ensure!(
+            workers::DECIDING.offer(job),
+            "too many requests wait for a decision"
+        );
+        decision
+            .await
+            .context("Envoy's question cannot be read, or the evaluator has crashed on it")
     }
 
     fn observe(self: &Arc<Self>, policy: Arc<Policy>, input: Input, bytes: usize) {
@@ -185,20 +244,38 @@ impl Authorizer {
             this.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
             policy.observe(&input);
         };
-        if self.observed_bytes.fetch_add(bytes, Ordering::Relaxed) > MAX_OBSERVED_BYTES || !workers::OBSERVING.offer(job) {
+        if self.observed_bytes.fetch_add(bytes, Ordering::Relaxed) > MAX_OBSERVED_BYTES
+            || !workers::OBSERVING.offer(job)
+        {
             self.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.warning.log(format_args!("the OPA modules in shadow mode are too slow, so they miss some requests"));
+            self.warning.log(format_args!(
+                "the OPA modules in shadow mode are too slow, so they miss some requests"
+            ));
         }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
-        let decision = self.clone().decide(request).await.inspect_err(|e| self.warning.log(format_args!("a request gets no OPA decision: {e:#}")));
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
+        let decision = self.clone().decide(request).await.inspect_err(|e| {
+            self.warning
+                .log(format_args!("a request gets no OPA decision: {e:#}"))
+        });
         let (message, status) = match decision {
-            Ok(Some(decision)) => (ikada_otlp_client::frame(&CheckResponse::from(decision).encode_to_vec(), false), 0),
+            Ok(Some(decision)) => (
+                ikada_otlp_client::frame(&CheckResponse::from(decision).encode_to_vec(), false),
+                0,
+            ),
             _ => (Bytes::new(), UNAVAILABLE),
         };
-        let trailers = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(status))]);
+        let trailers = HeaderMap::from_iter([(
+            HeaderName::from_static("grpc-status"),
+            HeaderValue::from(status),
+        )]);
         let body = Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers))));
-        Response::builder().header("content-type", "application/grpc").body(body.boxed())
+        Response::builder()
+            .header("content-type", "application/grpc")
+            .body(body.boxed())
     }
 }

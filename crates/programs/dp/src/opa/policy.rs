@@ -13,7 +13,10 @@ struct Pool {
 
 impl Pool {
     fn new(program: Program) -> Pool {
-        Pool { original: Mutex::new(program), idle: Mutex::default() }
+        Pool {
+            original: Mutex::new(program),
+            idle: Mutex::default(),
+        }
     }
 
     fn decide(&self, input: &Input) -> Result<Decision, String> {
@@ -34,13 +37,20 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Fails if the modules that are enforced do not compile. Those in shadow mode never hold them back.
+    /// Fails if the modules that are enforced do not compile. Those in shadow mode never hold them
+    /// back.
     pub fn compile(document: &Document) -> Result<Policy, String> {
         let enforced = ikada_rego::compile(document, false)?.map(Pool::new);
-        let shadow =
-            ikada_rego::compile(document, true).inspect_err(|why| tracing::error!("the OPA modules in shadow mode are not evaluated: {why}"));
+        let shadow = ikada_rego::compile(document, true).inspect_err(|why| {
+            tracing::error!("the OPA modules in shadow mode are not evaluated: {why}")
+        });
         let shadow = shadow.unwrap_or_default().map(Pool::new);
-        Ok(Policy { enforced, shadow, logs_decisions: document.logs_decisions, warning: ThrottledWarning::default() })
+        Ok(Policy {
+            enforced,
+            shadow,
+            logs_decisions: document.logs_decisions,
+            warning: ThrottledWarning::default(),
+        })
     }
 
     pub fn enforces(&self) -> bool {
@@ -52,25 +62,48 @@ impl Policy {
     }
 
     pub fn decide(&self, input: &Input) -> Option<Decision> {
-        let Some(enforced) = &self.enforced else { return Some(Decision { allowed: true, ..Decision::default() }) };
+        let Some(enforced) = &self.enforced else {
+            return Some(Decision {
+                allowed: true,
+                ..Decision::default()
+            });
+        };
         let outcome = enforced.decide(input);
         if self.logs_decisions {
             log(input, &outcome, false);
         }
-        outcome.inspect_err(|why| self.warning.log(format_args!("the OPA policy has failed on a request: {why}"))).ok()
+        outcome
+            .inspect_err(|why| {
+                self.warning.log(format_args!(
+                    "the OPA policy has failed on a request: {why}"
+                ))
+            })
+            .ok()
     }
 
     /// Logs what the modules in shadow mode would not have allowed.
     pub fn observe(&self, input: &Input) {
         let outcome = self.shadow.as_ref().map(|shadow| shadow.decide(input));
-        let is_logged = |outcome: &Result<Decision, String>| self.logs_decisions || !outcome.as_ref().is_ok_and(|decision| decision.allowed);
-        outcome.filter(is_logged).iter().for_each(|outcome| log(input, outcome, true));
+        let is_logged = |outcome: &Result<Decision, String>| {
+            self.logs_decisions || !outcome.as_ref().is_ok_and(|decision| decision.allowed)
+        };
+        outcome
+            .filter(is_logged)
+            .iter()
+            .for_each(|outcome| log(input, outcome, true));
     }
 }
 
-/// The headers and the body of a result are left out, because a module may copy credentials into them.
+/// The headers and the body of a result are left out, because a module may copy credentials into
+/// them.
 fn log(input: &Input, outcome: &Result<Decision, String>, shadow: bool) {
-    let (decision, error) = (outcome.as_ref().ok(), outcome.as_ref().err().map(String::as_str));
-    let (allowed, package) = (decision.is_some_and(|decision| decision.allowed), decision.and_then(|decision| decision.package.as_deref()));
+    let (decision, error) = (
+        outcome.as_ref().ok(),
+        outcome.as_ref().err().map(String::as_str),
+    );
+    let (allowed, package) = (
+        decision.is_some_and(|decision| decision.allowed),
+        decision.and_then(|decision| decision.package.as_deref()),
+    );
     tracing::info!(allowed, shadow, package, error, input = %input.masked(), "OPA decision");
 }

@@ -60,7 +60,8 @@ struct Timestamp {
     nanos: i32,
 }
 
-/// What the client controls is read as bytes. Otherwise invalid UTF-8 would be a failure, which a policy may allow.
+/// What the client controls is read as bytes. Otherwise invalid UTF-8 would be a failure, which a
+/// policy may allow.
 #[derive(Clone, PartialEq, Message)]
 struct Http {
     #[prost(bytes = "vec", tag = "1")]
@@ -149,11 +150,19 @@ fn text(bytes: Vec<u8>) -> String {
 
 impl From<CheckRequest> for Request {
     fn from(check: CheckRequest) -> Request {
-        let Attributes { source, destination, request } = check.attributes.unwrap_or_default();
-        let [source, destination] = [source, destination].map(Option::unwrap_or_default).map(|Peer { address, principal }| ikada_rego::Peer {
-            address: address.and_then(|address| address.socket).map(|socket| (socket.address, socket.port)),
-            principal,
-        });
+        let Attributes {
+            source,
+            destination,
+            request,
+        } = check.attributes.unwrap_or_default();
+        let [source, destination] = [source, destination].map(Option::unwrap_or_default).map(
+            |Peer { address, principal }| ikada_rego::Peer {
+                address: address
+                    .and_then(|address| address.socket)
+                    .map(|socket| (socket.address, socket.port)),
+                principal,
+            },
+        );
         let Arrival { time, http } = request.unwrap_or_default();
         let (time, http) = (time.unwrap_or_default(), http.unwrap_or_default());
         let is_raw = !http.raw_body.is_empty();
@@ -167,7 +176,11 @@ impl From<CheckRequest> for Request {
             host: text(http.host),
             scheme: text(http.scheme),
             protocol: http.protocol,
-            headers: http.headers.into_iter().map(|Pair { key, value }| (text(key), text(value))).collect::<BTreeMap<_, _>>(),
+            headers: http
+                .headers
+                .into_iter()
+                .map(|Pair { key, value }| (text(key), text(value)))
+                .collect::<BTreeMap<_, _>>(),
             size: http.size,
             body: if is_raw { http.raw_body } else { http.body },
             is_raw,
@@ -176,7 +189,10 @@ impl From<CheckRequest> for Request {
 }
 
 fn pair((key, value): (String, String)) -> Pair {
-    Pair { key: key.into(), value: value.into() }
+    Pair {
+        key: key.into(),
+        value: value.into(),
+    }
 }
 
 /// The first value of a name replaces what the client has sent, and further ones are added.
@@ -184,22 +200,63 @@ fn replacing(headers: Vec<(String, String)>) -> Vec<HeaderOption> {
     let mut seen = BTreeSet::new();
     let option = |header: (String, String)| {
         let append = (!seen.insert(header.0.clone())).then_some(Number { value: 1 });
-        HeaderOption { header: Some(pair(header)), append }
+        HeaderOption {
+            header: Some(pair(header)),
+            append,
+        }
     };
     headers.into_iter().map(option).collect()
 }
 
 impl From<Decision> for CheckResponse {
     fn from(decision: Decision) -> CheckResponse {
-        let Decision { allowed, package: _, status, body, headers, headers_to_remove, response_headers, query, query_to_remove } = decision;
+        let Decision {
+            allowed,
+            package: _,
+            status,
+            body,
+            headers,
+            headers_to_remove,
+            response_headers,
+            query,
+            query_to_remove,
+        } = decision;
         let headers = replacing(headers);
         if !allowed {
-            let denied = Denied { status: Some(Number { value: status.into() }), headers, body };
-            return CheckResponse { status: Some(Number { value: PERMISSION_DENIED }), denied: Some(denied), allowed: None };
+            let denied = Denied {
+                status: Some(Number {
+                    value: status.into(),
+                }),
+                headers,
+                body,
+            };
+            return CheckResponse {
+                status: Some(Number {
+                    value: PERMISSION_DENIED,
+                }),
+                denied: Some(denied),
+                allowed: None,
+            };
         }
-        let added = |header| HeaderOption { header: Some(pair(header)), append: Some(Number { value: 1 }) };
-        let (response_headers, query) = (response_headers.into_iter().map(added).collect(), query.into_iter().map(pair).collect());
-        let allowed = Allowed { headers, headers_to_remove, response_headers, query, query_to_remove };
-        CheckResponse { status: Some(Number::default()), denied: None, allowed: Some(allowed) }
+        let added = |header| HeaderOption {
+            header: Some(pair(header)),
+            append: Some(Number { value: 1 }),
+        };
+        let (response_headers, query) = (
+            response_headers.into_iter().map(added).collect(),
+            query.into_iter().map(pair).collect(),
+        );
+        let allowed = Allowed {
+            headers,
+            headers_to_remove,
+            response_headers,
+            query,
+            query_to_remove,
+        };
+        CheckResponse {
+            status: Some(Number::default()),
+            denied: None,
+            allowed: Some(allowed),
+        }
     }
 }

@@ -21,8 +21,15 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct Workers(LazyLock<SyncSender<Job>>);
 
 /// Decide about requests.
-pub static DECIDING: Workers = Workers(LazyLock::new(|| start(thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS))));
-/// Evaluates the modules in shadow mode. They have their own thread, so that no decision waits for a slow one.
+pub static DECIDING: Workers = Workers(LazyLock::new(|| {
+    start(
+        thread::available_parallelism()
+            .map_or(1, usize::from)
+            .min(MAX_THREADS),
+    )
+}));
+/// Evaluates the modules in shadow mode. They have their own thread, so that no decision waits for
+/// a slow one.
 pub static OBSERVING: Workers = Workers(LazyLock::new(|| start(1)));
 
 fn start(threads: usize) -> SyncSender<Job> {
@@ -30,8 +37,15 @@ fn start(threads: usize) -> SyncSender<Job> {
     let jobs = Arc::new(Mutex::new(jobs));
     for _ in 0..threads {
         let jobs = jobs.clone();
-        let work = move || std::iter::from_fn(|| jobs.lock().recv().ok()).for_each(|job| drop(catch_unwind(AssertUnwindSafe(job))));
-        if let Err(e) = thread::Builder::new().name("opa".to_owned()).stack_size(ikada_rego::STACK_BYTES).spawn(work) {
+        let work = move || {
+            std::iter::from_fn(|| jobs.lock().recv().ok())
+                .for_each(|job| drop(catch_unwind(AssertUnwindSafe(job))))
+        };
+        if let Err(e) = thread::Builder::new()
+            .name("opa".to_owned())
+            .stack_size(ikada_rego::STACK_BYTES)
+            .spawn(work)
+        {
             tracing::error!("cannot start a thread for the OPA policy: {e}");
         }
     }

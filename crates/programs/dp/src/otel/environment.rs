@@ -1,4 +1,5 @@
-//! The `OTEL_EXPORTER_OTLP_…` variables. Their values stay on this machine: the control plane learns only which are set.
+//! The `OTEL_EXPORTER_OTLP_…` variables. Their values stay on this machine: the control plane
+//! learns only which are set.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use ikada_otlp_client::Signal;
@@ -34,16 +35,24 @@ pub struct Environment {
 pub fn headers(text: &str) -> Option<HeaderMap> {
     let header = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
-        let mut value = HeaderValue::from_bytes(&percent_encoding::percent_decode_str(value.trim()).collect::<Vec<u8>>()).ok()?;
+        let mut value = HeaderValue::from_bytes(
+            &percent_encoding::percent_decode_str(value.trim()).collect::<Vec<u8>>(),
+        )
+        .ok()?;
         value.set_sensitive(true);
         Some((name.trim().parse::<HeaderName>().ok()?, value))
     };
-    text.split(',').filter(|pair| !pair.trim().is_empty()).map(header).collect()
+    text.split(',')
+        .filter(|pair| !pair.trim().is_empty())
+        .map(header)
+        .collect()
 }
 
 fn is_valid(field: &str, value: &str) -> bool {
     match field {
-        "endpoint" => value.parse::<Uri>().is_ok_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), None | Some("http" | "https"))),
+        "endpoint" => value.parse::<Uri>().is_ok_and(|uri| {
+            uri.host().is_some() && matches!(uri.scheme_str(), None | Some("http" | "https"))
+        }),
         "protocol" => ["grpc", "http/protobuf"].contains(&value),
         "headers" => headers(value).is_some(),
         "timeout" => value.parse::<u32>().is_ok(),
@@ -63,7 +72,9 @@ impl Environment {
                 let name = format!("OTEL_EXPORTER_OTLP_{infix}{field}").to_uppercase();
                 match variable(&name).as_deref().map(str::trim) {
                     None | Some("") => {}
-                    Some(value) if is_valid(field, value) => drop(layer.insert(field, value.to_owned())),
+                    Some(value) if is_valid(field, value) => {
+                        drop(layer.insert(field, value.to_owned()))
+                    }
                     Some(_) => {
                         tracing::warn!("{name} is ignored: its value is not valid");
                         invalid.push(format!("{scope}.{field}"));
@@ -75,8 +86,15 @@ impl Environment {
             }
             layer
         };
-        let (shared, signals) = (layer("shared", ""), Signal::ALL.map(|signal| layer(signal.name(), &format!("{}_", signal.name()))));
-        Environment { shared, signals, invalid }
+        let (shared, signals) = (
+            layer("shared", ""),
+            Signal::ALL.map(|signal| layer(signal.name(), &format!("{}_", signal.name()))),
+        );
+        Environment {
+            shared,
+            signals,
+            invalid,
+        }
     }
 
     pub fn of(&self, signal: Signal) -> &Layer {
@@ -87,11 +105,22 @@ impl Environment {
     pub fn inventory(&self) -> Value {
         let mut all = json!({"pipeEnabled": true});
         let signals = Signal::ALL.map(|signal| (signal.name(), self.of(signal)));
-        for (scope, layer) in [("shared", &self.shared)].into_iter().chain(signals).filter(|(_, layer)| !layer.is_empty()) {
-            all[scope] = FIELDS.into_iter().filter(|(field, _)| layer.contains_key(field)).map(|(_, flag)| (flag, true)).collect();
+        for (scope, layer) in [("shared", &self.shared)]
+            .into_iter()
+            .chain(signals)
+            .filter(|(_, layer)| !layer.is_empty())
+        {
+            all[scope] = FIELDS
+                .into_iter()
+                .filter(|(field, _)| layer.contains_key(field))
+                .map(|(_, flag)| (flag, true))
+                .collect();
             all[scope]["signal"] = scope.into();
-            all[scope]["overrideKinds"] =
-                layer.iter().filter(|(field, value)| self.shared.get(*field) != Some(value)).map(|(field, _)| *field).collect();
+            all[scope]["overrideKinds"] = layer
+                .iter()
+                .filter(|(field, value)| self.shared.get(*field) != Some(value))
+                .map(|(field, _)| *field)
+                .collect();
         }
         if !self.invalid.is_empty() {
             all["validationErrors"] = json!(self.invalid);
@@ -112,7 +141,10 @@ mod tests {
             _ => None,
         });
         let logs = json!({"signal": "logs", "headersPresent": true, "overrideKinds": ["headers"]});
-        assert_eq!(environment.inventory(), json!({"pipeEnabled": true, "logs": logs, "validationErrors": ["shared.timeout"]}));
+        assert_eq!(
+            environment.inventory(),
+            json!({"pipeEnabled": true, "logs": logs, "validationErrors": ["shared.timeout"]})
+        );
         assert_eq!(headers("a=Basic%20x==, b = 2,").unwrap()["a"], "Basic x==");
         assert!(headers("a=%0Ab").is_none());
     }

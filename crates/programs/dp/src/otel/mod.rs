@@ -1,5 +1,6 @@
-//! OpenTelemetry export. Envoy sends spans and logs to a socket of this program, which sends them to the collector that a
-//! MeshOpenTelemetryBackend and the `OTEL_EXPORTER_OTLP_…` variables of this machine name together.
+//! OpenTelemetry export. Envoy sends spans and logs to a socket of this program, which sends them
+//! to the collector that a MeshOpenTelemetryBackend and the `OTEL_EXPORTER_OTLP_…` variables of
+//! this machine name together.
 
 mod backend;
 mod environment;

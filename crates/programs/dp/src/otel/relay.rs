@@ -18,7 +18,8 @@ use tokio::{net::UnixListener, sync::Semaphore, time::Instant};
 const MAX_REQUEST: usize = 4 << 20;
 /// Requests that are being read from Envoy at a time.
 const MAX_READS: usize = 64;
-/// Bytes that wait for one collector, and for all together. Further requests are rejected, and Envoy counts them as dropped.
+/// Bytes that wait for one collector, and for all together. Further requests are rejected, and
+/// Envoy counts them as dropped.
 const QUEUE_BYTES: usize = 32 << 20;
 static ALL_QUEUES: Semaphore = Semaphore::const_new(4 * QUEUE_BYTES);
 /// What a waiting request costs besides its message, in bytes.
@@ -47,7 +48,8 @@ pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
     let serve = |stream| {
         let relay = relay.clone();
         let service = service_fn(move |request| relay.clone().answer(request));
-        let connection = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);
+        let connection = http2::Builder::new(TokioExecutor::new())
+            .serve_connection(TokioIo::new(stream), service);
         futures::TryFutureExt::err_into(connection)
     };
     accept_all(|| listener.accept(), serve).await;
@@ -55,33 +57,73 @@ pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
 
 impl Relay {
     fn new(exporters: Vec<Exporter>) -> Relay {
-        let (exporters, queue) = (exporters.into_iter().map(Arc::new).collect(), Arc::new(Semaphore::new(QUEUE_BYTES)));
-        Relay { exporters, reads: Semaphore::new(MAX_READS), queue, overflow: ThrottledWarning::default() }
+        let (exporters, queue) = (
+            exporters.into_iter().map(Arc::new).collect(),
+            Arc::new(Semaphore::new(QUEUE_BYTES)),
+        );
+        Relay {
+            exporters,
+            reads: Semaphore::new(MAX_READS),
+            queue,
+            overflow: ThrottledWarning::default(),
+        }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
         let (body, status) = match self.receive(request).await {
             Ok(()) => (frame(&[], false), 0),
             Err(status) => (Bytes::new(), status as u16),
         };
-        let trailers = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(status))]);
+        let trailers = HeaderMap::from_iter([(
+            HeaderName::from_static("grpc-status"),
+            HeaderValue::from(status),
+        )]);
         Response::builder()
             .header("content-type", "application/grpc")
-            .body(Full::new(body).with_trailers(std::future::ready(Some(Ok(trailers)))).boxed())
+            .body(
+                Full::new(body)
+                    .with_trailers(std::future::ready(Some(Ok(trailers))))
+                    .boxed(),
+            )
     }
 
     async fn receive(&self, request: Request<Incoming>) -> Result<(), Status> {
-        let exporter = self.exporters.iter().find(|exporter| exporter.signal().method() == request.uri().path()).ok_or(Status::Unimplemented)?;
-        let _slot = self.reads.try_acquire().map_err(|_| Status::ResourceExhausted)?;
-        let body = within(Duration::from_secs(10), collect(request.into_body(), MAX_REQUEST)).await.map_err(|_| Status::ResourceExhausted)?;
-        self.enqueue(exporter.clone(), unframe(&body.to_bytes()).ok_or(Status::InvalidArgument)?)
+        let exporter = self
+            .exporters
+            .iter()
+            .find(|exporter| exporter.signal().method() == request.uri().path())
+            .ok_or(Status::Unimplemented)?;
+        let _slot = self
+            .reads
+            .try_acquire()
+            .map_err(|_| Status::ResourceExhausted)?;
+        let body = within(
+            Duration::from_secs(10),
+            collect(request.into_body(), MAX_REQUEST),
+        )
+        .await
+        .map_err(|_| Status::ResourceExhausted)?;
+        self.enqueue(
+            exporter.clone(),
+            unframe(&body.to_bytes()).ok_or(Status::InvalidArgument)?,
+        )
     }
 
-    /// Delivery runs as a task of its own, because Envoy neither waits long for a response nor sends a request again.
+    /// Delivery runs as a task of its own, because Envoy neither waits long for a response nor
+    /// sends a request again.
     fn enqueue(&self, exporter: Arc<Exporter>, message: Bytes) -> Result<(), Status> {
         let cost = u32::try_from(message.len() + REQUEST_OVERHEAD).unwrap_or(u32::MAX);
-        let (Ok(own), Ok(shared)) = (self.queue.clone().try_acquire_many_owned(cost), ALL_QUEUES.try_acquire_many(cost)) else {
-            self.overflow.log(format_args!("{} are dropped: the queue for the collector is full", exporter.signal().name()));
+        let (Ok(own), Ok(shared)) = (
+            self.queue.clone().try_acquire_many_owned(cost),
+            ALL_QUEUES.try_acquire_many(cost),
+        ) else {
+            self.overflow.log(format_args!(
+                "{} are dropped: the queue for the collector is full",
+                exporter.signal().name()
+            ));
             return Err(Status::ResourceExhausted);
         };
         tokio::spawn(async move {
@@ -99,10 +141,16 @@ mod tests {
     #[tokio::test]
     async fn the_queue_is_bounded_by_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let relay = Relay::new(vec![Exporter::through_envoy(Signal::Logs, dir.path().join("absent.sock"))]);
+        let relay = Relay::new(vec![Exporter::through_envoy(
+            Signal::Logs,
+            dir.path().join("absent.sock"),
+        )]);
         let large = Bytes::from(vec![0; MAX_REQUEST]);
         let enqueue = |message: &Bytes| relay.enqueue(relay.exporters[0].clone(), message.clone());
         assert_eq!((0..100).filter(|_| enqueue(&large).is_ok()).count(), 7);
-        assert_eq!((enqueue(&large), enqueue(&Bytes::new())), (Err(Status::ResourceExhausted), Ok(())));
+        assert_eq!(
+            (enqueue(&large), enqueue(&Bytes::new())),
+            (Err(Status::ResourceExhausted), Ok(()))
+        );
     }
 }

@@ -27,22 +27,40 @@ pub struct Step {
 
 /// The `PATH` of users and of cron lacks the directories of these programs.
 pub fn find(command: &str) -> Option<PathBuf> {
-    let (program, path) = (command.split(' ').next()?, std::env::var_os("PATH").unwrap_or_default());
-    let directories = std::env::split_paths(&path).filter(|dir| dir.is_absolute()).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    directories.map(|dir| dir.join(program)).find(|file| file.is_file())
+    let (program, path) = (
+        command.split(' ').next()?,
+        std::env::var_os("PATH").unwrap_or_default(),
+    );
+    let directories = std::env::split_paths(&path)
+        .filter(|dir| dir.is_absolute())
+        .chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    directories
+        .map(|dir| dir.join(program))
+        .find(|file| file.is_file())
 }
 
 impl Step {
     /// Without input.
     pub fn new(command: impl Into<String>) -> Step {
-        Step { command: command.into(), input: String::new() }
+        Step {
+            command: command.into(),
+            input: String::new(),
+        }
     }
 
     /// Returns the command's output. An error quotes its standard error.
     pub fn run(&self) -> anyhow::Result<String> {
         let failed = || format!("cannot run `{}`", self.command);
-        let mut command = Command::new(find(&self.command).context("the program is not installed").with_context(failed)?);
-        command.args(self.command.split(' ').skip(1)).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut command = Command::new(
+            find(&self.command)
+                .context("the program is not installed")
+                .with_context(failed)?,
+        );
+        command
+            .args(self.command.split(' ').skip(1))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().with_context(failed)?;
         let stdin = child.stdin.take();
         let output = std::thread::scope(|scope| {
@@ -51,22 +69,38 @@ impl Step {
             child.wait_with_output().with_context(failed)
         })?;
         if !output.status.success() {
-            let advice = if nix::unistd::geteuid().is_root() { "" } else { " (run this as root)" };
-            bail!("`{}` failed{advice}: {}", self.command, String::from_utf8_lossy(&output.stderr).trim());
+            let advice = if nix::unistd::geteuid().is_root() {
+                ""
+            } else {
+                " (run this as root)"
+            };
+            bail!(
+                "`{}` failed{advice}: {}",
+                self.command,
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// As a shell reads it.
     pub fn text(&self) -> String {
-        if self.input.is_empty() { format!("{}\n", self.command) } else { format!("{} <<'RULES'\n{}RULES\n", self.command, self.input) }
+        if self.input.is_empty() {
+            format!("{}\n", self.command)
+        } else {
+            format!("{} <<'RULES'\n{}RULES\n", self.command, self.input)
+        }
     }
 }
 
 impl Firewall {
     /// Those whose programs this machine has.
     pub fn installed() -> Vec<Firewall> {
-        Firewall::value_variants().iter().copied().filter(|firewall| find(&firewall.commands(Family::V4).0).is_some()).collect()
+        Firewall::value_variants()
+            .iter()
+            .copied()
+            .filter(|firewall| find(&firewall.commands(Family::V4).0).is_some())
+            .collect()
     }
 
     pub fn name(self) -> &'static str {
@@ -82,13 +116,21 @@ impl Firewall {
         if self == Firewall::Nftables {
             return ("nft list tables".to_owned(), "nft -f -".to_owned());
         }
-        let program = if family == Family::V6 { self.name().replace("ip", "ip6") } else { self.name().to_owned() };
-        (format!("{program}-save"), format!("{program}-restore --noflush --wait=10"))
+        let program = if family == Family::V6 {
+            self.name().replace("ip", "ip6")
+        } else {
+            self.name().to_owned()
+        };
+        (
+            format!("{program}-save"),
+            format!("{program}-restore --noflush --wait=10"),
+        )
     }
 
     /// Whether both names lead to the same rules: `iptables` may be the legacy one.
     pub fn is_same_as(self, other: Firewall) -> bool {
-        let program = |firewall: Firewall| find(&firewall.commands(Family::V4).0)?.canonicalize().ok();
+        let program =
+            |firewall: Firewall| find(&firewall.commands(Family::V4).0)?.canonicalize().ok();
         self == other || program(self) == program(other)
     }
 
@@ -99,12 +141,23 @@ impl Firewall {
 
     /// Whether nobody has removed these chains. `present` is what it has now.
     pub fn has(self, present: &str, chains: &[Chain]) -> bool {
-        if self == Firewall::Nftables { present.lines().any(|line| line.trim() == "table ip ikada") } else { iptables::has(present, chains) }
+        if self == Firewall::Nftables {
+            present.lines().any(|line| line.trim() == "table ip ikada")
+        } else {
+            iptables::has(present, chains)
+        }
     }
 
     /// What makes these chains all that it has of ours; `None` when there is nothing to do.
     pub fn replacement(self, family: Family, present: &str, chains: &[Chain]) -> Option<Step> {
-        let input = if self == Firewall::Nftables { nftables::script(family, present, chains) } else { iptables::script(present, chains) };
-        (!input.is_empty()).then(|| Step { command: self.commands(family).1, input })
+        let input = if self == Firewall::Nftables {
+            nftables::script(family, present, chains)
+        } else {
+            iptables::script(present, chains)
+        };
+        (!input.is_empty()).then(|| Step {
+            command: self.commands(family).1,
+            input,
+        })
     }
 }

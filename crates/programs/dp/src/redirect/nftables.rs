@@ -10,12 +10,20 @@ fn word(family: Family) -> &'static str {
     }
 }
 
-/// Replaces our table with these chains, or removes it where there are none. `present` is what `nft list tables` says.
+/// Replaces our table with these chains, or removes it where there are none. `present` is what
+/// `nft list tables` says.
 pub fn script(family: Family, present: &str, chains: &[Chain]) -> String {
     let table = format!("table {} ikada", word(family));
-    let mut text = if present.lines().any(|line| line.trim() == table) { format!("delete {table}\n") } else { String::new() };
+    let mut text = if present.lines().any(|line| line.trim() == table) {
+        format!("delete {table}\n")
+    } else {
+        String::new()
+    };
     if !chains.is_empty() {
-        text += &format!("{table} {{\n{}}}\n", chains.iter().map(|c| chain(family, c)).collect::<String>());
+        text += &format!(
+            "{table} {{\n{}}}\n",
+            chains.iter().map(|c| chain(family, c)).collect::<String>()
+        );
     }
     text
 }
@@ -25,8 +33,13 @@ pub const HELD: &str = "ikada_held";
 
 /// Creates or replaces that table. Only the process that runs this script can change or flush it.
 pub fn held(family: Family, chains: &[Chain]) -> String {
-    let (table, chains) = (format!("table {} {HELD}", word(family)), chains.iter().map(|c| chain(family, c)).collect::<String>());
-    format!("add {table} {{ flags owner; }}\ndelete {table}\n{table} {{\n  flags owner\n{chains}}}\n")
+    let (table, chains) = (
+        format!("table {} {HELD}", word(family)),
+        chains.iter().map(|c| chain(family, c)).collect::<String>(),
+    );
+    format!(
+        "add {table} {{ flags owner; }}\ndelete {table}\n{table} {{\n  flags owner\n{chains}}}\n"
+    )
 }
 
 /// The first NAT rule that matches decides. The kernel allows no priority below -199.
@@ -39,15 +52,27 @@ pub fn nat_priority(hook: &str) -> i32 {
 }
 
 fn chain(family: Family, chain: &Chain) -> String {
-    let beside = |priority: i32| if chain.first { priority - 1 } else { priority + 1 };
+    let beside = |priority: i32| {
+        if chain.first {
+            priority - 1
+        } else {
+            priority + 1
+        }
+    };
     let (kind, priority) = match chain.stage {
         Stage::Raw => ("filter", beside(-300)),
         Stage::Mangle => ("filter", beside(-150)),
         Stage::Nat => ("nat", nat_priority(chain.hook.unwrap_or_default())),
         Stage::Filter => ("filter", beside(0)),
     };
-    let head = chain.hook.map(|hook| format!("type {kind} hook {hook} priority {priority};"));
-    let lines: String = head.into_iter().chain(chain.rules.iter().map(|r| rule(word(family), r))).map(|line| format!("    {line}\n")).collect();
+    let head = chain
+        .hook
+        .map(|hook| format!("type {kind} hook {hook} priority {priority};"));
+    let lines: String = head
+        .into_iter()
+        .chain(chain.rules.iter().map(|r| rule(word(family), r)))
+        .map(|line| format!("    {line}\n"))
+        .collect();
     format!("  chain {} {{\n{lines}  }}\n", chain.name)
 }
 

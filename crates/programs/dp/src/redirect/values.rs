@@ -1,4 +1,5 @@
-//! Ports, users and networks as flags and files write them. Nothing gets into a firewall's rule but by way of these types.
+//! Ports, users and networks as flags and files write them. Nothing gets into a firewall's rule but
+//! by way of these types.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, de::Error};
@@ -24,7 +25,11 @@ impl<T> Default for List<T> {
 }
 
 fn items<T: Item>(text: &str) -> Result<Vec<T>, String> {
-    text.split(T::SEPARATOR).map(str::trim).filter(|item| !item.is_empty()).map(T::parse).collect()
+    text.split(T::SEPARATOR)
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .map(T::parse)
+        .collect()
 }
 
 fn scalar(value: &Value) -> Result<String, String> {
@@ -43,7 +48,11 @@ pub fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 /// A port, as a number or a text.
 pub fn port<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
     let text = text(from)?;
-    text.trim().parse().ok().filter(|port| *port != 0).ok_or_else(|| D::Error::custom(format!("{text:?} is not a port from 1 to 65535")))
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|port| *port != 0)
+        .ok_or_else(|| D::Error::custom(format!("{text:?} is not a port from 1 to 65535")))
 }
 
 impl<'de, T: Item> Deserialize<'de> for List<T> {
@@ -54,7 +63,11 @@ impl<'de, T: Item> Deserialize<'de> for List<T> {
         };
         let mut all = Vec::new();
         for value in &values {
-            all.extend(scalar(value).and_then(|text| items(&text)).map_err(D::Error::custom)?);
+            all.extend(
+                scalar(value)
+                    .and_then(|text| items(&text))
+                    .map_err(D::Error::custom)?,
+            );
         }
         Ok(List(all))
     }
@@ -67,7 +80,8 @@ pub struct Span<T>(pub T, pub T);
 impl<T: FromStr + PartialOrd + Display> Span<T> {
     fn read(text: &str) -> Option<Span<T>> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        Some(Span(first.trim().parse().ok()?, last.trim().parse().ok()?)).filter(|span| span.0 <= span.1)
+        Some(Span(first.trim().parse().ok()?, last.trim().parse().ok()?))
+            .filter(|span| span.0 <= span.1)
     }
     /// Whether it has a number.
     pub fn contains(&self, number: T) -> bool {
@@ -75,26 +89,38 @@ impl<T: FromStr + PartialOrd + Display> Span<T> {
     }
     /// With a firewall's sign between its ends.
     pub fn text(&self, sign: char) -> String {
-        if self.0 == self.1 { self.0.to_string() } else { format!("{}{sign}{}", self.0, self.1) }
+        if self.0 == self.1 {
+            self.0.to_string()
+        } else {
+            format!("{}{sign}{}", self.0, self.1)
+        }
     }
 }
 
 impl Item for Span<u16> {
     fn parse(text: &str) -> Result<Self, String> {
-        Span::read(text).filter(|span| span.0 != 0).ok_or_else(|| format!("{text:?} is neither a port from 1 to 65535 nor a range like 8000-8100"))
+        Span::read(text).filter(|span| span.0 != 0).ok_or_else(|| {
+            format!("{text:?} is neither a port from 1 to 65535 nor a range like 8000-8100")
+        })
     }
 }
 
 impl Item for Span<u32> {
     fn parse(text: &str) -> Result<Self, String> {
-        Span::read(text).ok_or_else(|| format!("{text:?} is neither a UID nor a range like 1000-1010"))
+        Span::read(text)
+            .ok_or_else(|| format!("{text:?} is neither a UID nor a range like 1000-1010"))
     }
 }
 
 impl Item for IpNet {
     fn parse(text: &str) -> Result<Self, String> {
-        let network = text.parse::<IpNet>().ok().or_else(|| Some(text.parse::<IpAddr>().ok()?.into()));
-        network.map(|network| network.trunc()).ok_or_else(|| format!("{text:?} is neither an IP address nor a network like 10.0.0.0/8"))
+        let network = text
+            .parse::<IpNet>()
+            .ok()
+            .or_else(|| Some(text.parse::<IpAddr>().ok()?.into()));
+        network.map(|network| network.trunc()).ok_or_else(|| {
+            format!("{text:?} is neither an IP address nor a network like 10.0.0.0/8")
+        })
     }
 }
 
@@ -117,7 +143,10 @@ impl Protocol {
 
 impl Item for Protocol {
     fn parse(text: &str) -> Result<Self, String> {
-        Protocol::BOTH.into_iter().find(|p| p.name().eq_ignore_ascii_case(text)).ok_or_else(|| format!("{text:?} is neither tcp nor udp"))
+        Protocol::BOTH
+            .into_iter()
+            .find(|p| p.name().eq_ignore_ascii_case(text))
+            .ok_or_else(|| format!("{text:?} is neither tcp nor udp"))
     }
 }
 
@@ -133,13 +162,27 @@ impl Item for UserPorts {
     const SEPARATOR: char = ';';
     fn parse(text: &str) -> Result<Self, String> {
         let mut parts = text.rsplitn(3, ':').map(str::trim);
-        let mut part = |all: &'static str| parts.next().filter(|part| !matches!(*part, "" | "*")).unwrap_or(all);
-        let read = UserPorts { users: items(part(""))?, ports: items(part("1-65535"))?, protocols: items(part("tcp,udp"))? };
-        if read.users.is_empty() { Err(format!("{text:?} has no UID: write it like tcp:443:1000")) } else { Ok(read) }
+        let mut part = |all: &'static str| {
+            parts
+                .next()
+                .filter(|part| !matches!(*part, "" | "*"))
+                .unwrap_or(all)
+        };
+        let read = UserPorts {
+            users: items(part(""))?,
+            ports: items(part("1-65535"))?,
+            protocols: items(part("tcp,udp"))?,
+        };
+        if read.users.is_empty() {
+            Err(format!("{text:?} has no UID: write it like tcp:443:1000"))
+        } else {
+            Ok(read)
+        }
     }
 }
 
-/// `INTERFACE:NETWORK`: containers or virtual machines whose traffic counts as this machine's. A `+` ends the beginning of several names.
+/// `INTERFACE:NETWORK`: containers or virtual machines whose traffic counts as this machine's. A
+/// `+` ends the beginning of several names.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VirtualNetwork {
     pub interface: String,
@@ -149,12 +192,21 @@ pub struct VirtualNetwork {
 impl Item for VirtualNetwork {
     fn parse(text: &str) -> Result<Self, String> {
         let is_name = |name: &str| {
-            let rest = name.strip_suffix('+').unwrap_or(name).chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+            let rest = name
+                .strip_suffix('+')
+                .unwrap_or(name)
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
             rest && name.len() <= 15 && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         };
         let parts = text.split_once(':').filter(|(name, _)| is_name(name));
-        let (interface, network) = parts.ok_or_else(|| format!("{text:?} is not an interface and a network like docker0:172.17.0.0/16"))?;
-        Ok(VirtualNetwork { interface: interface.to_owned(), network: Item::parse(network)? })
+        let (interface, network) = parts.ok_or_else(|| {
+            format!("{text:?} is not an interface and a network like docker0:172.17.0.0/16")
+        })?;
+        Ok(VirtualNetwork {
+            interface: interface.to_owned(),
+            network: Item::parse(network)?,
+        })
     }
 }
 
@@ -166,9 +218,18 @@ mod tests {
     #[test]
     fn users_with_and_without_ports() {
         let read = |text| UserPorts::parse(text).map(|r| (r.protocols.len(), r.ports, r.users));
-        assert_eq!(read("1000"), Ok((2, vec![Span(1, 65535)], vec![Span(1000, 1000)])));
-        assert_eq!(read("udp:*:5-7"), Ok((1, vec![Span(1, 65535)], vec![Span(5, 7)])));
-        assert_eq!(read("22,80-90:0"), Ok((2, vec![Span(22, 22), Span(80, 90)], vec![Span(0, 0)])));
+        assert_eq!(
+            read("1000"),
+            Ok((2, vec![Span(1, 65535)], vec![Span(1000, 1000)]))
+        );
+        assert_eq!(
+            read("udp:*:5-7"),
+            Ok((1, vec![Span(1, 65535)], vec![Span(5, 7)]))
+        );
+        assert_eq!(
+            read("22,80-90:0"),
+            Ok((2, vec![Span(22, 22), Span(80, 90)], vec![Span(0, 0)]))
+        );
         for wrong in ["tcp:80:*", "sctp:80:1", "a:tcp:80:1", "90-80:1", "0:1"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }

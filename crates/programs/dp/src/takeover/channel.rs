@@ -1,8 +1,10 @@
 //! Stands between a new Envoy and its predecessor on their hot restart socket.
 //!
-//! The new Envoy sends requests to the old one's datagram socket, and waits for each reply on a socket of its own. While the old one's socket has
-//! another name, the requests arrive here. Those for listening sockets are passed on. Those that would change the old Envoy wait until the new one
-//! has proven itself. The messages are the same for all Envoys with one `--hot-restart-version`.
+//! The new Envoy sends requests to the old one's datagram socket, and waits for each reply on a
+//! socket of its own. While the old one's socket has another name, the requests arrive here. Those
+//! for listening sockets are passed on. Those that would change the old Envoy wait until the new
+//! one has proven itself. The messages are the same for all Envoys with one
+//! `--hot-restart-version`.
 
 use crate::envoy::HotRestart;
 use prost::Message as _;
@@ -17,7 +19,8 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-/// Both Envoys accept connections for this long, so that one that crashes when it begins to serve finds the other still there.
+/// Both Envoys accept connections for this long, so that one that crashes when it begins to serve
+/// finds the other still there.
 const PROBATION: Duration = Duration::from_secs(3);
 /// The old Envoy may take this long for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,7 +67,11 @@ struct Empty {}
 
 /// A message follows its length, which has eight bytes.
 fn framed(message: &Message) -> Vec<u8> {
-    [(message.encoded_len() as u64).to_be_bytes().to_vec(), message.encode_to_vec()].concat()
+    [
+        (message.encoded_len() as u64).to_be_bytes().to_vec(),
+        message.encode_to_vec(),
+    ]
+    .concat()
 }
 
 fn bind(path: &Path) -> io::Result<UnixDatagram> {
@@ -118,15 +125,44 @@ pub struct Channel {
 
 impl Channel {
     /// `hot_restart` is that of the new Envoy, and `uptime` that of the old one.
-    pub fn open(hot_restart: &HotRestart<'_>, uptime: Duration, shares_admin: bool) -> io::Result<Channel> {
-        let old = Moved::new(hot_restart.socket("parent", hot_restart.epoch.saturating_sub(1)), "hot_old")?;
-        let (new, started) = (hot_restart.socket("child", hot_restart.epoch), SystemTime::now().checked_sub(uptime).unwrap_or_else(SystemTime::now));
-        Ok(Channel { socket: bind(&old.home)?, old, new, started, shares_admin, shutdown_admin: None, held: Vec::new() })
+    pub fn open(
+        hot_restart: &HotRestart<'_>,
+        uptime: Duration,
+        shares_admin: bool,
+    ) -> io::Result<Channel> {
+        let old = Moved::new(
+            hot_restart.socket("parent", hot_restart.epoch.saturating_sub(1)),
+            "hot_old",
+        )?;
+        let (new, started) = (
+            hot_restart.socket("child", hot_restart.epoch),
+            SystemTime::now()
+                .checked_sub(uptime)
+                .unwrap_or_else(SystemTime::now),
+        );
+        Ok(Channel {
+            socket: bind(&old.home)?,
+            old,
+            new,
+            started,
+            shares_admin,
+            shutdown_admin: None,
+            held: Vec::new(),
+        })
     }
 
     async fn reply(&self, reply: Reply) {
         // This fails only if the new Envoy has exited, which its supervisor reports.
-        let _ = self.socket.send_to(&framed(&Message { request: None, reply: Some(reply) }), &self.new).await;
+        let _ = self
+            .socket
+            .send_to(
+                &framed(&Message {
+                    request: None,
+                    reply: Some(reply),
+                }),
+                &self.new,
+            )
+            .await;
     }
 
     /// Answers the new Envoy until it has accepted connections for [`PROBATION`].
@@ -142,14 +178,32 @@ impl Channel {
                 },
             };
             let datagram = buffer[..length].to_vec();
-            let request = datagram.get(8..).and_then(|bytes| Message::decode(bytes).ok()?.request).unwrap_or_default();
+            let request = datagram
+                .get(8..)
+                .and_then(|bytes| Message::decode(bytes).ok()?.request)
+                .unwrap_or_default();
             if request.stats.is_some() {
                 // The old Envoy's counters would hide what the new one has rejected.
-                self.reply(Reply { stats: Some(Empty {}), shutdown_admin: None }).await;
+                self.reply(Reply {
+                    stats: Some(Empty {}),
+                    shutdown_admin: None,
+                })
+                .await;
             } else if request.shutdown_admin.is_some() && !self.shares_admin {
-                let original_start_time_unix_seconds = self.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-                let answer = AdminIsShutDown { original_start_time_unix_seconds, enable_reuse_port_default: true };
-                self.reply(Reply { shutdown_admin: Some(answer), stats: None }).await;
+                let original_start_time_unix_seconds = self
+                    .started
+                    .duration_since(SystemTime::UNIX_EPOCH)
+                    .unwrap_or_default()
+                    .as_secs();
+                let answer = AdminIsShutDown {
+                    original_start_time_unix_seconds,
+                    enable_reuse_port_default: true,
+                };
+                self.reply(Reply {
+                    shutdown_admin: Some(answer),
+                    stats: None,
+                })
+                .await;
                 self.shutdown_admin = Some(datagram);
             } else if request.drain_listeners.is_some() || end.is_some() {
                 end = end.or(Some(Instant::now() + PROBATION));
@@ -160,35 +214,43 @@ impl Channel {
         }
     }
 
-    /// Gives the old Envoy its orders, and lets the two talk to each other from now on. `admin` has the present and the final name of the new
-    /// Envoy's admin socket. After an error the old Envoy still accepts connections.
+    /// Gives the old Envoy its orders, and lets the two talk to each other from now on. `admin` has
+    /// the present and the final name of the new Envoy's admin socket. After an error the old Envoy
+    /// still accepts connections.
     pub async fn commit(&mut self, admin: Option<(&Path, &Path)>) -> io::Result<()> {
         let mut buffer = vec![0; MAX_DATAGRAM];
         if let Some(request) = &self.shutdown_admin {
-            // This also stops the Envoy before the old one. The new Envoy has had its reply, and no other is under way.
+            // This also stops the Envoy before the old one. The new Envoy has had its reply, and no
+            // other is under way.
             let moved = Moved::new(self.new.clone(), "hot_new")?;
             let replies = bind(&moved.home)?;
-            let kept = admin.and_then(|(_, real)| Moved::linked(real.to_owned(), "kuma-old-admin.sock").ok());
+            let kept = admin
+                .and_then(|(_, real)| Moved::linked(real.to_owned(), "kuma-old-admin.sock").ok());
             admin.map_or(Ok(()), |(next, real)| fs::rename(next, real))?;
             let exchange = async {
                 self.socket.send_to(request, &self.old.aside).await?;
                 replies.recv(&mut buffer).await
             };
             timeout(REPLY_TIMEOUT, exchange).await??;
-            kept.iter().try_for_each(|old| fs::remove_file(&old.aside))?;
+            kept.iter()
+                .try_for_each(|old| fs::remove_file(&old.aside))?;
         }
         for datagram in &self.held {
             self.socket.send_to(datagram, &self.old.aside).await?;
         }
-        // There is no way back from here. A request may have arrived just before the socket got its name again.
+        // There is no way back from here. A request may have arrived just before the socket got its
+        // name again.
         let _ = fs::rename(&self.old.aside, &self.old.home);
-        while let Ok(Ok(length)) = timeout(Duration::from_millis(100), self.socket.recv(&mut buffer)).await {
+        while let Ok(Ok(length)) =
+            timeout(Duration::from_millis(100), self.socket.recv(&mut buffer)).await
+        {
             let _ = self.socket.send_to(&buffer[..length], &self.old.home).await;
         }
         Ok(())
     }
 
-    /// Call this when the new Envoy is gone. The old one aborts if it cannot deliver a reply, so those that it still owes are taken here.
+    /// Call this when the new Envoy is gone. The old one aborts if it cannot deliver a reply, so
+    /// those that it still owes are taken here.
     pub fn abandon(self) {
         if let Ok(replies) = bind(&self.new) {
             tokio::spawn(async move {

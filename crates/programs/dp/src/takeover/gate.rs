@@ -1,7 +1,7 @@
 //! Keeps a new Envoy from accepting connections while it loads its configuration.
 //!
-//! Envoy starts its workers only when every listener has its routes. The gate is one more listener, which nobody calls, and whose routes come
-//! from `ikada-dp`.
+//! Envoy starts its workers only when every listener has its routes. The gate is one more listener,
+//! which nobody calls, and whose routes come from `ikada-dp`.
 
 use crate::{
     control_plane::{add_static, pipe_cluster},
@@ -32,13 +32,22 @@ async fn routes(mut is_open: watch::Receiver<bool>) -> Response<Full<Bytes>> {
     if is_open.wait_for(|is_open| *is_open).await.is_err() {
         std::future::pending::<()>().await;
     }
-    let routes = json!({"resources": [{"@type": "type.googleapis.com/envoy.config.route.v3.RouteConfiguration", "name": NAME}]});
+    let routes = json!({
+        "resources": [{
+            "@type": "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
+            "name": NAME,
+        }],
+    });
     Response::new(Full::from(routes.to_string()))
 }
 
 impl Gate {
     pub fn close(dir: &WorkDir) -> anyhow::Result<Gate> {
-        let (server, (is_open, seen), mut task) = (dir.socket("kuma-gate-rds"), watch::channel(false), JoinSet::new());
+        let (server, (is_open, seen), mut task) = (
+            dir.socket("kuma-gate-rds"),
+            watch::channel(false),
+            JoinSet::new(),
+        );
         let socket = listen_at(&server)?;
         task.spawn(async move {
             let serve = |stream: tokio::net::UnixStream| {
@@ -47,34 +56,60 @@ impl Gate {
             };
             accept_all(|| socket.accept(), serve).await;
         });
-        Ok(Gate { server, listener: dir.socket("kuma-gate"), is_open, _task: task })
+        Ok(Gate {
+            server,
+            listener: dir.socket("kuma-gate"),
+            is_open,
+            _task: task,
+        })
     }
 
     pub fn open(&self) {
         self.is_open.send_replace(true);
     }
 
-    /// Returns the bootstrap configuration with the gate, and with another socket for the admin API.
+    /// Returns the bootstrap configuration with the gate, and with another socket for the admin
+    /// API.
     pub fn add_to(&self, config: &str, admin: Option<&Path>) -> anyhow::Result<String> {
-        let mut config: Value = serde_json::from_str(config).context("the bootstrap configuration is not JSON")?;
+        let mut config: Value =
+            serde_json::from_str(config).context("the bootstrap configuration is not JSON")?;
         if let Some((path, admin)) = config.pointer_mut("/admin/address/pipe/path").zip(admin) {
             *path = admin.display().to_string().into();
         }
-        let source = json!({"apiType": "REST", "transportApiVersion": "V3", "clusterNames": [NAME], "refreshDelay": NEVER, "requestTimeout": NEVER});
+        let source = json!({
+            "apiType": "REST",
+            "transportApiVersion": "V3",
+            "clusterNames": [NAME],
+            "refreshDelay": NEVER,
+            "requestTimeout": NEVER,
+        });
         let manager = json!({
             "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
             "statPrefix": NAME,
-            "rds": {"routeConfigName": NAME, "configSource": {"initialFetchTimeout": "0s", "apiConfigSource": source}},
+            "rds": {
+                "routeConfigName": NAME,
+                "configSource": {"initialFetchTimeout": "0s", "apiConfigSource": source},
+            },
         });
         let listener = json!({
             "name": NAME,
             "statPrefix": NAME,
             "address": {"pipe": {"path": self.listener, "mode": 0o600}},
-            "filterChains": [{"filters": [{"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}]}],
+            "filterChains": [{
+                "filters": [{
+                    "name": "envoy.filters.network.http_connection_manager",
+                    "typedConfig": manager,
+                }],
+            }],
         });
         // The gate would add 400 series to the proxy's metrics.
         let hidden = ["cluster", "listener", "http"].map(|kind| format!("{kind}.{NAME}."));
-        add_static(&mut config, vec![pipe_cluster(NAME, &self.server, false)], listener, hidden)?;
+        add_static(
+            &mut config,
+            vec![pipe_cluster(NAME, &self.server, false)],
+            listener,
+            hidden,
+        )?;
         Ok(config.to_string())
     }
 }

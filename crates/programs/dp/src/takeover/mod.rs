@@ -1,11 +1,15 @@
 //! A new Envoy takes the listeners of the one that serves, or fails without a trace.
 //!
-//! Left to itself, a new Envoy closes its predecessor's admin API at once, and tells it to stop accepting after its own first update, even if it
-//! has rejected that. So `ikada-dp` stands between the two:
+//! Left to itself, a new Envoy closes its predecessor's admin API at once, and tells it to stop
+//! accepting after its own first update, even if it has rejected that. So `ikada-dp` stands between
+//! the two:
 //!
-//! 1. `gate` keeps the new Envoy from accepting connections, and `channel` keeps its orders from the old one.
-//! 2. `acceptance` waits until the new Envoy has accepted all that the old one serves. Then the gate opens.
-//! 3. Both accept connections for a few seconds. If the new one survives those, the old one gets its orders.
+//! 1. `gate` keeps the new Envoy from accepting connections, and `channel` keeps its orders from
+//!    the old one.
+//! 2. `acceptance` waits until the new Envoy has accepted all that the old one serves. Then the
+//!    gate opens.
+//! 3. Both accept connections for a few seconds. If the new one survives those, the old one gets
+//!    its orders.
 
 mod acceptance;
 mod channel;
@@ -27,7 +31,9 @@ use std::{cell::Cell, path::PathBuf, process::ExitStatus, time::Duration};
 pub enum TakeoverError {
     #[error("the new Envoy exited ({0})")]
     Exited(ExitStatus),
-    #[error("the new Envoy hangs: its admin API has not responded for {0:?} (--envoy-hang-timeout)")]
+    #[error(
+        "the new Envoy hangs: its admin API has not responded for {0:?} (--envoy-hang-timeout)"
+    )]
     Hangs(Duration),
     #[error("the new Envoy has rejected {0}")]
     Rejected(String),
@@ -55,32 +61,51 @@ pub struct Takeover<'a> {
     pub loader: &'a Loader,
     pub timeout: Duration,
     pub hang_timeout: Duration,
-    /// The new Envoy only has to accept its configuration. It is returned dead, and has accepted no connection.
+    /// The new Envoy only has to accept its configuration. It is returned dead, and has accepted no
+    /// connection.
     pub is_trial: bool,
 }
 
 impl Takeover<'_> {
-    /// Returns the new Envoy once it alone accepts connections. After an error it is gone, and the old one is as before. The exception is an admin
-    /// API on a TCP port, which the old Envoy has to give up first.
+    /// Returns the new Envoy once it alone accepts connections. After an error it is gone, and the
+    /// old one is as before. The exception is an admin API on a TCP port, which the old Envoy has
+    /// to give up first.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<Envoy, TakeoverError> {
         // The new admin socket gets its real name last.
         let sockets: Option<(PathBuf, &PathBuf)> = match self.admin {
             Some(AdminAddress::Pipe(real)) => Some((self.dir.socket("kuma-next-admin"), real)),
             _ => None,
         };
-        let admin = sockets.as_ref().map(|(next, _)| AdminAddress::Pipe(next.clone())).or_else(|| self.admin.cloned());
+        let admin = sockets
+            .as_ref()
+            .map(|(next, _)| AdminAddress::Pipe(next.clone()))
+            .or_else(|| self.admin.cloned());
         let gate = Gate::close(self.dir)?;
-        let config = gate.add_to(self.config, sockets.as_ref().map(|(next, _)| next.as_path()))?;
+        let config = gate.add_to(
+            self.config,
+            sockets.as_ref().map(|(next, _)| next.as_path()),
+        )?;
         let config = self.dir.write_secret("bootstrap.yaml", config.as_bytes())?;
         let uptime = self.served.as_ref().map_or(Duration::ZERO, Served::uptime);
-        let mut channel = Channel::open(&self.hot_restart, uptime, matches!(self.admin, Some(AdminAddress::Tcp(..))))?;
+        let mut channel = Channel::open(
+            &self.hot_restart,
+            uptime,
+            matches!(self.admin, Some(AdminAddress::Tcp(..))),
+        )?;
         self.hot_restart.forget_failed_start()?;
         let mut envoy = self.launch.start(&config, Some(&self.hot_restart))?;
 
         let (pid, awaited) = (envoy.pid(), Cell::new("its admin API".to_owned()));
         let verify = async {
             if let Some(admin) = &admin
-                && let Err(rejected) = acceptance::wait(admin, self.hot_restart.epoch, self.served.as_ref(), self.loader, &awaited).await
+                && let Err(rejected) = acceptance::wait(
+                    admin,
+                    self.hot_restart.epoch,
+                    self.served.as_ref(),
+                    self.loader,
+                    &awaited,
+                )
+                .await
             {
                 return Err(TakeoverError::Rejected(rejected));
             }
@@ -101,13 +126,22 @@ impl Takeover<'_> {
             () = tokio::time::sleep(self.timeout) => Err(TakeoverError::Late(awaited.take())),
         };
         if outcome.is_ok() && !self.is_trial {
-            outcome = channel.commit(sockets.as_ref().map(|(next, real)| (next.as_path(), real.as_path()))).await.map_err(TakeoverError::from);
+            outcome = channel
+                .commit(
+                    sockets
+                        .as_ref()
+                        .map(|(next, real)| (next.as_path(), real.as_path())),
+                )
+                .await
+                .map_err(TakeoverError::from);
         }
         if outcome.is_err() || self.is_trial {
             envoy.kill().await;
             channel.abandon();
         }
-        let Err(error) = outcome else { return Ok(envoy) };
+        let Err(error) = outcome else {
+            return Ok(envoy);
+        };
         envoy.finish_output().await;
         Err(error)
     }

@@ -16,7 +16,8 @@ pub enum Verb {
     List,
     /// Reading every resource of a kind.
     ListAll,
-    /// Creating or changing one, with some content. [`Action::Write`] is asked once the content is known.
+    /// Creating or changing one, with some content. [`Action::Write`] is asked once the content is
+    /// known.
     Put,
     /// Deleting one, with some content. [`Action::Write`] is asked once the content is known.
     Delete,
@@ -67,7 +68,8 @@ pub enum Action<'a> {
     UserTokenFor(&'a UserClaims),
     /// Reading the control plane's own configuration.
     Metadata,
-    /// Seeing what an Envoy is configured with. Kuma asks for its dump only, not for `_config`, which shows the same.
+    /// Seeing what an Envoy is configured with. Kuma asks for its dump only, not for `_config`,
+    /// which shows the same.
     ConfigDump {
         /// The mesh of the proxy.
         mesh: &'a str,
@@ -89,30 +91,56 @@ pub enum Action<'a> {
     Catalog,
     /// Reading the counts of resources across all meshes.
     Summary,
-    /// Everything below `/cluster` and `/zone`: a copy of the cluster has the secrets, and a join token opens them.
+    /// Everything below `/cluster` and `/zone`: a copy of the cluster has the secrets, and a join
+    /// token opens them.
     Cluster,
 }
 
 impl<'a> Action<'a> {
     /// Reading a resource.
     pub fn get(kind: Kind, mesh: &'a str, name: &'a str) -> Self {
-        Action::Resource { verb: Verb::Get, kind, mesh: Some(mesh), name: Some(name) }
+        Action::Resource {
+            verb: Verb::Get,
+            kind,
+            mesh: Some(mesh),
+            name: Some(name),
+        }
     }
     /// Listing a kind.
     pub fn list(kind: Kind, mesh: Option<&'a str>) -> Self {
-        Action::Resource { verb: Verb::List, kind, mesh, name: None }
+        Action::Resource {
+            verb: Verb::List,
+            kind,
+            mesh,
+            name: None,
+        }
     }
     /// Reading every resource of a kind.
     pub fn list_all(kind: Kind, mesh: Option<&'a str>) -> Self {
-        Action::Resource { verb: Verb::ListAll, kind, mesh, name: None }
+        Action::Resource {
+            verb: Verb::ListAll,
+            kind,
+            mesh,
+            name: None,
+        }
     }
     /// Creating or changing a resource.
     pub fn put(key: &'a Key) -> Self {
-        Action::Resource { verb: Verb::Put, kind: key.kind, mesh: Some(&key.mesh), name: Some(&key.name) }
+        Action::Resource {
+            verb: Verb::Put,
+            kind: key.kind,
+            mesh: Some(&key.mesh),
+            name: Some(&key.name),
+        }
     }
     /// Deleting a resource.
     pub fn delete(key: &'a Key) -> Self {
-        Action::Resource { verb: Verb::Delete, kind: key.kind, mesh: Some(&key.mesh), name: Some(&key.name) }
+        Action::Resource {
+            verb: Verb::Delete,
+            kind: key.kind,
+            mesh: Some(&key.mesh),
+            name: Some(&key.name),
+        }
     }
 }
 
@@ -145,32 +173,65 @@ impl Access for StaticAccess {
     fn check(&self, _: &World, user: &User, action: &Action<'_>) -> Result<(), Denied> {
         let allowed = match action {
             Action::Read(resource) if !resource.kind().descriptor().admin_only => return Ok(()),
-            // Anybody could otherwise end the auditing, or prepare roles for the day on which RBAC is turned on.
-            Action::Resource { verb: Verb::Put | Verb::Delete, kind, .. } | Action::Write { key: Key { kind, .. }, .. }
-                if kind.is_access_control() =>
-            {
+            // Anybody could otherwise end the auditing, or prepare roles for the day on which RBAC
+            // is turned on.
+            Action::Resource {
+                verb: Verb::Put | Verb::Delete,
+                kind,
+                ..
+            }
+            | Action::Write {
+                key: Key { kind, .. },
+                ..
+            } if kind.is_access_control() => &self.admin_resources,
+            Action::Resource { kind, .. }
+            | Action::Write {
+                key: Key { kind, .. },
+                ..
+            } if !kind.descriptor().admin_only => return Ok(()),
+            Action::Catalog | Action::Summary | Action::Inspect { .. } => return Ok(()),
+            Action::Resource { .. } | Action::Read(_) | Action::Write { .. } | Action::Cluster => {
                 &self.admin_resources
             }
-            Action::Resource { kind, .. } | Action::Write { key: Key { kind, .. }, .. } if !kind.descriptor().admin_only => return Ok(()),
-            Action::Catalog | Action::Summary | Action::Inspect { .. } => return Ok(()),
-            Action::Resource { .. } | Action::Read(_) | Action::Write { .. } | Action::Cluster => &self.admin_resources,
             Action::DataplaneToken(_) => &self.generate_dp_token,
             Action::ZoneToken { .. } => &self.generate_zone_token,
             Action::UserToken | Action::UserTokenFor(_) => &self.generate_user_token,
             Action::Metadata => &self.control_plane_metadata,
-            Action::ConfigDump { .. } | Action::Envoy { page: EnvoyPage::ConfigDump, .. } => &self.view_config_dump,
-            Action::Envoy { page: EnvoyPage::Stats, .. } => &self.view_stats,
-            Action::Envoy { page: EnvoyPage::Clusters, .. } => &self.view_clusters,
+            Action::ConfigDump { .. }
+            | Action::Envoy {
+                page: EnvoyPage::ConfigDump,
+                ..
+            } => &self.view_config_dump,
+            Action::Envoy {
+                page: EnvoyPage::Stats,
+                ..
+            } => &self.view_stats,
+            Action::Envoy {
+                page: EnvoyPage::Clusters,
+                ..
+            } => &self.view_clusters,
         };
         if allowed.contains(user) {
             return Ok(());
         }
         let what = match action {
-            Action::Resource { kind, .. } | Action::Write { key: Key { kind, .. }, .. } => format!("access the resource of type \"{kind}\""),
+            Action::Resource { kind, .. }
+            | Action::Write {
+                key: Key { kind, .. },
+                ..
+            } => format!("access the resource of type \"{kind}\""),
             Action::DataplaneToken(_) => "access generate dataplane token".to_owned(),
-            Action::ZoneToken { zone, .. } => format!("access generate zone token for zone '{zone}'"),
-            Action::Read(resource) => format!("access the resource of type \"{}\"", resource.kind()),
-            Action::UserToken | Action::UserTokenFor(_) | Action::Catalog | Action::Summary | Action::Inspect { .. } => {
+            Action::ZoneToken { zone, .. } => {
+                format!("access generate zone token for zone '{zone}'")
+            }
+            Action::Read(resource) => {
+                format!("access the resource of type \"{}\"", resource.kind())
+            }
+            Action::UserToken
+            | Action::UserTokenFor(_)
+            | Action::Catalog
+            | Action::Summary
+            | Action::Inspect { .. } => {
                 return Err(Denied::Unnamed);
             }
             Action::Metadata => "access control-plane metadata".to_owned(),
@@ -178,7 +239,10 @@ impl Access for StaticAccess {
             Action::Envoy { .. } => "access envoy proxy info".to_owned(),
             Action::Cluster => "administer the cluster".to_owned(),
         };
-        Err(Denied::Named { who: user.to_string(), what })
+        Err(Denied::Named {
+            who: user.to_string(),
+            what,
+        })
     }
 }
 
@@ -191,14 +255,38 @@ mod tests {
         let a = StaticAccess::default();
         let (world, nobody) = (World::empty(), User::anonymous());
         let secret = Action::get(Kind::Secret, "default", "s");
-        assert_eq!(a.check(&world, &nobody, &Action::list(Kind::Mesh, None)), Ok(()));
-        let want = "user \"mesh-system:anonymous/mesh-system:unauthenticated\" cannot access the resource of type \"Secret\"";
-        assert_eq!(a.check(&world, &nobody, &secret).unwrap_err().to_string(), want);
+        assert_eq!(
+            a.check(&world, &nobody, &Action::list(Kind::Mesh, None)),
+            Ok(())
+        );
+        let want = "user \"mesh-system:anonymous/mesh-system:unauthenticated\" cannot access the \
+                    resource of type \"Secret\"";
+        assert_eq!(
+            a.check(&world, &nobody, &secret).unwrap_err().to_string(),
+            want
+        );
         assert_eq!(a.check(&world, &User::admin(), &secret), Ok(()));
-        assert_eq!(a.check(&world, &nobody, &Action::UserToken).unwrap_err().to_string(), "action not allowed");
+        assert_eq!(
+            a.check(&world, &nobody, &Action::UserToken)
+                .unwrap_err()
+                .to_string(),
+            "action not allowed"
+        );
         assert_eq!(a.check(&world, &nobody, &Action::Metadata), Ok(()));
-        let closed = StaticAccess { control_plane_metadata: Allowed::admins(), ..a };
-        assert_eq!(closed.check(&world, &User::admin(), &Action::Metadata), Ok(()));
-        assert!(closed.check(&world, &nobody, &Action::Metadata).unwrap_err().to_string().ends_with("cannot access control-plane metadata"));
+        let closed = StaticAccess {
+            control_plane_metadata: Allowed::admins(),
+            ..a
+        };
+        assert_eq!(
+            closed.check(&world, &User::admin(), &Action::Metadata),
+            Ok(())
+        );
+        assert!(
+            closed
+                .check(&world, &nobody, &Action::Metadata)
+                .unwrap_err()
+                .to_string()
+                .ends_with("cannot access control-plane metadata")
+        );
     }
 }

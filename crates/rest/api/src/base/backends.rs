@@ -25,14 +25,23 @@ pub trait ConfigInspector: Send + Sync + 'static {
     fn settings(&self) -> Arc<ikada_explain::Settings> {
         Arc::default()
     }
-    /// What the latest changes woke and how long that took, of the proxies of this node; `None` when nothing watches that.
+    /// What the latest changes woke and how long that took, of the proxies of this node; `None`
+    /// when nothing watches that.
     fn propagation(&self, last: Option<usize>) -> Option<PropagationReport> {
         let _ = last;
         None
     }
-    /// `{"xds": {<type URL>: {<resource name>: {…}}}, "diff": [JSON Patch]}` of a dataplane, secrets replaced by dummies; `diff` only when
-    /// asked for, from the running configuration to the returned one. `shadow` also applies policies labelled `kuma.io/effect: shadow`.
-    async fn config(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError>;
+    /// `{"xds": {<type URL>: {<resource name>: {…}}}, "diff": [JSON
+    /// Patch]}` of a dataplane, secrets replaced by dummies; `diff` only when asked for, from the
+    /// running configuration to the returned one. `shadow` also applies policies labelled
+    /// `kuma.io/effect: shadow`.
+    async fn config(
+        &self,
+        mesh: &str,
+        name: &str,
+        shadow: bool,
+        include_diff: bool,
+    ) -> Result<Value, InspectError>;
 }
 
 /// What of Envoy's admin interface is passed on.
@@ -57,13 +66,20 @@ pub struct EnvoyQuestion {
     pub endpoints: bool,
     /// Only statistics that were ever written.
     pub used_only: bool,
-    /// Only the statistics that `ikada_traffic::ProxyStats` reads. A Kuma zone or an older Ikada zone ignores this, and sends all.
+    /// Only the statistics that `ikada_traffic::ProxyStats` reads. A Kuma zone or an older Ikada
+    /// zone ignores this, and sends all.
     pub traffic_only: bool,
 }
 
 impl EnvoyQuestion {
     /// Asks for the statistics that say which services a proxy calls.
-    pub const TRAFFIC: EnvoyQuestion = EnvoyQuestion { page: EnvoyPage::Stats, json: false, endpoints: false, used_only: true, traffic_only: true };
+    pub const TRAFFIC: EnvoyQuestion = EnvoyQuestion {
+        page: EnvoyPage::Stats,
+        json: false,
+        endpoints: false,
+        used_only: true,
+        traffic_only: true,
+    };
 }
 
 /// Why a page of an Envoy is not available. The texts are for users.
@@ -84,7 +100,8 @@ pub trait Envoys: Send + Sync + 'static {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError>;
 }
 
-/// A probe could not start, because a configured file cannot be read or there are too many addresses.
+/// A probe could not start, because a configured file cannot be read or there are too many
+/// addresses.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ProbeError(pub String);
@@ -93,7 +110,11 @@ pub struct ProbeError(pub String);
 #[async_trait]
 pub trait GlobalProber: Send + Sync + 'static {
     /// One result for each address that the zone would use after a join with `offered`.
-    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, ProbeError>;
+    async fn probe(
+        &self,
+        offered: GlobalAccess,
+        may_register: bool,
+    ) -> Result<Vec<ProbeResult>, ProbeError>;
 }
 
 /// Finds what needs an operator's attention.
@@ -101,7 +122,8 @@ pub trait GlobalProber: Send + Sync + 'static {
 pub trait Checker: Send + Sync + 'static {
     /// Runs all checks. It works without a quorum.
     async fn check(&self) -> CheckReport;
-    /// The health of all proxies and services. It is shared between callers, and in a large mesh it may be a few seconds old.
+    /// The health of all proxies and services. It is shared between callers, and in a large mesh it
+    /// may be a few seconds old.
     async fn survey(&self) -> Option<Arc<Survey>>;
     /// The disks and backups of the members that answer.
     async fn storage(&self) -> Vec<NodeStorage>;
@@ -130,7 +152,11 @@ pub trait RolloutSource: Send + Sync + 'static {
     /// `meshes` are those that the revision changed. If it is empty, any may be.
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout;
     /// On a global, the propagation report of a zone's leader.
-    async fn propagation(&self, _zone: &str, _last: Option<usize>) -> Result<PropagationReport, PropagationError> {
+    async fn propagation(
+        &self,
+        _zone: &str,
+        _last: Option<usize>,
+    ) -> Result<PropagationReport, PropagationError> {
         Err(PropagationError::NotGlobal)
     }
 }

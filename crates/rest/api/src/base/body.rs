@@ -6,14 +6,25 @@ use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Value, ser::PrettyFormatter};
 
 /// Keys of a resource in the order of the wire; the rest follows sorted.
-const ORDER: &[&str] = &["type", "mesh", "name", "creationTime", "modificationTime", "labels", "kri", "snis"];
+const ORDER: &[&str] = &[
+    "type",
+    "mesh",
+    "name",
+    "creationTime",
+    "modificationTime",
+    "labels",
+    "kri",
+    "snis",
+];
 
 /// A resource (or overview) with its metadata first.
 pub struct Ordered(pub Value);
 
 impl Serialize for Ordered {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        let Value::Object(m) = &self.0 else { return self.0.serialize(s) };
+        let Value::Object(m) = &self.0 else {
+            return self.0.serialize(s);
+        };
         let mut out = s.serialize_map(Some(m.len()))?;
         for key in ORDER {
             if let Some(v) = m.get(*key) {
@@ -46,8 +57,14 @@ pub fn pretty(value: &impl Serialize) -> Result<Vec<u8>, serde_json::Error> {
 }
 
 /// [`pretty`] for any writer.
-pub fn pretty_to(mut out: impl std::io::Write, value: &impl Serialize) -> Result<(), serde_json::Error> {
-    value.serialize(&mut serde_json::Serializer::with_formatter(&mut out, PrettyFormatter::with_indent(b" ")))?;
+pub fn pretty_to(
+    mut out: impl std::io::Write,
+    value: &impl Serialize,
+) -> Result<(), serde_json::Error> {
+    value.serialize(&mut serde_json::Serializer::with_formatter(
+        &mut out,
+        PrettyFormatter::with_indent(b" "),
+    ))?;
     out.write_all(b"\n").map_err(serde_json::Error::io)
 }
 
@@ -56,7 +73,11 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let (status, bytes) = match pretty(value) {
         Ok(b) => (status, b),
         Err(e) => {
-            tracing::error!(target: "ikada_api::body", error = %e, "an answer cannot be encoded as JSON");
+            tracing::error!(
+                target: "ikada_api::body",
+                error = %e,
+                "an answer cannot be encoded as JSON"
+            );
             (StatusCode::INTERNAL_SERVER_ERROR, b"{}\n".to_vec())
         }
     };
@@ -74,10 +95,15 @@ pub fn plain(status: StatusCode, text: &'static str) -> Response {
 }
 
 /// Any answer.
-pub fn with_type(status: StatusCode, content_type: &'static str, bytes: impl Into<Body>) -> Response {
+pub fn with_type(
+    status: StatusCode,
+    content_type: &'static str,
+    bytes: impl Into<Body>,
+) -> Response {
     let mut r = Response::new(bytes.into());
     *r.status_mut() = status;
-    r.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    r.headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     r
 }
 
@@ -88,9 +114,11 @@ mod tests {
 
     #[test]
     fn one_space_metadata_first_no_escaping() {
-        let v = json!({"spec":{"b":1,"a":[]},"name":"n","type":"T","kri":"k","mesh":"m&","labels":{}});
+        let v =
+            json!({"spec":{"b":1,"a":[]},"name":"n","type":"T","kri":"k","mesh":"m&","labels":{}});
         let text = String::from_utf8(pretty(&Ordered(v)).unwrap()).unwrap();
-        let want = "{\n \"type\": \"T\",\n \"mesh\": \"m&\",\n \"name\": \"n\",\n \"labels\": {},\n \"kri\": \"k\",\n \"spec\": {\n  \"a\": [],\n  \"b\": 1\n }\n}\n";
+        let want = "{\n \"type\": \"T\",\n \"mesh\": \"m&\",\n \"name\": \"n\",\n \"labels\": \
+                    {},\n \"kri\": \"k\",\n \"spec\": {\n  \"a\": [],\n  \"b\": 1\n }\n}\n";
         assert_eq!(text, want);
     }
 }

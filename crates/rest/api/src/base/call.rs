@@ -1,7 +1,8 @@
 //! What a handler knows about its request.
 
 use crate::base::{
-    caller::Caller, consistency::Reading, endpoint::Endpoint, error::ApiError, list::Query, origin::OverTls, path::Target, state::ApiState,
+    caller::Caller, consistency::Reading, endpoint::Endpoint, error::ApiError, list::Query,
+    origin::OverTls, path::Target, state::ApiState,
 };
 use http::{header, request::Parts};
 use ikada_world::World;
@@ -27,14 +28,21 @@ pub struct Call {
 }
 
 impl Call {
-    /// For an endpoint that watches something, the world at the request's read level. For others, whatever this node has applied.
+    /// For an endpoint that watches something, the world at the request's read level. For others,
+    /// whatever this node has applied.
     pub fn world(&self) -> Arc<World> {
-        self.awaited.clone().unwrap_or_else(|| self.state.replicator.world())
+        self.awaited
+            .clone()
+            .unwrap_or_else(|| self.state.replicator.world())
     }
 
     /// A world that has every acknowledged write. The error is a 503 without a quorum.
     pub async fn fresh_world(&self) -> Result<Arc<World>, ApiError> {
-        self.state.replicator.linearizable().await.map_err(|e| ApiError::from_store(self.endpoint.error_title, &e))
+        self.state
+            .replicator
+            .linearizable()
+            .await
+            .map_err(|e| ApiError::from_store(self.endpoint.error_title, &e))
     }
 
     /// A boolean parameter of the query, in any of Go's spellings.
@@ -43,24 +51,42 @@ impl Call {
             None | Some("") => Ok(default),
             Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
             Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
-            Some(_) => Err(ApiError::bad_request(format!("bad request: unsupported value for query parameter '{name}'"))),
+            Some(_) => Err(ApiError::bad_request(format!(
+                "bad request: unsupported value for query parameter '{name}'"
+            ))),
         }
     }
 
-    /// The scheme, host and path of the request, for links. Behind a reverse proxy they follow from `apiServer.rootUrl`.
+    /// The scheme, host and path of the request, for links. Behind a reverse proxy they follow from
+    /// `apiServer.rootUrl`.
     pub fn url(&self) -> String {
         let (parts, options) = (&self.parts, &self.state.options);
         if let Some(root) = &options.root_url {
             let path = parts.uri.path().trim_start_matches('/');
-            return format!("{root}/{}", path.strip_prefix(options.base_path.trim_matches('/')).unwrap_or(path).trim_start_matches('/'));
+            return format!(
+                "{root}/{}",
+                path.strip_prefix(options.base_path.trim_matches('/'))
+                    .unwrap_or(path)
+                    .trim_start_matches('/')
+            );
         }
-        let scheme = if parts.extensions.get::<OverTls>().is_some() { "https" } else { "http" };
-        let host = parts.headers.get(header::HOST).and_then(|h| h.to_str().ok()).or_else(|| parts.uri.authority().map(|a| a.as_str()));
+        let scheme = if parts.extensions.get::<OverTls>().is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        let host = parts
+            .headers
+            .get(header::HOST)
+            .and_then(|h| h.to_str().ok())
+            .or_else(|| parts.uri.authority().map(|a| a.as_str()));
         format!("{scheme}://{}{}", host.unwrap_or(""), parts.uri.path())
     }
 
     /// The path of the endpoint with the kind filled in, as Kuma's errors name it.
     pub fn template(&self) -> String {
-        self.endpoint.path.replace("{kind}", self.target.param("kind"))
+        self.endpoint
+            .path
+            .replace("{kind}", self.target.param("kind"))
     }
 }

@@ -1,6 +1,8 @@
-//! Administration of the cluster: `/cluster…` (not in Kuma, whose clusters are those of its database).
+//! Administration of the cluster: `/cluster…` (not in Kuma, whose clusters are those of its
+//! database).
 //!
-//! [`ClusterAdmin`] is what the process has to bring; its answers are passed on as they are. People's forms of them are made by `ikadactl cluster`.
+//! [`ClusterAdmin`] is what the process has to bring; its answers are passed on as they are.
+//! People's forms of them are made by `ikadactl cluster`.
 
 use crate::base::error::{ApiError, Parameter};
 use async_trait::async_trait;
@@ -10,7 +12,8 @@ use ikada_api_types::cluster_status::{ClusterStatus, NewToken, TokenInfo, TuneRe
 use std::{io, time::Duration};
 use tokio::sync::mpsc;
 
-/// The cluster that this node is a member of. Every method works on every node: what only the leader can do is forwarded to it.
+/// The cluster that this node is a member of. Every method works on every node: what only the
+/// leader can do is forwarded to it.
 #[async_trait]
 pub trait ClusterAdmin: Send + Sync + 'static {
     /// The cluster as this node sees it, and what every member that answers says of itself.
@@ -22,7 +25,12 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     ///
     /// # Errors
     /// No leader, or a value out of range.
-    async fn create_join_token(&self, valid_for: Duration, voter: bool, uses: u32) -> Result<NewToken, ClusterError>;
+    async fn create_join_token(
+        &self,
+        valid_for: Duration,
+        voter: bool,
+        uses: u32,
+    ) -> Result<NewToken, ClusterError>;
     /// Tokens that were made, without their secrets.
     ///
     /// # Errors
@@ -43,7 +51,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// # Errors
     /// No such member; refused: too few voters would be left that answer.
     async fn remove(&self, node: u64, force: bool) -> Result<(), ClusterError>;
-    /// Hands the leadership over, to a voter or to the one that is best prepared; gives the new leader.
+    /// Hands the leadership over, to a voter or to the one that is best prepared; gives the new
+    /// leader.
     ///
     /// # Errors
     /// No such voter; the other one did not take over in time.
@@ -58,7 +67,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// # Errors
     /// The node has no state yet.
     async fn local_snapshot(&self) -> Result<Snapshot, ClusterError>;
-    /// Measures the live cluster and proposes settings; `apply`: for all nodes, from their next start on.
+    /// Measures the live cluster and proposes settings; `apply`: for all nodes, from their next
+    /// start on.
     ///
     /// # Errors
     /// Too few members answer to measure; no leader.
@@ -68,8 +78,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// # Errors
     /// There are none; no leader.
     async fn untune(&self) -> Result<(), ClusterError>;
-    /// Has the servers of every node show certificates of the one CA, also those that kept one of their own. Gives the CA as PEM. Doing it again
-    /// does no harm.
+    /// Has the servers of every node show certificates of the one CA, also those that kept one of
+    /// their own. Gives the CA as PEM. Doing it again does no harm.
     ///
     /// # Errors
     /// No leader.
@@ -90,7 +100,8 @@ pub enum ClusterError {
     Refused {
         /// How it would, and what to do instead.
         message: String,
-        /// Whether the same call with `force` is carried out; the answer then has a parameter `force`.
+        /// Whether the same call with `force` is carried out; the answer then has a parameter
+        /// `force`.
         forcible: bool,
     },
     /// 503: no leader, no majority, or the member does not answer. Nothing was changed.
@@ -107,7 +118,8 @@ pub struct Snapshot {
     pub index: u64,
     /// Total size in bytes, when it is known before.
     pub size: Option<u64>,
-    /// The bytes. An error ends the transfer; what came until then is no archive, and its checksum says so.
+    /// The bytes. An error ends the transfer; what came until then is no archive, and its checksum
+    /// says so.
     pub bytes: mpsc::Receiver<io::Result<Bytes>>,
 }
 
@@ -124,7 +136,14 @@ impl From<ClusterError> for ApiError {
             ClusterError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
         };
         let forcible = matches!(e, ClusterError::Refused { forcible: true, .. });
-        let parameters = if forcible { vec![Parameter::new("force", "must be true to do it anyway")] } else { Vec::new() };
-        ApiError { parameters, ..ApiError::new(status, TITLE, e.to_string()) }
+        let parameters = if forcible {
+            vec![Parameter::new("force", "must be true to do it anyway")]
+        } else {
+            Vec::new()
+        };
+        ApiError {
+            parameters,
+            ..ApiError::new(status, TITLE, e.to_string())
+        }
     }
 }

@@ -14,5 +14,9 @@ pub fn sources() -> impl Iterator<Item = Kind> {
 
 /// The mesh that an insight is about.
 pub fn mesh_of<'a>(kind: Kind, mesh: &'a str, name: &'a str) -> &'a str {
-    if kind == Kind::MeshInsight { name } else { mesh }
+    if kind == Kind::MeshInsight {
+        name
+    } else {
+        mesh
+    }
 }

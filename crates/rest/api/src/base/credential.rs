@@ -1,4 +1,5 @@
-//! Verifies a token, and keeps checking it while its request is open, so that a revocation also ends watches and waiting reads.
+//! Verifies a token, and keeps checking it while its request is open, so that a revocation also
+//! ends watches and waiting reads.
 
 use crate::base::{auth::User, error::ApiError, state::ApiState};
 use axum::{
@@ -9,7 +10,9 @@ use futures::{StreamExt, stream};
 use http::StatusCode;
 use ikada_access::login::{Identity, LoginError, Provider, session};
 use ikada_model::{Kind, now};
-use ikada_pki::token::{KeyScope, Revocations, UserClaims, VerificationKeys, unverified_claims, validate};
+use ikada_pki::token::{
+    KeyScope, Revocations, UserClaims, VerificationKeys, unverified_claims, validate,
+};
 use ikada_world::{World, secrets};
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +21,8 @@ pub const LOGIN_TITLE: &str = "Could not log in";
 /// How often the token of a stream that sends nothing is checked.
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 
-/// A token that was valid when it was last verified: a user token, a session token, or a token of the OIDC provider.
+/// A token that was valid when it was last verified: a user token, a session token, or a token of
+/// the OIDC provider.
 pub struct Credential {
     token: String,
     /// In seconds since 1970.
@@ -33,40 +37,81 @@ fn versions(world: &World, token: &str) -> Vec<u64> {
     }
     let revocations = KeyScope::User.revocations_name();
     let decides = |name: &str| name == revocations || name.starts_with("user-token-signing-key");
-    world.list(Kind::GlobalSecret).filter(|secret| decides(secret.name())).map(|secret| secret.version).collect()
+    world
+        .list(Kind::GlobalSecret)
+        .filter(|secret| decides(secret.name()))
+        .map(|secret| secret.version)
+        .collect()
 }
 
 /// The provider, if the token claims to be from it. Kuma's user tokens have no issuer.
 fn issuer<'a>(state: &'a ApiState, token: &str) -> Option<&'a Provider> {
-    state.options.oidc.as_deref().filter(|provider| unverified_claims(token).is_some_and(|claims| claims["iss"] == provider.options().issuer))
+    state.options.oidc.as_deref().filter(|provider| {
+        unverified_claims(token).is_some_and(|claims| claims["iss"] == provider.options().issuer)
+    })
 }
 
 impl Credential {
-    /// Verifies a token. The error is a 401, or a 503 if that takes the provider or a quorum and there is none.
+    /// Verifies a token. The error is a 401, or a 503 if that takes the provider or a quorum and
+    /// there is none.
     pub async fn verify(state: &ApiState, token: &str) -> Result<(User, Credential), ApiError> {
         if let Some(provider) = issuer(state, token) {
             // It is boxed, because every request would carry its state around.
-            Box::pin(provider.fetch_keys_for(token)).await.map_err(|e| login_error(&e))?;
-        } else if state.options.oidc.is_some() && session::key_of(token).is_some_and(|key| state.replicator.world().get(&key).is_none()) {
+            Box::pin(provider.fetch_keys_for(token))
+                .await
+                .map_err(|e| login_error(&e))?;
+        } else if state.options.oidc.is_some()
+            && session::key_of(token)
+                .is_some_and(|key| state.replicator.world().get(&key).is_none())
+        {
             // The login may have happened on another node a moment ago.
-            state.replicator.linearizable().await.map_err(|e| ApiError::from_store("Could not find the session", &e))?;
+            state
+                .replicator
+                .linearizable()
+                .await
+                .map_err(|e| ApiError::from_store("Could not find the session", &e))?;
         }
         Credential::verify_with_known_keys(state, token)
     }
 
-    fn verify_with_known_keys(state: &ApiState, token: &str) -> Result<(User, Credential), ApiError> {
+    fn verify_with_known_keys(
+        state: &ApiState,
+        token: &str,
+    ) -> Result<(User, Credential), ApiError> {
         let world = state.replicator.world();
-        let invalid = |detail: String| ApiError::new(StatusCode::UNAUTHORIZED, "Invalid authentication data", detail);
-        let logged_in = |identity: Identity| (User::authenticated(identity.name, identity.groups), Some(identity.expires));
+        let invalid = |detail: String| {
+            ApiError::new(
+                StatusCode::UNAUTHORIZED,
+                "Invalid authentication data",
+                detail,
+            )
+        };
+        let logged_in = |identity: Identity| {
+            (
+                User::authenticated(identity.name, identity.groups),
+                Some(identity.expires),
+            )
+        };
         let (user, expires) = if let Some(key) = session::key_of(token) {
-            let found = state.options.oidc.as_ref().and_then(|provider| session::find(&world, &key, &provider.options().issuer, seconds()));
-            logged_in(found.ok_or_else(|| invalid("the session has expired or was ended: log in again".to_owned()))?)
+            let found = state.options.oidc.as_ref().and_then(|provider| {
+                session::find(&world, &key, &provider.options().issuer, seconds())
+            });
+            logged_in(found.ok_or_else(|| {
+                invalid("the session has expired or was ended: log in again".to_owned())
+            })?)
         } else if let Some(provider) = issuer(state, token) {
             logged_in(provider.verify(token).map_err(|e| invalid(e.to_string()))?)
         } else {
             authenticate(state, &world, token)?
         };
-        Ok((user, Credential { token: token.to_owned(), expires, versions: versions(&world, token) }))
+        Ok((
+            user,
+            Credential {
+                token: token.to_owned(),
+                expires,
+                versions: versions(&world, token),
+            },
+        ))
     }
 
     /// Verifies the signature again only if the result can be different.
@@ -78,7 +123,8 @@ impl Credential {
         Ok(())
     }
 
-    /// Replaces the response by a 401 if the token is no longer valid. A streamed body is cut off as soon as that happens.
+    /// Replaces the response by a 401 if the token is no longer valid. A streamed body is cut off
+    /// as soon as that happens.
     pub fn guard(mut self, state: Arc<ApiState>, response: Response) -> Response {
         if let Err(e) = self.recheck(&state) {
             return e.into_response();
@@ -87,16 +133,24 @@ impl Credential {
             return response;
         }
         response.map(|body| {
-            Body::from_stream(stream::try_unfold((self, state, body.into_data_stream()), |(mut credential, state, mut pieces)| async move {
-                loop {
-                    let next = tokio::time::timeout(IDLE_CHECK, pieces.next()).await;
-                    // An error and not a regular end, so that a client cannot take a part of a backup for all of it.
-                    credential.recheck(&state).map_err(|_| axum::Error::new("the user token is no longer valid"))?;
-                    if let Ok(piece) = next {
-                        return piece.transpose().map(|piece| piece.map(|piece| (piece, (credential, state, pieces))));
+            Body::from_stream(stream::try_unfold(
+                (self, state, body.into_data_stream()),
+                |(mut credential, state, mut pieces)| async move {
+                    loop {
+                        let next = tokio::time::timeout(IDLE_CHECK, pieces.next()).await;
+                        // An error and not a regular end, so that a client cannot take a part of a
+                        // backup for all of it.
+                        credential
+                            .recheck(&state)
+                            .map_err(|_| axum::Error::new("the user token is no longer valid"))?;
+                        if let Ok(piece) = next {
+                            return piece.transpose().map(|piece| {
+                                piece.map(|piece| (piece, (credential, state, pieces)))
+                            });
+                        }
                     }
-                }
-            }))
+                },
+            ))
         })
     }
 }
@@ -107,29 +161,56 @@ pub fn signing_keys(world: &World, scope: &KeyScope) -> Vec<(String, Vec<u8>)> {
         KeyScope::Dataplane { mesh } => (Kind::Secret, mesh.as_str()),
         _ => (Kind::GlobalSecret, ""),
     };
-    let named = world.list_in(kind, mesh).filter(|r| scope.serial_of(r.name()).is_some());
-    named.filter_map(|r| Some((r.name().to_owned(), secrets::data(r)?))).collect()
+    let named = world
+        .list_in(kind, mesh)
+        .filter(|r| scope.serial_of(r.name()).is_some());
+    named
+        .filter_map(|r| Some((r.name().to_owned(), secrets::data(r)?)))
+        .collect()
 }
 
 /// The user of a bearer token, and when the token expires. Errors with 401; why is only logged.
-fn authenticate(state: &ApiState, world: &World, token: &str) -> Result<(User, Option<u64>), ApiError> {
+fn authenticate(
+    state: &ApiState,
+    world: &World,
+    token: &str,
+) -> Result<(User, Option<u64>), ApiError> {
     let refused = |why: &dyn std::fmt::Display| {
         tracing::info!(target: "ikada_api::tokens", reason = %why, "a user token was refused");
-        ApiError::new(StatusCode::UNAUTHORIZED, "Invalid authentication data", "Unauthenticated")
+        ApiError::new(
+            StatusCode::UNAUTHORIZED,
+            "Invalid authentication data",
+            "Unauthenticated",
+        )
     };
     let o = &state.options;
-    let stored = if o.user_token_secrets { signing_keys(world, &KeyScope::User) } else { Vec::new() };
-    let mut verification = VerificationKeys::from_secrets(KeyScope::User, stored.iter().map(|(n, d)| (n.as_str(), d.as_slice())));
+    let stored = if o.user_token_secrets {
+        signing_keys(world, &KeyScope::User)
+    } else {
+        Vec::new()
+    };
+    let mut verification = VerificationKeys::from_secrets(
+        KeyScope::User,
+        stored.iter().map(|(n, d)| (n.as_str(), d.as_slice())),
+    );
     for (kid, pem) in &o.user_token_public_keys {
-        verification.add_static(kid, pem.as_bytes()).map_err(|e| refused(&e))?;
+        verification
+            .add_static(kid, pem.as_bytes())
+            .map_err(|e| refused(&e))?;
     }
     let mut revoked = Revocations::default();
-    let list = world.find(Kind::GlobalSecret, "", &KeyScope::User.revocations_name()).and_then(|r| secrets::data(r));
+    let list = world
+        .find(Kind::GlobalSecret, "", &KeyScope::User.revocations_name())
+        .and_then(|r| secrets::data(r));
     if let Some(data) = list {
         revoked.add(&data);
     }
-    let valid = validate::<UserClaims>(token, &verification, &revoked, now().system_time()).map_err(|e| refused(&e))?;
-    Ok((User::authenticated(valid.claims.name, valid.claims.groups), valid.expires))
+    let valid = validate::<UserClaims>(token, &verification, &revoked, now().system_time())
+        .map_err(|e| refused(&e))?;
+    Ok((
+        User::authenticated(valid.claims.name, valid.claims.groups),
+        valid.expires,
+    ))
 }
 
 /// The current time in seconds since 1970.
@@ -139,6 +220,10 @@ pub fn seconds() -> u64 {
 
 /// The response to a failure of the provider or of its token.
 pub fn login_error(error: &LoginError) -> ApiError {
-    let status = if matches!(error, LoginError::Rejected(_)) { StatusCode::UNAUTHORIZED } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status = if matches!(error, LoginError::Rejected(_)) {
+        StatusCode::UNAUTHORIZED
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
     ApiError::new(status, LOGIN_TITLE, error.to_string())
 }

@@ -1,4 +1,5 @@
-//! One row of the table of endpoints. Routing, the access check, waiting for changes and the OpenAPI document all follow from it.
+//! One row of the table of endpoints. Routing, the access check, waiting for changes and the
+//! OpenAPI document all follow from it.
 
 use crate::base::{
     call::Call,
@@ -20,10 +21,12 @@ use ikada_world::World;
 /// The default limit of a request body, in bytes.
 const SMALL_REQUEST: usize = 1 << 20;
 
-/// The queue of [`Cost::Large`]. Waiting reads wake together, so a caller may have as many in it as the API allows to wait.
+/// The queue of [`Cost::Large`]. Waiting reads wake together, so a caller may have as many in it as
+/// the API allows to wait.
 static LARGE_VIEWS: FairQueue = FairQueue::new(16, usize::MAX);
 
-type Handler = Box<dyn Fn(Call, Bytes) -> BoxFuture<'static, Result<Response, ApiError>> + Send + Sync>;
+type Handler =
+    Box<dyn Fn(Call, Bytes) -> BoxFuture<'static, Result<Response, ApiError>> + Send + Sync>;
 /// Describes a request or response body.
 pub type Description = fn(&mut Schemas) -> Vec<Content>;
 
@@ -60,7 +63,12 @@ pub struct Param {
 impl Param {
     /// An optional parameter.
     pub const fn new(name: &'static str, values: Values, description: &'static str) -> Self {
-        Param { name, values, description, is_required: false }
+        Param {
+            name,
+            values,
+            description,
+            is_required: false,
+        }
     }
     /// A parameter that takes any text.
     pub const fn text(name: &'static str, description: &'static str) -> Self {
@@ -77,7 +85,10 @@ impl Param {
     /// Marks the parameter as required. The handler enforces that.
     #[must_use]
     pub const fn required(self) -> Self {
-        Param { is_required: true, ..self }
+        Param {
+            is_required: true,
+            ..self
+        }
     }
 }
 
@@ -96,13 +107,15 @@ pub enum Cost {
 pub struct Endpoint {
     /// Its method.
     pub method: Method,
-    /// Its path, with parameters in braces. `{kind}` stands for the path of each of [`Endpoint::served_kinds`].
+    /// Its path, with parameters in braces. `{kind}` stands for the path of each of
+    /// [`Endpoint::served_kinds`].
     pub path: &'static str,
     /// What a caller must be allowed to do.
     pub permission: Permission,
     /// The changes that a request with `index` waits for.
     pub watches: Watches,
-    /// Its OpenAPI operation id, which is empty for a hidden endpoint. `{Kind}` in it makes one operation for each kind.
+    /// Its OpenAPI operation id, which is empty for a hidden endpoint. `{Kind}` in it makes one
+    /// operation for each kind.
     pub id: &'static str,
     /// What it does. The first sentence is the summary.
     pub description: &'static str,
@@ -134,7 +147,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    fn new(method: Method, path: &'static str, permission: Permission, response: Description, handler: Handler) -> Self {
+    fn new(
+        method: Method,
+        path: &'static str,
+        permission: Permission,
+        response: Description,
+        handler: Handler,
+    ) -> Self {
         let pattern = Pattern::new(path);
         Endpoint {
             only_reads: method.is_safe(),
@@ -164,16 +183,28 @@ impl Endpoint {
         }
     }
 
-    fn without_body<R, F>(method: Method, path: &'static str, permission: Permission, handler: fn(Call) -> F) -> Self
+    fn without_body<R, F>(
+        method: Method,
+        path: &'static str,
+        permission: Permission,
+        handler: fn(Call) -> F,
+    ) -> Self
     where
         R: Reply,
         F: Future<Output = Result<R, ApiError>> + Send + 'static,
     {
-        let handler: Handler = Box::new(move |call, _| Box::pin(async move { handler(call).await.map(Reply::into_response) }));
+        let handler: Handler = Box::new(move |call, _| {
+            Box::pin(async move { handler(call).await.map(Reply::into_response) })
+        });
         Endpoint::new(method, path, permission, R::describe, handler)
     }
 
-    fn with_body<B, R, F>(method: Method, path: &'static str, permission: Permission, handler: fn(Call, B) -> F) -> Self
+    fn with_body<B, R, F>(
+        method: Method,
+        path: &'static str,
+        permission: Permission,
+        handler: fn(Call, B) -> F,
+    ) -> Self
     where
         B: RequestBody,
         R: Reply,
@@ -186,10 +217,15 @@ impl Endpoint {
             })
         });
         let request: Description = B::describe_request;
-        Endpoint { request: Some(request), error_title: title::PROCESS, ..Endpoint::new(method, path, permission, R::describe, handler) }
+        Endpoint {
+            request: Some(request),
+            error_title: title::PROCESS,
+            ..Endpoint::new(method, path, permission, R::describe, handler)
+        }
     }
 
-    /// A GET whose answer is computed from the world, at the request's read level and after the change that it waits for.
+    /// A GET whose answer is computed from the world, at the request's read level and after the
+    /// change that it waits for.
     pub(crate) fn view<R: Reply>(
         path: &'static str,
         permission: Permission,
@@ -198,11 +234,22 @@ impl Endpoint {
     ) -> Self {
         let handler: Handler = Box::new(move |call, _| {
             Box::pin(async move {
-                // A list that is searched, sorted or filtered by roles reads the content of every resource.
+                // A list that is searched, sorted or filtered by roles reads the content of every
+                // resource.
                 let is_filtered = matches!(call.endpoint.permission, Permission::List)
-                    && (call.query.get("search").or(call.query.get("sort")).is_some()
-                        || !call.caller.reads_all(call.target.kind, call.target.one_mesh()));
-                let cost = if is_filtered { Cost::Large } else { call.endpoint.runs };
+                    && (call
+                        .query
+                        .get("search")
+                        .or(call.query.get("sort"))
+                        .is_some()
+                        || !call
+                            .caller
+                            .reads_all(call.target.kind, call.target.one_mesh()));
+                let cost = if is_filtered {
+                    Cost::Large
+                } else {
+                    call.endpoint.runs
+                };
                 let caller = call.caller.queue_name();
                 let work = move || handler(&call, &call.world()).map(Reply::into_response);
                 match cost {
@@ -212,11 +259,18 @@ impl Endpoint {
                 }
             })
         });
-        Endpoint { watches, ..Endpoint::new(Method::GET, path, permission, R::describe, handler) }
+        Endpoint {
+            watches,
+            ..Endpoint::new(Method::GET, path, permission, R::describe, handler)
+        }
     }
 
     /// Any other GET.
-    pub(crate) fn get<R, F>(path: &'static str, permission: Permission, handler: fn(Call) -> F) -> Self
+    pub(crate) fn get<R, F>(
+        path: &'static str,
+        permission: Permission,
+        handler: fn(Call) -> F,
+    ) -> Self
     where
         R: Reply,
         F: Future<Output = Result<R, ApiError>> + Send + 'static,
@@ -224,7 +278,11 @@ impl Endpoint {
         Endpoint::without_body(Method::GET, path, permission, handler)
     }
 
-    pub(crate) fn delete<R, F>(path: &'static str, permission: Permission, handler: fn(Call) -> F) -> Self
+    pub(crate) fn delete<R, F>(
+        path: &'static str,
+        permission: Permission,
+        handler: fn(Call) -> F,
+    ) -> Self
     where
         R: Reply,
         F: Future<Output = Result<R, ApiError>> + Send + 'static,
@@ -232,7 +290,11 @@ impl Endpoint {
         Endpoint::without_body(Method::DELETE, path, permission, handler)
     }
 
-    pub(crate) fn post<B, R, F>(path: &'static str, permission: Permission, handler: fn(Call, B) -> F) -> Self
+    pub(crate) fn post<B, R, F>(
+        path: &'static str,
+        permission: Permission,
+        handler: fn(Call, B) -> F,
+    ) -> Self
     where
         B: RequestBody,
         R: Reply,
@@ -241,7 +303,11 @@ impl Endpoint {
         Endpoint::with_body(Method::POST, path, permission, handler)
     }
 
-    pub(crate) fn put<B, R, F>(path: &'static str, permission: Permission, handler: fn(Call, B) -> F) -> Self
+    pub(crate) fn put<B, R, F>(
+        path: &'static str,
+        permission: Permission,
+        handler: fn(Call, B) -> F,
+    ) -> Self
     where
         B: RequestBody,
         R: Reply,
@@ -252,15 +318,23 @@ impl Endpoint {
 
     /// Sets the operation id and the description. Every endpoint has this or [`Endpoint::hidden`].
     pub(crate) fn doc(self, id: &'static str, description: &'static str) -> Self {
-        Endpoint { id, description, ..self }
+        Endpoint {
+            id,
+            description,
+            ..self
+        }
     }
-    /// Leaves the endpoint out of the OpenAPI document. This is for paths that only give Kuma's error.
+    /// Leaves the endpoint out of the OpenAPI document. This is for paths that only give Kuma's
+    /// error.
     pub(crate) fn hidden(self, reason: &'static str) -> Self {
         self.doc("", reason)
     }
     /// Describes the response of a handler that builds plain JSON.
     pub(crate) fn answering<D: Describe>(self) -> Self {
-        Endpoint { response: D::describe, ..self }
+        Endpoint {
+            response: D::describe,
+            ..self
+        }
     }
     /// Restricts `{kind}`.
     pub(crate) fn kinds(self, serves: fn(Kind) -> bool) -> Self {
@@ -268,7 +342,10 @@ impl Endpoint {
     }
     /// Sets the kind of a path that does not name it in the usual way.
     pub(crate) fn kind(self, kind: Kind) -> Self {
-        Endpoint { fixed_kind: Some(kind), ..self }
+        Endpoint {
+            fixed_kind: Some(kind),
+            ..self
+        }
     }
     /// Adds parameters of the query.
     pub(crate) fn query(mut self, params: &[Param]) -> Self {
@@ -285,7 +362,10 @@ impl Endpoint {
         Endpoint { watches, ..self }
     }
     pub(crate) fn title(self, error_title: &'static str) -> Self {
-        Endpoint { error_title, ..self }
+        Endpoint {
+            error_title,
+            ..self
+        }
     }
     /// Sets the limit of the request body in bytes. The limit of the server applies as well.
     pub(crate) fn body_limit(self, max_body: usize) -> Self {
@@ -298,33 +378,57 @@ impl Endpoint {
     pub(crate) fn before_waiting(self, validate: fn(&Call) -> Result<(), ApiError>) -> Self {
         Endpoint { validate, ..self }
     }
-    /// Says which answers a page from another site must not read. By default these are the ones about kinds for administrators.
+    /// Says which answers a page from another site must not read. By default these are the ones
+    /// about kinds for administrators.
     pub(crate) fn confidential(self, is_confidential: fn(&Target) -> bool) -> Self {
-        Endpoint { is_confidential, ..self }
+        Endpoint {
+            is_confidential,
+            ..self
+        }
     }
-    /// Sets the action that the audit log gives a request which is denied before its body says what it wants.
+    /// Sets the action that the audit log gives a request which is denied before its body says what
+    /// it wants.
     pub(crate) fn denied_as(self, access: Access) -> Self {
-        Endpoint { attempt: Some(access), ..self }
+        Endpoint {
+            attempt: Some(access),
+            ..self
+        }
     }
     /// Serves the path only with these settings.
     pub(crate) fn only_if(self, is_enabled: fn(&ApiOptions) -> bool) -> Self {
         Endpoint { is_enabled, ..self }
     }
-    /// Marks an endpoint that connects to an address from the request or from a resource. Generated requests must not be sent to it.
+    /// Marks an endpoint that connects to an address from the request or from a resource. Generated
+    /// requests must not be sent to it.
     pub(crate) fn dialing_out(self) -> Self {
-        Endpoint { dials_out: true, ..self }
+        Endpoint {
+            dials_out: true,
+            ..self
+        }
     }
     /// Marks a POST that changes nothing.
     pub(crate) fn reading_only(self) -> Self {
-        Endpoint { only_reads: true, ..self }
+        Endpoint {
+            only_reads: true,
+            ..self
+        }
     }
     /// Also serves the path outside of `apiServer.basePath`.
     pub(crate) fn also_at_root(self) -> Self {
-        Endpoint { ignores_base_path: true, ..self }
+        Endpoint {
+            ignores_base_path: true,
+            ..self
+        }
     }
 
     /// The kinds that `{kind}` stands for. It is empty if the path has no `{kind}`.
     pub fn served_kinds(&self) -> Vec<Kind> {
-        Kind::all().filter(|kind| self.path.contains("{kind}") && !kind.descriptor().path.is_empty() && (self.serves)(*kind)).collect()
+        Kind::all()
+            .filter(|kind| {
+                self.path.contains("{kind}")
+                    && !kind.descriptor().path.is_empty()
+                    && (self.serves)(*kind)
+            })
+            .collect()
     }
 }

@@ -52,7 +52,12 @@ pub mod title {
 impl ApiError {
     /// Any status.
     pub fn new(status: StatusCode, title: impl Into<String>, detail: impl Into<String>) -> Self {
-        ApiError { status, title: title.into(), detail: detail.into(), parameters: Vec::new() }
+        ApiError {
+            status,
+            title: title.into(),
+            detail: detail.into(),
+            parameters: Vec::new(),
+        }
     }
     /// 404 `Not found`.
     pub fn not_found(title: &str) -> Self {
@@ -64,7 +69,10 @@ impl ApiError {
     }
     /// 400 `Resource is not valid` with one entry per violation.
     pub fn invalid(title: &str, parameters: Vec<Parameter>) -> Self {
-        ApiError { parameters, ..Self::new(StatusCode::BAD_REQUEST, title, "Resource is not valid") }
+        ApiError {
+            parameters,
+            ..Self::new(StatusCode::BAD_REQUEST, title, "Resource is not valid")
+        }
     }
     /// 403.
     pub fn denied(detail: impl Into<String>) -> Self {
@@ -73,31 +81,54 @@ impl ApiError {
     /// 500; the cause is logged, not shown.
     pub fn internal(title: &str, cause: impl fmt::Display) -> Self {
         tracing::error!(target: "ikada_api::error", %cause, title, "request failed");
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, title, "Internal Server Error")
+        Self::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            title,
+            "Internal Server Error",
+        )
     }
     /// 501: a kind this control plane does not implement yet.
     pub fn not_implemented(title: &str, what: impl fmt::Display) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, title, format!("{what} is not implemented by this control plane yet"))
+        Self::new(
+            StatusCode::NOT_IMPLEMENTED,
+            title,
+            format!("{what} is not implemented by this control plane yet"),
+        )
     }
     /// 503: too many others want the same.
     pub fn busy(e: Busy) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, title::PROCESS, e.to_string())
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            title::PROCESS,
+            e.to_string(),
+        )
     }
     /// What a failed proposal or linearizable read means to the client. `title` is the caller's.
     pub fn from_store(title: &str, e: &ProposeError) -> Self {
         match e {
             ProposeError::Rejected(r) => match r.reason {
-                Reason::Conflict | Reason::AlreadyExists => Self::new(StatusCode::CONFLICT, "Conflict", r.to_string()),
+                Reason::Conflict | Reason::AlreadyExists => {
+                    Self::new(StatusCode::CONFLICT, "Conflict", r.to_string())
+                }
                 Reason::NotFound => Self::not_found(title),
                 Reason::OwnerNotFound => ApiError {
-                    parameters: vec![Parameter::new("mesh", format!("mesh of name {} is not found", r.key.name))],
+                    parameters: vec![Parameter::new(
+                        "mesh",
+                        format!("mesh of name {} is not found", r.key.name),
+                    )],
                     ..Self::new(StatusCode::BAD_REQUEST, title, "Mesh is not found")
                 },
             },
-            ProposeError::Unavailable(_) => Self::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
+            ProposeError::Unavailable(_) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string())
+            }
             ProposeError::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, title, e.to_string()),
-            ProposeError::Unreadable(_) => Self::invalid(title, vec![Parameter::new("spec", e.to_string())]),
-            ProposeError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, title, e.to_string()),
+            ProposeError::Unreadable(_) => {
+                Self::invalid(title, vec![Parameter::new("spec", e.to_string())])
+            }
+            ProposeError::TooLarge { .. } => {
+                Self::new(StatusCode::PAYLOAD_TOO_LARGE, title, e.to_string())
+            }
         }
     }
 }
@@ -110,12 +141,21 @@ impl IntoResponse for ApiError {
             title: self.title,
             details: self.detail.clone(),
             detail: self.detail,
-            causes: self.parameters.iter().map(|p| Cause { field: p.field.clone(), message: p.reason.clone() }).collect(),
+            causes: self
+                .parameters
+                .iter()
+                .map(|p| Cause {
+                    field: p.field.clone(),
+                    message: p.reason.clone(),
+                })
+                .collect(),
             invalid_parameters: self.parameters,
         };
         let mut response = body::json(self.status, &body);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            response
+                .headers_mut()
+                .insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response
     }

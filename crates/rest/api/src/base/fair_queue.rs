@@ -1,7 +1,8 @@
-//! Runs expensive reads on the blocking pool, a few at a time, so that no caller can keep the others waiting.
+//! Runs expensive reads on the blocking pool, a few at a time, so that no caller can keep the
+//! others waiting.
 //!
-//! A caller has only as many places in the shared queue as there are workers, and waits for those in a queue of their own. A request that is
-//! dropped leaves both.
+//! A caller has only as many places in the shared queue as there are workers, and waits for those
+//! in a queue of their own. A request that is dropped leaves both.
 
 use crate::base::error::{ApiError, title};
 use http::StatusCode;
@@ -25,15 +26,27 @@ pub struct FairQueue {
 impl FairQueue {
     /// A queue that runs `workers` requests at a time.
     pub const fn new(workers: usize, max_per_caller: usize) -> Self {
-        FairQueue { workers, max_per_caller, running: Semaphore::const_new(workers), callers: Mutex::new(BTreeMap::new()) }
+        FairQueue {
+            workers,
+            max_per_caller,
+            running: Semaphore::const_new(workers),
+            callers: Mutex::new(BTreeMap::new()),
+        }
     }
 
     fn places_of(&self, caller: String) -> Result<Arc<Semaphore>, ApiError> {
         let mut callers = self.callers.lock();
         match callers.get(&caller).and_then(Weak::upgrade) {
             Some(places) if Arc::strong_count(&places) > self.max_per_caller => {
-                let detail = format!("you have {} such requests in progress; try again when they are answered", self.max_per_caller);
-                Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title::GET, detail))
+                let detail = format!(
+                    "you have {} such requests in progress; try again when they are answered",
+                    self.max_per_caller
+                );
+                Err(ApiError::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    title::GET,
+                    detail,
+                ))
             }
             Some(places) => Ok(places),
             None => {
@@ -45,7 +58,8 @@ impl FairQueue {
         }
     }
 
-    /// Runs `work` when it is the caller's turn. Its token is cancelled when nobody waits for the result any more.
+    /// Runs `work` when it is the caller's turn. Its token is cancelled when nobody waits for the
+    /// result any more.
     ///
     /// # Errors
     /// The caller has too many requests in the queue, or the work panicked.
@@ -63,7 +77,9 @@ impl FairQueue {
             let _permits = (place, worker);
             work(&abandoned)
         };
-        tokio::task::spawn_blocking(work).await.map_err(|e| ApiError::internal(title::GET, e))
+        tokio::task::spawn_blocking(work)
+            .await
+            .map_err(|e| ApiError::internal(title::GET, e))
     }
 }
 
@@ -80,13 +96,24 @@ mod tests {
             let order = order.clone();
             Box::pin(QUEUE.run(caller.to_owned(), move |_| order.lock().push(name)))
         };
-        let mut running = Box::pin(QUEUE.run("eve".to_owned(), |abandoned| futures::executor::block_on(abandoned.cancelled())));
+        let mut running = Box::pin(QUEUE.run("eve".to_owned(), |abandoned| {
+            futures::executor::block_on(abandoned.cancelled())
+        }));
         assert!(poll!(&mut running).is_pending());
-        let mut waiting = vec![request("eve", "abandoned"), request("eve", "second"), request("eve", "third"), request("jane", "jane")];
+        let mut waiting = vec![
+            request("eve", "abandoned"),
+            request("eve", "second"),
+            request("eve", "third"),
+            request("jane", "jane"),
+        ];
         for request in &mut waiting {
             assert!(poll!(request).is_pending());
         }
-        assert!(request("eve", "too many").await.is_err_and(|e| e.status == StatusCode::SERVICE_UNAVAILABLE));
+        assert!(
+            request("eve", "too many")
+                .await
+                .is_err_and(|e| e.status == StatusCode::SERVICE_UNAVAILABLE)
+        );
         drop((waiting.remove(0), running));
         assert!(join_all(waiting).await.iter().all(Result::is_ok));
         assert_eq!(*order.lock(), ["jane", "second", "third"]);

@@ -1,4 +1,5 @@
-//! Follows the store for everybody who waits: one subscriber of its changes, the recent past, and a bounded number of waiters.
+//! Follows the store for everybody who waits: one subscriber of its changes, the recent past, and a
+//! bounded number of waiters.
 
 use crate::base::{error::ApiError, interest::Interest};
 use http::StatusCode;
@@ -10,8 +11,12 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// What is kept of each state for clients that come back: minutes of people's changes, several rounds of a thousand insights.
-const PAST: HistoryLimits = HistoryLimits { changes: 16_384, bytes: 32 << 20 };
+/// What is kept of each state for clients that come back: minutes of people's changes, several
+/// rounds of a thousand insights.
+const PAST: HistoryLimits = HistoryLimits {
+    changes: 16_384,
+    bytes: 32 << 20,
+};
 
 struct Waiter {
     interest: Arc<Interest>,
@@ -63,7 +68,11 @@ impl Drop for Registered<'_> {
     }
 }
 
-async fn follow(replicator: Arc<dyn Replicator>, inner: Arc<Mutex<Inner>>, mut changes: broadcast::Receiver<Arc<ChangeSet>>) {
+async fn follow(
+    replicator: Arc<dyn Replicator>,
+    inner: Arc<Mutex<Inner>>,
+    mut changes: broadcast::Receiver<Arc<ChangeSet>>,
+) {
     loop {
         match changes.recv().await {
             Ok(set) => inner.lock().push(&set),
@@ -82,9 +91,18 @@ impl Feed {
     pub fn start(replicator: Arc<dyn Replicator>, limit: usize) -> Arc<Feed> {
         let changes = replicator.subscribe();
         let past = History::new(PAST, replicator.world().index());
-        let inner = Arc::new(Mutex::new(Inner { past, waiters: BTreeMap::new(), next: 0 }));
+        let inner = Arc::new(Mutex::new(Inner {
+            past,
+            waiters: BTreeMap::new(),
+            next: 0,
+        }));
         let task = tokio::spawn(follow(replicator, inner.clone(), changes));
-        Arc::new(Feed { inner, task, slots: Arc::new(Semaphore::new(limit)), limit })
+        Arc::new(Feed {
+            inner,
+            task,
+            slots: Arc::new(Semaphore::new(limit)),
+            limit,
+        })
     }
     /// A place to wait, until it is dropped.
     ///
@@ -92,35 +110,58 @@ impl Feed {
     /// 429 when all are taken.
     pub fn slot(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         self.slots.clone().try_acquire_owned().map_err(|_| {
-            let detail =
-                format!("{} requests wait for changes already, which is the limit of this node: try again later, or ask another node", self.limit);
-            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "Too many requests wait", detail)
+            let detail = format!(
+                "{} requests wait for changes already, which is the limit of this node: try again \
+                 later, or ask another node",
+                self.limit
+            );
+            ApiError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "Too many requests wait",
+                detail,
+            )
         })
     }
     /// How many requests wait.
     pub fn waiting(&self) -> usize {
         self.inner.lock().waiters.len()
     }
-    /// Returns when something of interest happened after entry `after`, or when that is not known any more.
+    /// Returns when something of interest happened after entry `after`, or when that is not known
+    /// any more.
     pub async fn changed(&self, after: u64, interest: &Arc<Interest>) {
         let wake = Arc::new(Notify::new());
         let _registered = {
             let mut inner = self.inner.lock();
             // Looked up and registered in one go: nothing slips through in between.
-            let known = inner.past.after(after, interest.policy, interest.status).map(|mut all| all.any(|h| interest.wants_past(h)));
+            let known = inner
+                .past
+                .after(after, interest.policy, interest.status)
+                .map(|mut all| all.any(|h| interest.wants_past(h)));
             if known != Some(false) {
                 return;
             }
             let id = inner.next;
             inner.next += 1;
-            inner.waiters.insert(id, Waiter { interest: interest.clone(), after, wake: wake.clone() });
+            inner.waiters.insert(
+                id,
+                Waiter {
+                    interest: interest.clone(),
+                    after,
+                    wake: wake.clone(),
+                },
+            );
             Registered(&self.inner, id)
         };
         wake.notified().await;
     }
-    /// What happened after entry `after`, whole entries, until there are `most`; and the entry up to which that is everything. `None` when it
-    /// is not all known any more.
-    pub fn after(&self, after: u64, interest: &Interest, most: usize) -> Option<(Vec<Happened>, u64)> {
+    /// What happened after entry `after`, whole entries, until there are `most`; and the entry up
+    /// to which that is everything. `None` when it is not all known any more.
+    pub fn after(
+        &self,
+        after: u64,
+        interest: &Interest,
+        most: usize,
+    ) -> Option<(Vec<Happened>, u64)> {
         let inner = self.inner.lock();
         let mut found: Vec<Happened> = Vec::new();
         for h in inner.past.after(after, interest.policy, interest.status)? {

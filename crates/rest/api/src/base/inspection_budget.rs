@@ -1,5 +1,6 @@
-//! Bounds the answers that show a proxy's policies. They repeat a conf or the labels of a policy for each inbound, outbound or rule, so two
-//! resources of ordinary size can make an answer of gigabytes.
+//! Bounds the answers that show a proxy's policies. They repeat a conf or the labels of a policy
+//! for each inbound, outbound or rule, so two resources of ordinary size can make an answer of
+//! gigabytes.
 
 use crate::base::{
     error::{ApiError, title},
@@ -13,11 +14,24 @@ use std::io;
 static QUEUE: FairQueue = FairQueue::new(2, 4096);
 
 /// Builds an answer within the budget, away from the threads that serve requests.
-pub async fn run<T: Send + 'static>(caller: String, build: impl FnOnce() -> Result<T, ApiError> + Send + 'static) -> Result<T, ApiError> {
-    QUEUE.run(caller, move |_| budget::run(Limits::PROXY, build)).await?.unwrap_or_else(|exceeded| {
-        let detail = format!("the answer needs {}: shorten the lists and labels of the proxy or of its policies", exceeded.limit);
-        Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, title::GET, detail))
-    })
+pub async fn run<T: Send + 'static>(
+    caller: String,
+    build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    QUEUE
+        .run(caller, move |_| budget::run(Limits::PROXY, build))
+        .await?
+        .unwrap_or_else(|exceeded| {
+            let detail = format!(
+                "the answer needs {}: shorten the lists and labels of the proxy or of its policies",
+                exceeded.limit
+            );
+            Err(ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                title::GET,
+                detail,
+            ))
+        })
 }
 
 /// Charges a value that an answer may have many times.

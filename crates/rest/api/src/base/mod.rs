@@ -1,4 +1,5 @@
-//! What every handler builds on: the state, the caller, errors, bodies and the description of an endpoint.
+//! What every handler builds on: the state, the caller, errors, bodies and the description of an
+//! endpoint.
 //!
 //! It imports no other module of this crate.
 

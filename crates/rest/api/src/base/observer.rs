@@ -5,7 +5,8 @@ use ikada_model::Kind;
 use ikada_trace::{SpanContext, Tracer};
 use std::time::Duration;
 
-/// Observes one request. The server inserts an `Arc<dyn RequestObserver>` as an extension of the request.
+/// Observes one request. The server inserts an `Arc<dyn RequestObserver>` as an extension of the
+/// request.
 pub trait RequestObserver: Send + Sync {
     /// The request's method and path belong to this endpoint.
     fn routed(&self, endpoint: &'static Endpoint);

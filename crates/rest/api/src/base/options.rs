@@ -18,7 +18,8 @@ pub struct ApiOptions {
     pub read_only: bool,
     /// `apiServer.basePath`, starts with `/`.
     pub base_path: String,
-    /// `apiServer.rootUrl`: where clients reach the API through a reverse proxy. It does not end with `/`.
+    /// `apiServer.rootUrl`: where clients reach the API through a reverse proxy. It does not end
+    /// with `/`.
     pub root_url: Option<String>,
     /// `apiServer.corsAllowedDomains`.
     pub allowed_origins: AllowedOrigins,
@@ -26,7 +27,8 @@ pub struct ApiOptions {
     pub localhost_is_admin: bool,
     /// `apiServer.authn.anonymousAccess`.
     pub anonymous_access: AnonymousAccess,
-    /// Names of this server beside `localhost` and IP addresses: those of its certificate. Pages in browsers may write under them.
+    /// Names of this server beside `localhost` and IP addresses: those of its certificate. Pages in
+    /// browsers may write under them.
     pub names: Vec<String>,
     /// `apiServer.authn.type` is `tokens`: user tokens are checked and issued.
     pub user_tokens: bool,
@@ -40,7 +42,8 @@ pub struct ApiOptions {
     pub user_token_public_keys: Vec<(String, String)>,
     /// `apiServer.authn.tokens.validator.useSecrets`.
     pub user_token_secrets: bool,
-    /// `dnsServer.domain` and `dnsServer.serviceVipPort`: where a service that is known by its tag answers.
+    /// `dnsServer.domain` and `dnsServer.serviceVipPort`: where a service that is known by its tag
+    /// answers.
     pub service_names: (String, u32),
     /// Who may do what.
     pub access: Arc<dyn Access>,
@@ -56,7 +59,8 @@ pub struct ApiOptions {
     pub unsafe_delete: bool,
     /// `defaults.createMeshRoutingResources`.
     pub create_mesh_routing_resources: bool,
-    /// Complete dataplanes that are written: the zone tag, `NotReady` of probed inbounds. Without, they are stored as written.
+    /// Complete dataplanes that are written: the zone tag, `NotReady` of probed inbounds. Without,
+    /// they are stored as written.
     pub complete_dataplanes: bool,
     /// Largest accepted request body in bytes.
     pub max_body: usize,
@@ -70,7 +74,8 @@ pub struct ApiOptions {
     pub index: Index,
     /// The GUI.
     pub gui: Gui,
-    /// Shown by `GET /config`: the whole effective configuration in Kuma's structure, without secrets.
+    /// Shown by `GET /config`: the whole effective configuration in Kuma's structure, without
+    /// secrets.
     pub config: Arc<Value>,
 }
 

@@ -1,4 +1,5 @@
-//! Where a request comes from: a program on this machine, somebody behind a proxy, or a page in a browser.
+//! Where a request comes from: a program on this machine, somebody behind a proxy, or a page in a
+//! browser.
 
 use crate::base::error::ApiError;
 use axum::extract::ConnectInfo;
@@ -8,7 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 /// Marks requests that came over the server's Unix socket; the server inserts it.
 #[derive(Clone, Copy, Debug)]
 pub struct OverSocket {
-    /// The process at the other end runs as root or as the user of this one: it could read the data directory as well.
+    /// The process at the other end runs as root or as the user of this one: it could read the data
+    /// directory as well.
     pub owner: bool,
 }
 
@@ -22,9 +24,21 @@ pub struct ThroughProxy;
 
 /// Whether proxies put this header into what they pass on.
 fn tells_of_a_proxy(name: &str) -> bool {
-    matches!(name, "forwarded" | "via" | "cdn-loop" | "x-host" | "x-scheme")
-        || ["x-forwarded", "x-original-", "x-envoy-", "x-proxy", "proxy-"].iter().any(|start| name.starts_with(start))
-        || ["-ip", "clientip", "socketip"].iter().any(|end| name.ends_with(end))
+    matches!(
+        name,
+        "forwarded" | "via" | "cdn-loop" | "x-host" | "x-scheme"
+    ) || [
+        "x-forwarded",
+        "x-original-",
+        "x-envoy-",
+        "x-proxy",
+        "proxy-",
+    ]
+    .iter()
+    .any(|start| name.starts_with(start))
+        || ["-ip", "clientip", "socketip"]
+            .iter()
+            .any(|end| name.ends_with(end))
 }
 
 /// Whether a proxy has passed this request on.
@@ -41,7 +55,11 @@ fn is_localhost_name(host: &str) -> bool {
 /// An IP address, with or without brackets.
 fn address(host: &str) -> Option<IpAddr> {
     let host = host.strip_suffix('.').unwrap_or(host);
-    host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host).parse().ok()
+    host.strip_prefix('[')
+        .and_then(|h| h.strip_suffix(']'))
+        .unwrap_or(host)
+        .parse()
+        .ok()
 }
 
 fn is_loopback_host(host: &str) -> bool {
@@ -66,7 +84,10 @@ fn host_port(authority: &str) -> Option<(&str, Option<u16>)> {
 }
 
 fn port(text: &str) -> Option<u16> {
-    text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    text.bytes()
+        .all(|b| b.is_ascii_digit())
+        .then(|| text.parse().ok())
+        .flatten()
 }
 
 /// The server's name as the client wrote it. HTTP/2 carries it in `:authority`.
@@ -81,7 +102,10 @@ pub fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
 
 /// Whether a browser sent this for a page of another site.
 fn from_another_site(headers: &HeaderMap) -> bool {
-    headers.get_all("sec-fetch-site").iter().any(|v| v != "same-origin" && v != "none")
+    headers
+        .get_all("sec-fetch-site")
+        .iter()
+        .any(|v| v != "same-origin" && v != "none")
 }
 
 /// Whether the page that sent this, if it was one, came from the very server that it asks.
@@ -89,10 +113,15 @@ fn from_own_page(authority: &str, headers: &HeaderMap) -> bool {
     if from_another_site(headers) {
         return false;
     }
-    let Some((host, own_port)) = host_port(authority) else { return false };
+    let Some((host, own_port)) = host_port(authority) else {
+        return false;
+    };
     headers.get_all(header::ORIGIN).iter().all(|origin| {
         let origin = origin.to_str().unwrap_or("");
-        let (default, rest) = match (origin.strip_prefix("http://"), origin.strip_prefix("https://")) {
+        let (default, rest) = match (
+            origin.strip_prefix("http://"),
+            origin.strip_prefix("https://"),
+        ) {
             (Some(r), _) => (80, r),
             (_, Some(r)) => (443, r),
             _ => return false,
@@ -100,12 +129,14 @@ fn from_own_page(authority: &str, headers: &HeaderMap) -> bool {
         if rest.contains(['@', '/', '?', '#']) {
             return false;
         }
-        host_port(rest).is_some_and(|(h, p)| h.eq_ignore_ascii_case(host) && p.unwrap_or(default) == own_port.unwrap_or(default))
+        host_port(rest).is_some_and(|(h, p)| {
+            h.eq_ignore_ascii_case(host) && p.unwrap_or(default) == own_port.unwrap_or(default)
+        })
     })
 }
 
-/// Whether a request comes from a program on this machine, or a page of this server in a browser here, and from nobody who borrows it: neither
-/// through a proxy nor from a page of somebody else.
+/// Whether a request comes from a program on this machine, or a page of this server in a browser
+/// here, and from nobody who borrows it: neither through a proxy nor from a page of somebody else.
 pub fn is_local(parts: &Parts) -> bool {
     let headers = &parts.headers;
     if is_forwarded(headers) || parts.extensions.get::<ThroughProxy>().is_some() {
@@ -113,29 +144,43 @@ pub fn is_local(parts: &Parts) -> bool {
     }
     if let Some(socket) = parts.extensions.get::<OverSocket>() {
         // A browser cannot open it, so a page that asks is behind a proxy.
-        return socket.owner && !headers.contains_key(header::ORIGIN) && !headers.contains_key("sec-fetch-site");
+        return socket.owner
+            && !headers.contains_key(header::ORIGIN)
+            && !headers.contains_key("sec-fetch-site");
     }
-    let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|c| c.0);
-    // nginx speaks HTTP/1.0 to what is behind it unless it is told otherwise, and adds no header. Programs have not for twenty years.
-    if !peer.is_some_and(|p| ikada_model::forwarding::is_local_peer(p.ip())) || parts.version < Version::HTTP_11 {
+    let peer = parts
+        .extensions
+        .get::<ConnectInfo<SocketAddr>>()
+        .map(|c| c.0);
+    // nginx speaks HTTP/1.0 to what is behind it unless it is told otherwise, and adds no header.
+    // Programs have not for twenty years.
+    if !peer.is_some_and(|p| ikada_model::forwarding::is_local_peer(p.ip()))
+        || parts.version < Version::HTTP_11
+    {
         return false;
     }
-    let Some(authority) = host(&parts.uri, headers) else { return false };
-    host_port(authority).is_some_and(|(host, _)| is_loopback_host(host)) && from_own_page(authority, headers)
+    let Some(authority) = host(&parts.uri, headers) else {
+        return false;
+    };
+    host_port(authority).is_some_and(|(host, _)| is_loopback_host(host))
+        && from_own_page(authority, headers)
 }
 
 /// Whether a certificate's name (`*` stands for one label) is this host.
 fn names(name: &str, host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     match name.strip_prefix("*.") {
-        Some(parent) => host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(parent)),
+        Some(parent) => host
+            .split_once('.')
+            .is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(parent)),
         None => name.eq_ignore_ascii_case(host),
     }
 }
 
-/// Refuses what a page in a browser asks for under a name that is not this server's. Its owner may have pointed the name at this machine, and
-/// then the browser takes page and server for one. `known` are the names in the server's certificate. Not for who proved who they are: a page
-/// of somebody else has no token.
+/// Refuses what a page in a browser asks for under a name that is not this server's. Its owner may
+/// have pointed the name at this machine, and then the browser takes page and server for one.
+/// `known` are the names in the server's certificate. Not for who proved who they are: a page of
+/// somebody else has no token.
 ///
 /// # Errors
 /// 403.
@@ -151,22 +196,27 @@ pub fn check_page(parts: &Parts, is_confidential: bool, known: &[String]) -> Res
         return Ok(());
     }
     Err(ApiError::denied(format!(
-        "a browser request uses the host name {authority:?}, which is not in this server's certificate: use localhost, an IP address or a name \
-         of the certificate, or send a user token"
+        "a browser request uses the host name {authority:?}, which is not in this server's \
+         certificate: use localhost, an IP address or a name of the certificate, or send a user \
+         token"
     )))
 }
 
-/// The token of `Authorization: Bearer …`. `Some("")` when the header is there and holds none that can be read; `None` for other schemes, which
-/// prove nothing.
+/// The token of `Authorization: Bearer …`. `Some("")` when the header is there and holds none that
+/// can be read; `None` for other schemes, which prove nothing.
 pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
     let first = all.next()?;
-    let Ok(text) = first.to_str() else { return Some("") };
+    let Ok(text) = first.to_str() else {
+        return Some("");
+    };
     let (scheme, token) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
     if all.next().is_some() {
         return Some("");
     }
-    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then_some(token.trim())
 }
 
 #[cfg(test)]
@@ -183,7 +233,9 @@ mod tests {
     }
     fn from(peer: &str, headers: &[(&str, &str)]) -> Parts {
         let mut parts = parts("GET", headers);
-        parts.extensions.insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
+        parts
+            .extensions
+            .insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
         parts
     }
     fn check(peer: &str, headers: &[(&str, &str)]) -> bool {
@@ -196,9 +248,27 @@ mod tests {
         assert!(check(local, &[("host", "localhost:5681")]));
         assert!(check("[::1]:4", &[("host", "[::1]:5681")]));
         assert!(check("127.9.9.9:4", &[("host", "127.0.0.1")]));
-        assert!(check(local, &[("host", "LOCALHOST.:5681"), ("user-agent", "curl/8"), ("accept", "*/*"), ("x-request-id", "1")]));
-        assert!(check(local, &[("host", "localhost:5681"), ("origin", "http://localhost:5681"), ("sec-fetch-site", "same-origin")]));
-        assert!(check(local, &[("host", "localhost"), ("origin", "http://localhost:80")]));
+        assert!(check(
+            local,
+            &[
+                ("host", "LOCALHOST.:5681"),
+                ("user-agent", "curl/8"),
+                ("accept", "*/*"),
+                ("x-request-id", "1")
+            ]
+        ));
+        assert!(check(
+            local,
+            &[
+                ("host", "localhost:5681"),
+                ("origin", "http://localhost:5681"),
+                ("sec-fetch-site", "same-origin")
+            ]
+        ));
+        assert!(check(
+            local,
+            &[("host", "localhost"), ("origin", "http://localhost:80")]
+        ));
     }
 
     #[test]
@@ -212,12 +282,30 @@ mod tests {
             vec![],
             vec![("host", "localhost"), ("sec-fetch-site", "cross-site")],
             vec![("host", "localhost:5681"), ("origin", "null")],
-            vec![("host", "localhost:5681"), ("origin", "http://evil.example")],
-            vec![("host", "localhost:5681"), ("origin", "http://localhost:5682")],
-            vec![("host", "localhost:5681"), ("origin", "http://127.0.0.1:5681")],
-            vec![("host", "localhost:5681"), ("origin", "http://localhost:5681/")],
-            vec![("host", "localhost:5681"), ("origin", "http://me@localhost:5681")],
-            vec![("host", "localhost:5681"), ("origin", "ftp://localhost:5681")],
+            vec![
+                ("host", "localhost:5681"),
+                ("origin", "http://evil.example"),
+            ],
+            vec![
+                ("host", "localhost:5681"),
+                ("origin", "http://localhost:5682"),
+            ],
+            vec![
+                ("host", "localhost:5681"),
+                ("origin", "http://127.0.0.1:5681"),
+            ],
+            vec![
+                ("host", "localhost:5681"),
+                ("origin", "http://localhost:5681/"),
+            ],
+            vec![
+                ("host", "localhost:5681"),
+                ("origin", "http://me@localhost:5681"),
+            ],
+            vec![
+                ("host", "localhost:5681"),
+                ("origin", "ftp://localhost:5681"),
+            ],
         ] {
             assert!(!check(local, &bad), "{bad:?}");
         }
@@ -237,10 +325,18 @@ mod tests {
             "x-original-uri",
         ] {
             for value in ["", "x"] {
-                assert!(!check(local, &[("host", "localhost:5681"), (name, value)]), "{name}: {value:?}");
+                assert!(
+                    !check(local, &[("host", "localhost:5681"), (name, value)]),
+                    "{name}: {value:?}"
+                );
             }
         }
-        for peer in ["10.0.0.1:4", "127.0.0.6:4", "[::6]:4", "[::ffff:127.0.0.6]:4"] {
+        for peer in [
+            "10.0.0.1:4",
+            "127.0.0.6:4",
+            "[::6]:4",
+            "[::ffff:127.0.0.6]:4",
+        ] {
             assert!(!check(peer, &[("host", "localhost")]), "{peer}");
         }
         assert!(!is_local(&parts("GET", &[("host", "localhost")])));
@@ -259,35 +355,70 @@ mod tests {
         assert!(over(true, &[("host", "ikada")]) && over(true, &[]));
         assert!(!over(false, &[("host", "localhost")]));
         assert!(!over(true, &[("x-forwarded-for", "10.0.0.1")]));
-        assert!(!over(true, &[("host", "localhost"), ("origin", "http://localhost")]));
+        assert!(!over(
+            true,
+            &[("host", "localhost"), ("origin", "http://localhost")]
+        ));
     }
 
     #[test]
     fn a_page_writes_under_names_of_this_server_alone() {
         let known = ["cp-1".to_owned(), "*.mesh.example.com".to_owned()];
-        let ask =
-            |method: &str, is_confidential: bool, headers: &[(&str, &str)]| check_page(&parts(method, headers), is_confidential, &known).is_ok();
+        let ask = |method: &str, is_confidential: bool, headers: &[(&str, &str)]| {
+            check_page(&parts(method, headers), is_confidential, &known).is_ok()
+        };
         let page = ("origin", "http://evil.example:5681");
-        for host in ["localhost:5681", "127.0.0.1:5681", "[::1]:5681", "192.0.2.7", "CP-1:5681", "a.mesh.example.com"] {
+        for host in [
+            "localhost:5681",
+            "127.0.0.1:5681",
+            "[::1]:5681",
+            "192.0.2.7",
+            "CP-1:5681",
+            "a.mesh.example.com",
+        ] {
             assert!(ask("PUT", false, &[("host", host), page]), "{host}");
         }
-        for host in ["evil.example:5681", "mesh.example.com", "a.b.mesh.example.com", "cp-1.evil.example", "", "localhost.evil.example"] {
+        for host in [
+            "evil.example:5681",
+            "mesh.example.com",
+            "a.b.mesh.example.com",
+            "cp-1.evil.example",
+            "",
+            "localhost.evil.example",
+        ] {
             assert!(!ask("PUT", false, &[("host", host), page]), "{host}");
-            assert!(!ask("DELETE", false, &[("host", host), ("sec-fetch-site", "cross-site")]), "{host}");
+            assert!(
+                !ask(
+                    "DELETE",
+                    false,
+                    &[("host", host), ("sec-fetch-site", "cross-site")]
+                ),
+                "{host}"
+            );
             assert!(!ask("GET", true, &[("host", host), page]), "{host}");
             assert!(ask("GET", false, &[("host", host), page]), "{host}");
-            assert!(ask("PUT", false, &[("host", host), ("sec-fetch-site", "none")]), "no page: {host}");
+            assert!(
+                ask("PUT", false, &[("host", host), ("sec-fetch-site", "none")]),
+                "no page: {host}"
+            );
         }
     }
 
     #[test]
     fn what_is_sent_as_a_token_is_one() {
-        let token = |headers: &[(&str, &str)]| bearer(&parts("GET", headers).headers).map(str::to_owned);
+        let token =
+            |headers: &[(&str, &str)]| bearer(&parts("GET", headers).headers).map(str::to_owned);
         assert_eq!(token(&[]), None);
         assert_eq!(token(&[("authorization", "Basic eDp5")]), None);
-        assert_eq!(token(&[("authorization", "bearer  a.b.c ")]).as_deref(), Some("a.b.c"));
+        assert_eq!(
+            token(&[("authorization", "bearer  a.b.c ")]).as_deref(),
+            Some("a.b.c")
+        );
         assert_eq!(token(&[("authorization", "Bearer ")]).as_deref(), Some(""));
         assert_eq!(token(&[("authorization", "Bearer")]).as_deref(), Some(""));
-        assert_eq!(token(&[("authorization", "Bearer a"), ("authorization", "Bearer b")]).as_deref(), Some(""));
+        assert_eq!(
+            token(&[("authorization", "Bearer a"), ("authorization", "Bearer b")]).as_deref(),
+            Some("")
+        );
     }
 }

@@ -11,9 +11,13 @@ pub struct Target {
 }
 
 impl Target {
-    /// The decoded value of a parameter of the path, or an empty text if the path has no such parameter.
+    /// The decoded value of a parameter of the path, or an empty text if the path has no such
+    /// parameter.
     pub fn param(&self, name: &str) -> &str {
-        self.params.iter().find(|(param, _)| *param == name).map_or("", |(_, value)| value)
+        self.params
+            .iter()
+            .find(|(param, _)| *param == name)
+            .map_or("", |(_, value)| value)
     }
     /// `{mesh}`, which is empty for paths outside of a mesh.
     pub fn mesh(&self) -> &str {
@@ -55,19 +59,31 @@ pub struct Pattern {
 
 impl Pattern {
     pub fn new(path: &'static str) -> Self {
-        let parse = |text: &'static str| match text.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
-            Some(("kind", "")) => Segment::Kind,
-            Some((name, suffix)) => Segment::Param(name, suffix),
-            None => Segment::Literal(text),
-        };
-        let segments: Vec<Segment> = path.split('/').filter(|text| !text.is_empty()).map(parse).collect();
+        let parse =
+            |text: &'static str| match text.strip_prefix('{').and_then(|rest| rest.split_once('}'))
+            {
+                Some(("kind", "")) => Segment::Kind,
+                Some((name, suffix)) => Segment::Param(name, suffix),
+                None => Segment::Literal(text),
+            };
+        let segments: Vec<Segment> = path
+            .split('/')
+            .filter(|text| !text.is_empty())
+            .map(parse)
+            .collect();
         let digit = |segment: &Segment| match segment {
             Segment::Literal(_) => 0,
             Segment::Kind => 2,
             Segment::Param(_, "") => 3,
             Segment::Param(..) => 1,
         };
-        Pattern { rank: segments.iter().rev().fold(0, |rank, segment| rank * 4 + digit(segment)), segments }
+        Pattern {
+            rank: segments
+                .iter()
+                .rev()
+                .fold(0, |rank, segment| rank * 4 + digit(segment)),
+            segments,
+        }
     }
 
     /// The kind whose path stands before `{name}`.

@@ -11,7 +11,8 @@ use crate::base::{
 };
 use ikada_model::Kind;
 
-/// The permission of an endpoint. The router asks for it before it reads the body or calls the handler.
+/// The permission of an endpoint. The router asks for it before it reads the body or calls the
+/// handler.
 #[derive(Clone, Copy, Debug)]
 pub enum Permission {
     /// Anybody may call it, also when the API is closed. A token is ignored, even an invalid one.
@@ -46,16 +47,28 @@ impl Permission {
     /// What a request is recorded as when it is denied before its permission is checked.
     pub(crate) fn first_action(self, target: &Target) -> Action<'_> {
         let (kind, mesh, name) = target.id();
-        let on_resource = |verb| Action::Resource { verb, kind, mesh: Some(mesh), name: Some(name) };
+        let on_resource = |verb| Action::Resource {
+            verb,
+            kind,
+            mesh: Some(mesh),
+            name: Some(name),
+        };
         match self {
             Permission::Get => on_resource(Verb::Get),
             Permission::List => on_resource(Verb::List),
             Permission::Put => on_resource(Verb::Put),
             Permission::Delete => on_resource(Verb::Delete),
-            Permission::Envoy(page) => Action::Envoy { page, kind, mesh, name },
+            Permission::Envoy(page) => Action::Envoy {
+                page,
+                kind,
+                mesh,
+                name,
+            },
             Permission::Do(action) | Permission::PerItem(Some(action)) => action,
             Permission::All(actions) => actions(target).first().copied().unwrap_or(Action::Catalog),
-            Permission::Unauthenticated | Permission::Public | Permission::PerItem(None) => Action::Catalog,
+            Permission::Unauthenticated | Permission::Public | Permission::PerItem(None) => {
+                Action::Catalog
+            }
         }
     }
 
@@ -64,22 +77,48 @@ impl Permission {
         let (kind, mesh, name) = target.id();
         let read = |action| {
             // As in Kuma, a missing mesh is reported before the refusal to show its Secrets.
-            let is_mesh_first = || kind.descriptor().admin_only && !mesh.is_empty() && caller.reads_all(Kind::Mesh, None);
-            caller.require(action).map_err(|denied| require_mesh(&call.world(), kind, mesh).err().filter(|_| is_mesh_first()).unwrap_or(denied))?;
+            let is_mesh_first = || {
+                kind.descriptor().admin_only
+                    && !mesh.is_empty()
+                    && caller.reads_all(Kind::Mesh, None)
+            };
+            caller.require(action).map_err(|denied| {
+                require_mesh(&call.world(), kind, mesh)
+                    .err()
+                    .filter(|_| is_mesh_first())
+                    .unwrap_or(denied)
+            })?;
             // An answer that depends on the whole mesh can reveal any part of it.
-            if matches!(call.endpoint.watches, Watches::Mesh) { caller.require(Action::Inspect { mesh: target.one_mesh() }) } else { Ok(()) }
+            if matches!(call.endpoint.watches, Watches::Mesh) {
+                caller.require(Action::Inspect {
+                    mesh: target.one_mesh(),
+                })
+            } else {
+                Ok(())
+            }
         };
         match self {
             Permission::Unauthenticated | Permission::Public => Ok(()),
             Permission::Get => read(Action::get(kind, mesh, name)),
             Permission::List => read(Action::list(kind, target.one_mesh())),
-            Permission::Envoy(page) => caller.require(Action::Envoy { page, kind, mesh, name }),
+            Permission::Envoy(page) => caller.require(Action::Envoy {
+                page,
+                kind,
+                mesh,
+                name,
+            }),
             Permission::Do(action) => caller.require(action),
-            Permission::All(actions) => actions(target).into_iter().try_for_each(|action| caller.require(action)),
+            Permission::All(actions) => actions(target)
+                .into_iter()
+                .try_for_each(|action| caller.require(action)),
             Permission::Put | Permission::Delete => {
                 check_writable(&call.state, kind)?;
                 let key = target.key();
-                caller.require(if matches!(self, Permission::Put) { Action::put(&key) } else { Action::delete(&key) })?;
+                caller.require(if matches!(self, Permission::Put) {
+                    Action::put(&key)
+                } else {
+                    Action::delete(&key)
+                })?;
                 caller.leave_to_handler();
                 Ok(())
             }

@@ -18,22 +18,42 @@ const ZONES_AT_A_TIME: usize = 8;
 pub type Reading = (usize, Result<ProxyStats, String>);
 
 async fn read_one(envoys: Arc<dyn Envoys>, index: usize, proxy: Arc<Resource>) -> Reading {
-    let stats = match tokio::time::timeout(READ_TIMEOUT, envoys.ask(&proxy, EnvoyQuestion::TRAFFIC)).await {
-        Ok(Ok(page)) => tokio::task::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page))).await.map_err(|e| e.to_string()),
+    let stats = match tokio::time::timeout(READ_TIMEOUT, envoys.ask(&proxy, EnvoyQuestion::TRAFFIC))
+        .await
+    {
+        Ok(Ok(page)) => {
+            tokio::task::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page)))
+                .await
+                .map_err(|e| e.to_string())
+        }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err(format!("its Envoy did not answer within {READ_TIMEOUT:?}")),
     };
     (index, stats)
 }
 
-/// Reads these proxies of a directory, in their order within each zone. Those that are left after `time_limit` are missing from the stream.
-pub fn read(envoys: &Arc<dyn Envoys>, directory: &Directory, proxies: &[usize], time_limit: Duration) -> BoxStream<'static, Reading> {
+/// Reads these proxies of a directory, in their order within each zone. Those that are left after
+/// `time_limit` are missing from the stream.
+pub fn read(
+    envoys: &Arc<dyn Envoys>,
+    directory: &Directory,
+    proxies: &[usize],
+    time_limit: Duration,
+) -> BoxStream<'static, Reading> {
     let mut zones: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for index in proxies {
         let proxy = &directory.proxies[*index];
-        zones.entry(&directory.nodes[proxy.node].zone).or_default().push(read_one(envoys.clone(), *index, proxy.resource.clone()));
+        zones
+            .entry(&directory.nodes[proxy.node].zone)
+            .or_default()
+            .push(read_one(envoys.clone(), *index, proxy.resource.clone()));
     }
-    let zones: Vec<BoxStream<'static, Reading>> =
-        zones.into_values().map(|reads| stream::iter(reads).buffer_unordered(READS_PER_ZONE).boxed()).collect();
-    stream::iter(zones).flatten_unordered(ZONES_AT_A_TIME).take_until(tokio::time::sleep(time_limit)).boxed()
+    let zones: Vec<BoxStream<'static, Reading>> = zones
+        .into_values()
+        .map(|reads| stream::iter(reads).buffer_unordered(READS_PER_ZONE).boxed())
+        .collect();
+    stream::iter(zones)
+        .flatten_unordered(ZONES_AT_A_TIME)
+        .take_until(tokio::time::sleep(time_limit))
+        .boxed()
 }

@@ -20,33 +20,65 @@ pub fn page_access(page: EnvoyPage) -> Access {
 /// The access values that a zone token with this scope needs.
 pub fn zone_token_access(scope: &[String]) -> impl Iterator<Item = Access> {
     let is_cp = |part: &String| part.eq_ignore_ascii_case("cp");
-    let for_cp = scope.iter().any(is_cp).then_some(Access::GenerateZoneCpToken);
-    for_cp.into_iter().chain((scope.is_empty() || !scope.iter().all(is_cp)).then_some(Access::GenerateZoneToken))
+    let for_cp = scope
+        .iter()
+        .any(is_cp)
+        .then_some(Access::GenerateZoneCpToken);
+    for_cp
+        .into_iter()
+        .chain((scope.is_empty() || !scope.iter().all(is_cp)).then_some(Access::GenerateZoneToken))
 }
 
 fn needs(access: Access, is_allowed: bool) -> Result<(), Denial> {
-    if is_allowed { Ok(()) } else { Err(Denial::NoRule(access)) }
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(Denial::NoRule(access))
+    }
 }
 
 /// Decides one action.
 pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result<(), Denial> {
     match *action {
-        Action::Resource { verb, kind, mesh, name } => {
+        Action::Resource {
+            verb,
+            kind,
+            mesh,
+            name,
+        } => {
             let scope = Scope { kind, mesh, name };
             match verb {
                 Verb::Get if rights.all(Access::Read, scope) => Ok(()),
                 Verb::Get => {
                     needs(Access::Read, rights.some(Access::Read, scope))?;
                     // A missing resource gets its 404.
-                    let stored = world.get(&Key::new(kind, mesh.unwrap_or_default(), name.unwrap_or_default()));
-                    if stored.is_none_or(|stored| rights.allows(Access::Read, stored)) { Ok(()) } else { Err(Denial::StoredResource) }
+                    let stored = world.get(&Key::new(
+                        kind,
+                        mesh.unwrap_or_default(),
+                        name.unwrap_or_default(),
+                    ));
+                    if stored.is_none_or(|stored| rights.allows(Access::Read, stored)) {
+                        Ok(())
+                    } else {
+                        Err(Denial::StoredResource)
+                    }
                 }
                 Verb::List => needs(Access::Read, rights.some(Access::Read, scope)),
                 Verb::ListAll => needs(Access::Read, rights.all(Access::Read, scope)),
-                Verb::Put if rights.some(Access::Update, scope) || rights.some(Access::Create, scope) => Ok(()),
+                Verb::Put
+                    if rights.some(Access::Update, scope) || rights.some(Access::Create, scope) =>
+                {
+                    Ok(())
+                }
                 Verb::Put => {
-                    let is_stored = world.find(kind, mesh.unwrap_or_default(), name.unwrap_or_default()).is_some();
-                    Err(Denial::NoRule(if is_stored { Access::Update } else { Access::Create }))
+                    let is_stored = world
+                        .find(kind, mesh.unwrap_or_default(), name.unwrap_or_default())
+                        .is_some();
+                    Err(Denial::NoRule(if is_stored {
+                        Access::Update
+                    } else {
+                        Access::Create
+                    }))
                 }
                 Verb::Delete => needs(Access::Delete, rights.some(Access::Delete, scope)),
             }
@@ -61,13 +93,19 @@ pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result
             rights.check_dataplane_token(claims)?;
             rights.check_proxy_type(&claims.mesh, &claims.proxy_type)
         }
-        Action::ZoneToken { scope, .. } => zone_token_access(scope).try_for_each(|access| rights.check(access, None)),
+        Action::ZoneToken { scope, .. } => {
+            zone_token_access(scope).try_for_each(|access| rights.check(access, None))
+        }
         Action::UserToken => rights.check(Access::GenerateUserToken, None),
         Action::UserTokenFor(claims) => rights.check_user_token(&claims.name, &claims.groups),
         // Kong Mesh documents the first value, and asks for the second.
-        Action::Metadata => {
-            rights.check(Access::ViewControlPlaneMetadata, None).or_else(|denial| rights.check(Access::GenerateDataplaneToken, None).or(Err(denial)))
-        }
+        Action::Metadata => rights
+            .check(Access::ViewControlPlaneMetadata, None)
+            .or_else(|denial| {
+                rights
+                    .check(Access::GenerateDataplaneToken, None)
+                    .or(Err(denial))
+            }),
         Action::ConfigDump { mesh, .. } => rights.check(Access::ViewConfigDump, Some(mesh)),
         Action::Envoy { page, mesh, .. } => rights.check(page_access(page), Some(mesh)),
         Action::Catalog => Ok(()),

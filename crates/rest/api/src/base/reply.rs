@@ -1,4 +1,5 @@
-//! The types in which handlers take and give bodies. Each can describe itself for the OpenAPI document.
+//! The types in which handlers take and give bodies. Each can describe itself for the OpenAPI
+//! document.
 
 use crate::base::{body, error::ApiError};
 use axum::response::Response;
@@ -45,11 +46,21 @@ pub struct Content {
 impl Content {
     /// JSON with the status 200.
     pub fn json(schema: Value) -> Self {
-        Content { status: StatusCode::OK, media_type: "application/json", schema, description: None }
+        Content {
+            status: StatusCode::OK,
+            media_type: "application/json",
+            schema,
+            description: None,
+        }
     }
     /// A body that is not JSON, with the status 200.
     pub fn other(media_type: &'static str) -> Self {
-        Content { status: StatusCode::OK, media_type, schema: json!({"type": "string"}), description: None }
+        Content {
+            status: StatusCode::OK,
+            media_type,
+            schema: json!({"type": "string"}),
+            description: None,
+        }
     }
     /// The same with another status.
     #[must_use]
@@ -78,7 +89,8 @@ pub trait RequestBody: Sized + Send + 'static {
     fn describe_request(schemas: &mut Schemas) -> Vec<Content>;
 }
 
-/// A JSON request body, or a JSON response with the status 200. An empty request body counts as `{}`.
+/// A JSON request body, or a JSON response with the status 200. An empty request body counts as
+/// `{}`.
 pub struct Json<T>(pub T);
 
 impl<T: JsonSchema + 'static> Describe for Json<T> {
@@ -96,7 +108,13 @@ impl<T: Serialize + JsonSchema + Send + 'static> Reply for Json<T> {
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> RequestBody for Json<T> {
     fn read(bytes: Bytes, title: &str) -> Result<Self, ApiError> {
         let parsed = serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes[..] });
-        parsed.map(Json).map_err(|e| ApiError::new(StatusCode::BAD_REQUEST, title, format!("the body cannot be read: {e}")))
+        parsed.map(Json).map_err(|e| {
+            ApiError::new(
+                StatusCode::BAD_REQUEST,
+                title,
+                format!("the body cannot be read: {e}"),
+            )
+        })
     }
     fn describe_request(schemas: &mut Schemas) -> Vec<Content> {
         Self::describe(schemas)
@@ -133,7 +151,8 @@ impl Reply for Text {
     }
 }
 
-/// A response that the handler has built itself, because it is a stream or has headers. `D` describes it.
+/// A response that the handler has built itself, because it is a stream or has headers. `D`
+/// describes it.
 pub struct Prepared<D>(Response, PhantomData<fn() -> D>);
 
 impl<D> From<Response> for Prepared<D> {
@@ -154,7 +173,8 @@ impl<D: Describe> Reply for Prepared<D> {
     }
 }
 
-/// A request body that the handler decodes itself, because it has errors of its own or checks something else first. `D` describes it.
+/// A request body that the handler decodes itself, because it has errors of its own or checks
+/// something else first. `D` describes it.
 pub struct Unparsed<D>(pub Bytes, PhantomData<fn() -> D>);
 
 impl<T: DeserializeOwned> Unparsed<Json<T>> {

@@ -20,7 +20,11 @@ pub fn require_mesh(world: &World, kind: Kind, mesh: &str) -> Result<(), ApiErro
 pub fn check_writable(state: &ApiState, kind: Kind) -> Result<(), ApiError> {
     let o = &state.options;
     if access::is_read_only(o.mode, kind, o.read_only) {
-        return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed", access::read_only_message(o.mode)));
+        return Err(ApiError::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "Method not allowed",
+            access::read_only_message(o.mode),
+        ));
     }
     Ok(())
 }

@@ -52,7 +52,11 @@ pub struct ApiState {
 
 impl ApiState {
     /// A state. Follows the store from now on, so it needs a tokio runtime.
-    pub fn new(replicator: Arc<dyn Replicator>, inspector: Arc<dyn ConfigInspector>, options: ApiOptions) -> Self {
+    pub fn new(
+        replicator: Arc<dyn Replicator>,
+        inspector: Arc<dyn ConfigInspector>,
+        options: ApiOptions,
+    ) -> Self {
         let feed = Feed::start(replicator.clone(), options.waiters);
         let (turns, stop) = (Arc::new(Turns::new()), CancellationToken::new());
         ApiState {
@@ -74,9 +78,13 @@ impl ApiState {
             stop,
         }
     }
-    /// The server's one value of a type in which a handler keeps state between requests. The first call creates it.
+    /// The server's one value of a type in which a handler keeps state between requests. The first
+    /// call creates it.
     pub(crate) fn handler_state<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
-        self.handler_state.lock().get_or_insert_default::<Arc<T>>().clone()
+        self.handler_state
+            .lock()
+            .get_or_insert_default::<Arc<T>>()
+            .clone()
     }
     /// For one request: a zone joins and leaves its global while it runs.
     pub(crate) fn in_current_mode(mut self: Arc<Self>) -> Arc<Self> {
@@ -90,20 +98,29 @@ impl ApiState {
     pub(crate) async fn survey(&self) -> Option<Arc<Survey>> {
         match &self.checker {
             Some(checker) => checker.survey().await,
-            None => Some(Arc::new(Survey::of(&self.replicator.world(), self.own_vantage()))),
+            None => Some(Arc::new(Survey::of(
+                &self.replicator.world(),
+                self.own_vantage(),
+            ))),
         }
     }
     /// What the store alone says. It knows nothing about the other members' processes.
     pub(crate) fn own_vantage(&self) -> Vantage {
         let zone = (self.options.mode != Mode::Global).then(|| self.options.zone.clone());
-        Vantage { zone, is_current: ikada_health::cluster::leader(&self.replicator.contact()).is_some(), has_insights: true, instances: None }
+        Vantage {
+            zone,
+            is_current: ikada_health::cluster::leader(&self.replicator.contact()).is_some(),
+            has_insights: true,
+            instances: None,
+        }
     }
     /// With a budget for bodies that others share.
     #[must_use]
     pub fn with_load(self, load: Load) -> Self {
         ApiState { load, ..self }
     }
-    /// Requests that wait for changes end, with what they would answer then, when this is cancelled.
+    /// Requests that wait for changes end, with what they would answer then, when this is
+    /// cancelled.
     #[must_use]
     pub fn until(self, stop: CancellationToken) -> Self {
         ApiState { stop, ..self }
@@ -115,11 +132,17 @@ impl ApiState {
     /// With a way to Envoys.
     #[must_use]
     pub fn with_envoys(self, envoys: Arc<dyn Envoys>) -> Self {
-        ApiState { envoys: Some(envoys), ..self }
+        ApiState {
+            envoys: Some(envoys),
+            ..self
+        }
     }
     /// With the endpoints of the cluster.
     #[must_use]
     pub fn with_cluster(self, cluster: Arc<dyn ClusterAdmin>) -> Self {
-        ApiState { cluster: Some(cluster), ..self }
+        ApiState {
+            cluster: Some(cluster),
+            ..self
+        }
     }
 }

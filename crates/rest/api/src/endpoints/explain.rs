@@ -14,66 +14,162 @@ use crate::{
 
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
-        Endpoint::post("/_preview", Permission::PerItem(None), explain::preview).reading_only().body_limit(batch::MAX_BODY).doc(
-            "previewChange",
-            "Shows what a batch or a rollback would do to resources, to Envoy configuration and to permissions. It writes nothing, but the caller \
-             needs the permission to write.",
+        Endpoint::post("/_preview", Permission::PerItem(None), explain::preview)
+            .reading_only()
+            .body_limit(batch::MAX_BODY)
+            .doc(
+                "previewChange",
+                "Shows what a batch or a rollback would do to resources, to Envoy configuration \
+                 and to permissions. It writes nothing, but the caller needs the permission to \
+                 write.",
+            ),
+        Endpoint::get(
+            "/meshes/{mesh}/_effects",
+            Permission::All(explain::permission),
+            effect::of_mesh,
+        )
+        .watching(Watches::Mesh)
+        .query(&[Param::text(
+            "type",
+            "Checks only the policies of this type, such as `MeshTimeout`.",
+        )])
+        .doc(
+            "listIneffectivePolicies",
+            "Lists the policies of a mesh that have no effect, or have parts without one, and \
+             says why.",
         ),
-        Endpoint::get("/meshes/{mesh}/_effects", Permission::All(explain::permission), effect::of_mesh)
-            .watching(Watches::Mesh)
-            .query(&[Param::text("type", "Checks only the policies of this type, such as `MeshTimeout`.")])
-            .doc("listIneffectivePolicies", "Lists the policies of a mesh that have no effect, or have parts without one, and says why."),
-        Endpoint::post("/meshes/{mesh}/_reachable", Permission::All(explain::permission), explain::reachable).reading_only().body_limit(1 << 20).doc(
+        Endpoint::post(
+            "/meshes/{mesh}/_reachable",
+            Permission::All(explain::permission),
+            explain::reachable,
+        )
+        .reading_only()
+        .body_limit(1 << 20)
+        .doc(
             "proposeReachableServices",
-            "Turns the clusters that workloads have called into their lists of reachable services, and shows the saving. It writes nothing.",
+            "Turns the clusters that workloads have called into their lists of reachable \
+             services, and shows the saving. It writes nothing.",
         ),
-        Endpoint::get("/meshes/{mesh}/_why", Permission::All(explain::permission), explain::why)
-            .watching(Watches::Mesh)
-            .query(&[
-                Param::text("client", "The name of a Dataplane, service or workload.").required(),
-                Param::text("service", "The name of the destination.").required(),
-                Param::new("port", Values::Number(0, 65535), "One port of the destination. The default is all."),
-                Param::new("listener", Values::Number(0, 65535), "The port of one listener of the client, such as a gateway's. The default is all."),
-                Param::text("zone", "On a global, the zone of the client."),
-                Param::text("serviceZone", "The zone of the MeshService, if several zones have one of that name. The default is all."),
-                Param::text("method", "The method of the request. The default is GET."),
-                Param::text("path", "The path and query of the request. The default is `/`, or for a gateway a path that leads to the service."),
-                Param::text("header", "A header of the request, as NAME:VALUE. It can be repeated. `host` selects a gateway's host."),
-            ])
-            .doc(
-                "explainCall",
-                "Follows a call through the proxies' configuration, and says how it ends, which policies decide, and what is unknown.",
+        Endpoint::get(
+            "/meshes/{mesh}/_why",
+            Permission::All(explain::permission),
+            explain::why,
+        )
+        .watching(Watches::Mesh)
+        .query(&[
+            Param::text("client", "The name of a Dataplane, service or workload.").required(),
+            Param::text("service", "The name of the destination.").required(),
+            Param::new(
+                "port",
+                Values::Number(0, 65535),
+                "One port of the destination. The default is all.",
             ),
-        Endpoint::get("/meshes/{mesh}/_permissions", Permission::All(permissions::permission), permissions::plan)
-            .dialing_out()
-            .query(&[
-                Param::new("step", Values::OneOf(&["shadow", "enforce", "rollback"]), "The step whose write is returned. The default is `shadow`."),
-                Param::number("minObserved", "A service that was observed for fewer seconds than this is a risk. The default is 3600."),
-                Param::flag("acceptRisks", "Returns the write of `enforce` even if there are risks."),
-                Param::new("keep", Values::Texts, "The name of a permission that may go on allowing every client."),
-                Param::new("timeLimit", Values::Number(1, 600), "The seconds after which no further proxy is read. The default is 30."),
-            ])
-            .doc(
-                "proposePermissions",
-                "Reads every proxy's statistics, and proposes the MeshTrafficPermissions that allow the observed calls in place of those that \
-                 allow every client. It writes nothing, and returns a batch.",
+            Param::new(
+                "listener",
+                Values::Number(0, 65535),
+                "The port of one listener of the client, such as a gateway's. The default is all.",
             ),
-        Endpoint::get("/meshes/{mesh}/_allow", Permission::All(explain::permission), permissions::allow)
-            .query(&[
-                Param::text("client", "The name of a Dataplane or a service.").required(),
-                Param::text("service", "The name of the called service, or the id of its node on the service map.").required(),
-            ])
-            .doc("proposeCallPermission", "Proposes the MeshTrafficPermission that allows one call. It writes nothing, and returns a batch."),
-        Endpoint::get("/meshes/{mesh}/_service-map", Permission::All(explain::permission), service_map::answer)
-            .dialing_out()
-            .query(&[
-                Param::text("service", "Limits the map to this service, its callers and the services that it calls."),
-                Param::flag("declared", "Adds the outbounds that were never called. A service without statistics always has them."),
-            ])
-            .doc(
-                "getServiceMap",
-                "Gets the services of a mesh and the calls between them, with their rates and permissions. The node reads Envoy's statistics \
-                 while this is polled, and computes a new map every 5 seconds.",
+            Param::text("zone", "On a global, the zone of the client."),
+            Param::text(
+                "serviceZone",
+                "The zone of the MeshService, if several zones have one of that name. The default \
+                 is all.",
             ),
+            Param::text("method", "The method of the request. The default is GET."),
+            Param::text(
+                "path",
+                "The path and query of the request. The default is `/`, or for a gateway a path \
+                 that leads to the service.",
+            ),
+            Param::text(
+                "header",
+                "A header of the request, as NAME:VALUE. It can be repeated. `host` selects a \
+                 gateway's host.",
+            ),
+        ])
+        .doc(
+            "explainCall",
+            "Follows a call through the proxies' configuration, and says how it ends, which \
+             policies decide, and what is unknown.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_permissions",
+            Permission::All(permissions::permission),
+            permissions::plan,
+        )
+        .dialing_out()
+        .query(&[
+            Param::new(
+                "step",
+                Values::OneOf(&["shadow", "enforce", "rollback"]),
+                "The step whose write is returned. The default is `shadow`.",
+            ),
+            Param::number(
+                "minObserved",
+                "A service that was observed for fewer seconds than this is a risk. The default \
+                 is 3600.",
+            ),
+            Param::flag(
+                "acceptRisks",
+                "Returns the write of `enforce` even if there are risks.",
+            ),
+            Param::new(
+                "keep",
+                Values::Texts,
+                "The name of a permission that may go on allowing every client.",
+            ),
+            Param::new(
+                "timeLimit",
+                Values::Number(1, 600),
+                "The seconds after which no further proxy is read. The default is 30.",
+            ),
+        ])
+        .doc(
+            "proposePermissions",
+            "Reads every proxy's statistics, and proposes the MeshTrafficPermissions that allow \
+             the observed calls in place of those that allow every client. It writes nothing, and \
+             returns a batch.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_allow",
+            Permission::All(explain::permission),
+            permissions::allow,
+        )
+        .query(&[
+            Param::text("client", "The name of a Dataplane or a service.").required(),
+            Param::text(
+                "service",
+                "The name of the called service, or the id of its node on the service map.",
+            )
+            .required(),
+        ])
+        .doc(
+            "proposeCallPermission",
+            "Proposes the MeshTrafficPermission that allows one call. It writes nothing, and \
+             returns a batch.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_service-map",
+            Permission::All(explain::permission),
+            service_map::answer,
+        )
+        .dialing_out()
+        .query(&[
+            Param::text(
+                "service",
+                "Limits the map to this service, its callers and the services that it calls.",
+            ),
+            Param::flag(
+                "declared",
+                "Adds the outbounds that were never called. A service without statistics always \
+                 has them.",
+            ),
+        ])
+        .doc(
+            "getServiceMap",
+            "Gets the services of a mesh and the calls between them, with their rates and \
+             permissions. The node reads Envoy's statistics while this is polled, and computes a \
+             new map every 5 seconds.",
+        ),
     ]
 }

@@ -57,10 +57,22 @@ mod tests {
     /// A new read of administrators must be added here or to `STATUS_PAGES` in `base/audit.rs`.
     #[test]
     fn the_reads_of_administrators_are_recorded_unless_they_are_polled() {
-        let reads = all().filter(|row| row.method == Method::GET && matches!(row.permission, Permission::Do(Action::Cluster)));
-        let mut recorded: Vec<&str> =
-            reads.map(|row| row.path).filter(|path| is_recorded_when_allowed(&Action::Cluster, &Method::GET, path)).collect();
+        let reads = all().filter(|row| {
+            row.method == Method::GET && matches!(row.permission, Permission::Do(Action::Cluster))
+        });
+        let mut recorded: Vec<&str> = reads
+            .map(|row| row.path)
+            .filter(|path| is_recorded_when_allowed(&Action::Cluster, &Method::GET, path))
+            .collect();
         recorded.sort_unstable();
-        assert_eq!(recorded, ["/cluster/join-tokens", "/cluster/snapshot", "/zone/export", "/zone/synced"]);
+        assert_eq!(
+            recorded,
+            [
+                "/cluster/join-tokens",
+                "/cluster/snapshot",
+                "/zone/export",
+                "/zone/synced"
+            ]
+        );
     }
 }

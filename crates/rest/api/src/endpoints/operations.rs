@@ -17,22 +17,59 @@ const ADMIN: Permission = Permission::Do(Action::Cluster);
 
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
-        Endpoint::get("/_check", ADMIN, check::answer)
-            .doc("getCheck", "Checks the cluster, its zones, proxies and policies. Each finding has its fix. It works without a quorum."),
-        Endpoint::get("/meshes/{mesh}/_health", Permission::All(explain::permission), health::of_mesh)
-            .doc("getMeshHealth", "Gets the health of a mesh's services, and its proxies that are not healthy. It works without a quorum."),
-        Endpoint::get("/meshes/{mesh}/_policy-health", Permission::All(explain::permission), health::of_policies)
-            .query(&[
-                Param::text("type", "Checks only the policies of this type, such as `MeshTimeout`."),
-                Param::text("name", "Checks only the policies of this name."),
-            ])
-            .doc("getPolicyHealth", "Lists the policies of a mesh that some of their proxies lack, or that no connected proxy has."),
-        Endpoint::get("/_zone-proxy-health", Permission::Do(Action::Inspect { mesh: None }), health::of_zone_proxies)
-            .doc("getZoneProxyHealth", "Lists the zone ingresses and egresses that are not healthy. It works without a quorum."),
-        Endpoint::get("/cluster/storage", ADMIN, check::storage)
-            .doc("listStorage", "Lists the disk and the backups of each member that answers. It works without a quorum."),
+        Endpoint::get("/_check", ADMIN, check::answer).doc(
+            "getCheck",
+            "Checks the cluster, its zones, proxies and policies. Each finding has its fix. It \
+             works without a quorum.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_health",
+            Permission::All(explain::permission),
+            health::of_mesh,
+        )
+        .doc(
+            "getMeshHealth",
+            "Gets the health of a mesh's services, and its proxies that are not healthy. It works \
+             without a quorum.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_policy-health",
+            Permission::All(explain::permission),
+            health::of_policies,
+        )
+        .query(&[
+            Param::text(
+                "type",
+                "Checks only the policies of this type, such as `MeshTimeout`.",
+            ),
+            Param::text("name", "Checks only the policies of this name."),
+        ])
+        .doc(
+            "getPolicyHealth",
+            "Lists the policies of a mesh that some of their proxies lack, or that no connected \
+             proxy has.",
+        ),
+        Endpoint::get(
+            "/_zone-proxy-health",
+            Permission::Do(Action::Inspect { mesh: None }),
+            health::of_zone_proxies,
+        )
+        .doc(
+            "getZoneProxyHealth",
+            "Lists the zone ingresses and egresses that are not healthy. It works without a \
+             quorum.",
+        ),
+        Endpoint::get("/cluster/storage", ADMIN, check::storage).doc(
+            "listStorage",
+            "Lists the disk and the backups of each member that answers. It works without a \
+             quorum.",
+        ),
         Endpoint::post("/_import", ADMIN, import::answer)
-            .doc("importResources", "Stores resources of another control plane in one write, with their labels, times and virtual IPs.")
+            .doc(
+                "importResources",
+                "Stores resources of another control plane in one write, with their labels, times \
+                 and virtual IPs.",
+            )
             .body_limit(4 << 20)
             .title(import::TITLE),
     ]

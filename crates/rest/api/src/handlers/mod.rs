@@ -1,4 +1,5 @@
-//! The handlers of the endpoints, by subject. They know neither the table of endpoints nor the router.
+//! The handlers of the endpoints, by subject. They know neither the table of endpoints nor the
+//! router.
 
 pub mod control_plane;
 pub mod inspection;

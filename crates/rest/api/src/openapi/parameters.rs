@@ -1,4 +1,5 @@
-//! The parameters of operations: those of the path, those of the row, and those that every read has.
+//! The parameters of operations: those of the path, those of the row, and those that every read
+//! has.
 
 use crate::base::{
     endpoint::{Endpoint, Param, Values},
@@ -9,10 +10,18 @@ use serde_json::{Value, json};
 const READ: Param = Param::new(
     "Ikada-Read",
     Values::OneOf(&["linearizable", "local", "stale"]),
-    "The read level. `linearizable`, the default, needs a quorum. `local` needs contact with the leader. `stale` needs nothing.",
+    "The read level. `linearizable`, the default, needs a quorum. `local` needs contact with the \
+     leader. `stale` needs nothing.",
 );
-const INDEX: Param = Param::number("index", "Waits until something that the request reads has changed after this revision.");
-const WAIT: Param = Param::text("wait", "How long to wait for a change, such as `30s`, which is the default. It needs `index`, and is at most `5m`.");
+const INDEX: Param = Param::number(
+    "index",
+    "Waits until something that the request reads has changed after this revision.",
+);
+const WAIT: Param = Param::text(
+    "wait",
+    "How long to wait for a change, such as `30s`, which is the default. It needs `index`, and is \
+     at most `5m`.",
+);
 
 fn schema(values: Values) -> Value {
     match values {
@@ -20,7 +29,9 @@ fn schema(values: Values) -> Value {
         Values::Texts => json!({"type": "array", "items": {"type": "string"}}),
         Values::Flag => json!({"type": "boolean"}),
         // Clients in JavaScript could not represent a larger bound.
-        Values::Number(min, max) if max >= 1 << 53 => json!({"type": "integer", "format": "int64", "minimum": min}),
+        Values::Number(min, max) if max >= 1 << 53 => {
+            json!({"type": "integer", "format": "int64", "minimum": min})
+        }
         Values::Number(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
         Values::OneOf(words) => json!({"type": "string", "enum": words}),
         Values::Map => json!({"type": "object", "additionalProperties": {"type": "string"}}),
@@ -28,8 +39,13 @@ fn schema(values: Values) -> Value {
 }
 
 fn parameter(place: &str, param: &Param) -> Value {
-    let mut shown =
-        json!({"name": param.name, "in": place, "description": param.description, "required": param.is_required, "schema": schema(param.values)});
+    let mut shown = json!({
+        "name": param.name,
+        "in": place,
+        "description": param.description,
+        "required": param.is_required,
+        "schema": schema(param.values),
+    });
     if param.values == Values::Map {
         (shown["style"], shown["explode"]) = ("deepObject".into(), true.into());
     }
@@ -49,27 +65,56 @@ fn of_path(row: &Endpoint, name: &str) -> Value {
     };
     let mut schema = json!({"type": "string", "minLength": 1});
     if name == "kind" {
-        schema["enum"] = row.served_kinds().iter().map(|kind| kind.descriptor().path).collect();
+        schema["enum"] = row
+            .served_kinds()
+            .iter()
+            .map(|kind| kind.descriptor().path)
+            .collect();
     }
-    json!({"name": name, "in": "path", "required": true, "description": description, "schema": schema})
+    json!({
+        "name": name,
+        "in": "path",
+        "required": true,
+        "description": description,
+        "schema": schema,
+    })
 }
 
 /// The parameters that operations refer to.
 pub fn shared() -> Value {
-    json!({"Read": parameter("header", &READ), "Index": parameter("query", &INDEX), "Wait": parameter("query", &WAIT)})
+    json!({
+        "Read": parameter("header", &READ),
+        "Index": parameter("query", &INDEX),
+        "Wait": parameter("query", &WAIT),
+    })
 }
 
 /// The parameters of a row. `has_kind` says whether `{kind}` is still in its path.
 pub fn of(row: &Endpoint, has_kind: bool) -> Vec<Value> {
-    let names = row.path.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
-    let mut all: Vec<Value> = names.filter(|name| has_kind || *name != "kind").map(|name| of_path(row, name)).collect();
+    let names = row
+        .path
+        .split('{')
+        .skip(1)
+        .filter_map(|rest| Some(rest.split_once('}')?.0));
+    let mut all: Vec<Value> = names
+        .filter(|name| has_kind || *name != "kind")
+        .map(|name| of_path(row, name))
+        .collect();
     all.extend(row.params.iter().map(|param| parameter("query", param)));
-    all.extend(row.header_params.iter().map(|param| parameter("header", param)));
+    all.extend(
+        row.header_params
+            .iter()
+            .map(|param| parameter("header", param)),
+    );
     let shared: &[&str] = match row.watches {
         Watches::Nothing => &[],
         Watches::Stream => &["Read"],
         _ => &["Read", "Index", "Wait"],
     };
-    all.extend(shared.iter().map(|name| json!({"$ref": format!("#/components/parameters/{name}")})));
+    all.extend(
+        shared
+            .iter()
+            .map(|name| json!({"$ref": format!("#/components/parameters/{name}")})),
+    );
     all
 }

@@ -1,4 +1,5 @@
-//! What is around the work of a request: a panic is an answer and not a dropped connection, and a write goes on when its client leaves.
+//! What is around the work of a request: a panic is an answer and not a dropped connection, and a
+//! write goes on when its client leaves.
 //!
 //! A task for each request would do both, at the price of two turns in the scheduler's queue.
 
@@ -17,14 +18,18 @@ type Work = Pin<Box<dyn Future<Output = Response> + Send>>;
 pub struct Guarded {
     /// `None` when it has ended.
     work: Option<Work>,
-    /// It is finished by a task of its own when nobody waits for it any more. Otherwise it ends then.
+    /// It is finished by a task of its own when nobody waits for it any more. Otherwise it ends
+    /// then.
     goes_on: bool,
 }
 
 impl Guarded {
     /// Of work that has not begun.
     pub fn new(work: Work, goes_on: bool) -> Self {
-        Guarded { work: Some(work), goes_on }
+        Guarded {
+            work: Some(work),
+            goes_on,
+        }
     }
 }
 
@@ -32,7 +37,9 @@ impl Future for Guarded {
     type Output = Response;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Response> {
-        let Some(mut work) = self.work.take() else { return Poll::Pending };
+        let Some(mut work) = self.work.take() else {
+            return Poll::Pending;
+        };
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
             Ok(Poll::Pending) => {
                 self.work = Some(work);
@@ -40,8 +47,17 @@ impl Future for Guarded {
             }
             Ok(ready) => ready,
             Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-                Poll::Ready(ApiError::internal("Internal Server Error", format!("panicked: {}", text.unwrap_or("no message"))).into_response())
+                let text = panic
+                    .downcast_ref::<String>()
+                    .map(String::as_str)
+                    .or_else(|| panic.downcast_ref::<&str>().copied());
+                Poll::Ready(
+                    ApiError::internal(
+                        "Internal Server Error",
+                        format!("panicked: {}", text.unwrap_or("no message")),
+                    )
+                    .into_response(),
+                )
             }
         }
     }
@@ -81,7 +97,11 @@ mod tests {
                 Response::default()
             };
             let mut guarded = Guarded::new(Box::pin(work), goes_on);
-            assert!(Pin::new(&mut guarded).poll(&mut Context::from_waker(std::task::Waker::noop())).is_pending());
+            assert!(
+                Pin::new(&mut guarded)
+                    .poll(&mut Context::from_waker(std::task::Waker::noop()))
+                    .is_pending()
+            );
             drop(guarded);
             drop(go);
             assert_eq!(ended.await.is_ok(), goes_on);

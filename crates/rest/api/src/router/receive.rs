@@ -8,11 +8,22 @@ use axum::body::Body;
 use http::request::Parts;
 use ikada_request_budget::{BodyError, Received};
 
-/// The whole body. The error is 413 for one that is too large, 408 for one that is late, and 503 when the budget is exhausted.
-pub async fn read_body(state: &ApiState, parts: &Parts, body: Body, limit: usize) -> Result<Received, ApiError> {
-    let (limit, within) = (limit.min(state.options.max_body), state.options.read_timeout);
-    ikada_request_budget::read_body(&state.load, &parts.headers, body, limit, within).await.map_err(|e| match e {
-        BodyError::Broken => ApiError::bad_request(format!("bad request: {e}")),
-        _ => ApiError::new(e.status(), title::PROCESS, e.to_string()),
-    })
+/// The whole body. The error is 413 for one that is too large, 408 for one that is late, and 503
+/// when the budget is exhausted.
+pub async fn read_body(
+    state: &ApiState,
+    parts: &Parts,
+    body: Body,
+    limit: usize,
+) -> Result<Received, ApiError> {
+    let (limit, within) = (
+        limit.min(state.options.max_body),
+        state.options.read_timeout,
+    );
+    ikada_request_budget::read_body(&state.load, &parts.headers, body, limit, within)
+        .await
+        .map_err(|e| match e {
+            BodyError::Broken => ApiError::bad_request(format!("bad request: {e}")),
+            _ => ApiError::new(e.status(), title::PROCESS, e.to_string()),
+        })
 }

@@ -19,9 +19,17 @@ pub struct FixedInspector;
 
 #[async_trait]
 impl ConfigInspector for FixedInspector {
-    async fn config(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError> {
+    async fn config(
+        &self,
+        mesh: &str,
+        name: &str,
+        shadow: bool,
+        include_diff: bool,
+    ) -> Result<Value, InspectError> {
         match name {
-            "shown" => Ok(serde_json::json!({"mesh": mesh, "shadow": shadow, "diff": include_diff})),
+            "shown" => {
+                Ok(serde_json::json!({"mesh": mesh, "shadow": shadow, "diff": include_diff}))
+            }
             "boom" => panic!("an inspector that fails"),
             _ => Err(InspectError::NotFound),
         }
@@ -45,7 +53,8 @@ pub struct Answer {
 
 impl Answer {
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.text).unwrap_or_else(|e| panic!("not JSON ({e}): {:?}", self.text))
+        serde_json::from_str(&self.text)
+            .unwrap_or_else(|e| panic!("not JSON ({e}): {:?}", self.text))
     }
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |v| v.to_str().unwrap())
@@ -62,11 +71,20 @@ impl App {
     }
     pub fn of(options: ApiOptions, change: impl FnOnce(ApiState) -> ApiState) -> App {
         let store = FakeStore::new();
-        let state = change(ApiState::new(store.clone(), Arc::new(FixedInspector), options));
+        let state = change(ApiState::new(
+            store.clone(),
+            Arc::new(FixedInspector),
+            options,
+        ));
         let shared = Arc::new(state.clone());
-        App { store, router: Router::new().fallback(move |request| handle(shared.clone(), request)), state }
+        App {
+            store,
+            router: Router::new().fallback(move |request| handle(shared.clone(), request)),
+            state,
+        }
     }
-    /// A zone with everything that a control plane makes at start. The keys are made once for all tests of a binary.
+    /// A zone with everything that a control plane makes at start. The keys are made once for all
+    /// tests of a binary.
     pub async fn started(options: ApiOptions) -> App {
         static OPS: OnceCell<Vec<Ensure>> = OnceCell::const_new();
         let o = DefaultsOptions {
@@ -78,23 +96,61 @@ impl App {
             bootstrap_admin_token: true,
         };
         let app = App::new(options);
-        let all = OPS.get_or_try_init(|| async { ensure_defaults(&o, &World::empty(), ikada_model::now()).await }).await;
+        let all = OPS
+            .get_or_try_init(|| async {
+                ensure_defaults(&o, &World::empty(), ikada_model::now()).await
+            })
+            .await;
         for e in all.unwrap() {
-            app.store.propose(Command { id: app.store.new_id(), ops: e.ops.clone() }).await.unwrap();
+            app.store
+                .propose(Command {
+                    id: app.store.new_id(),
+                    ops: e.ops.clone(),
+                })
+                .await
+                .unwrap();
         }
         app
     }
     /// A request from this machine, with JSON when there is a body.
     pub async fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Answer {
-        let headers: &[(&str, &str)] = if body.is_some() { &[("content-type", "application/json")] } else { &[] };
-        self.request(method, path, headers, body.unwrap_or_default().to_vec(), LOCAL).await
+        let headers: &[(&str, &str)] = if body.is_some() {
+            &[("content-type", "application/json")]
+        } else {
+            &[]
+        };
+        self.request(
+            method,
+            path,
+            headers,
+            body.unwrap_or_default().to_vec(),
+            LOCAL,
+        )
+        .await
     }
-    pub async fn request(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Vec<u8>, peer: &str) -> Answer {
-        let all: Vec<_> = [("host", HOST)].into_iter().chain(headers.iter().copied()).collect();
+    pub async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+        peer: &str,
+    ) -> Answer {
+        let all: Vec<_> = [("host", HOST)]
+            .into_iter()
+            .chain(headers.iter().copied())
+            .collect();
         self.request_to(method, path, &all, body, peer).await
     }
     /// The same with a `host` of its own among the headers.
-    pub async fn request_to(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Vec<u8>, peer: &str) -> Answer {
+    pub async fn request_to(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+        peer: &str,
+    ) -> Answer {
         let mut rq = Request::builder().method(method).uri(path);
         for (k, v) in headers {
             rq = rq.header(*k, *v);
@@ -102,23 +158,39 @@ impl App {
         if !body.is_empty() {
             rq = rq.header("content-length", body.len());
         }
-        let mut rq = rq.body(Body::from(body)).unwrap_or_else(|e| panic!("{method} {path}: {e}"));
-        rq.extensions_mut().insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
+        let mut rq = rq
+            .body(Body::from(body))
+            .unwrap_or_else(|e| panic!("{method} {path}: {e}"));
+        rq.extensions_mut()
+            .insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
         let response = self.router.clone().oneshot(rq).await.unwrap();
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
-        Answer { status: parts.status.as_u16(), headers: parts.headers, text: String::from_utf8(bytes.to_vec()).unwrap() }
+        Answer {
+            status: parts.status.as_u16(),
+            headers: parts.headers,
+            text: String::from_utf8(bytes.to_vec()).unwrap(),
+        }
     }
     pub async fn get(&self, path: &str) -> Answer {
         self.send("GET", path, None).await
     }
     pub async fn put(&self, path: &str, body: &Value) -> Answer {
-        self.send("PUT", path, Some(body.to_string().as_bytes())).await
+        self.send("PUT", path, Some(body.to_string().as_bytes()))
+            .await
     }
     /// A PUT that has to work.
     pub async fn store(&self, path: &str, body: &Value) {
         let a = self.put(path, body).await;
-        assert!(matches!(StatusCode::from_u16(a.status), Ok(StatusCode::OK | StatusCode::CREATED)), "PUT {path}: {} {}", a.status, a.text);
+        assert!(
+            matches!(
+                StatusCode::from_u16(a.status),
+                Ok(StatusCode::OK | StatusCode::CREATED)
+            ),
+            "PUT {path}: {} {}",
+            a.status,
+            a.text
+        );
     }
 }
 
@@ -128,18 +200,24 @@ pub fn read(path: &Path) -> String {
 
 /// Documents of a YAML stream; empty ones are dropped.
 pub fn yaml(text: &str) -> Vec<Value> {
-    let docs = ikada_model::yaml::parse_documents(text).unwrap_or_else(|e| panic!("YAML: {e}\n{text}"));
+    let docs =
+        ikada_model::yaml::parse_documents(text).unwrap_or_else(|e| panic!("YAML: {e}\n{text}"));
     docs.into_iter().filter(|d| !d.is_null()).collect()
 }
 
 pub fn bundle(text: &str) -> Vec<Resource> {
-    yaml(text.trim_end()).iter().map(|d| rest::from_value_verbatim(d).unwrap()).collect()
+    yaml(text.trim_end())
+        .iter()
+        .map(|d| rest::from_value_verbatim(d).unwrap())
+        .collect()
 }
 
 /// Blanks times.
 pub fn mask(text: &str) -> String {
     let times = regex::Regex::new(r#"\d{4}-\d{2}-\d{2}T\d{2}:\d{2}:\d[^"]+"#).unwrap();
-    times.replace_all(text, Timestamp::ZERO.to_string()).into_owned()
+    times
+        .replace_all(text, Timestamp::ZERO.to_string())
+        .into_owned()
 }
 
 /// First difference.
@@ -147,18 +225,28 @@ pub fn diff(want: &Value, have: &Value, at: &str) -> Option<String> {
     match (want, have) {
         (Value::Object(w), Value::Object(h)) => {
             for (k, v) in w {
-                let Some(other) = h.get(k) else { return Some(format!("{at}.{k}: missing, want {v}")) };
+                let Some(other) = h.get(k) else {
+                    return Some(format!("{at}.{k}: missing, want {v}"));
+                };
                 if let Some(d) = diff(v, other, &format!("{at}.{k}")) {
                     return Some(d);
                 }
             }
-            h.iter().find(|(k, _)| !w.contains_key(*k)).map(|(k, v)| format!("{at}.{k}: unexpected {v}"))
+            h.iter()
+                .find(|(k, _)| !w.contains_key(*k))
+                .map(|(k, v)| format!("{at}.{k}: unexpected {v}"))
         }
         (Value::Array(w), Value::Array(h)) => {
-            if let Some(d) = w.iter().zip(h).enumerate().find_map(|(i, (a, b))| diff(a, b, &format!("{at}[{i}]"))) {
+            if let Some(d) = w
+                .iter()
+                .zip(h)
+                .enumerate()
+                .find_map(|(i, (a, b))| diff(a, b, &format!("{at}[{i}]")))
+            {
                 return Some(d);
             }
-            (w.len() != h.len()).then(|| format!("{at}: want {} elements, got {}", w.len(), h.len()))
+            (w.len() != h.len())
+                .then(|| format!("{at}: want {} elements, got {}", w.len(), h.len()))
         }
         (Value::Number(a), Value::Number(b)) if a.as_f64() == b.as_f64() => None,
         (a, b) if a == b => None,

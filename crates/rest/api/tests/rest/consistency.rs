@@ -10,16 +10,29 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 fn put(kind: Kind, mesh: &str, name: &str) -> Op {
-    Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(&json!({"networking": {}}))))
+    Op::Put(Put::new(
+        Key::new(kind, mesh, name),
+        Labels::new(),
+        Json::from_value(&json!({"networking": {}})),
+    ))
 }
 fn app() -> Arc<App> {
     let app = App::new(ApiOptions::default());
-    let mesh = Put::new(Key::new(Kind::Mesh, "", "default"), Labels::new(), Json::from_value(&json!({"meshServices": {"mode": "Exclusive"}})));
-    app.store.apply(vec![Op::Put(mesh), put(Kind::Dataplane, "default", "a"), put(Kind::Zone, "", "z")]);
+    let mesh = Put::new(
+        Key::new(Kind::Mesh, "", "default"),
+        Labels::new(),
+        Json::from_value(&json!({"meshServices": {"mode": "Exclusive"}})),
+    );
+    app.store.apply(vec![
+        Op::Put(mesh),
+        put(Kind::Dataplane, "default", "a"),
+        put(Kind::Zone, "", "z"),
+    ]);
     Arc::new(app)
 }
 async fn at(app: &App, path: &str, level: &str) -> Answer {
-    app.request("GET", path, &[("ikada-read", level)], vec![], LOCAL).await
+    app.request("GET", path, &[("ikada-read", level)], vec![], LOCAL)
+        .await
 }
 fn ask(app: &Arc<App>, path: String) -> JoinHandle<Answer> {
     let app = app.clone();
@@ -71,39 +84,96 @@ async fn levels() {
             let a = at(&app, path, level).await;
             assert!(ok(&a), "{path} {level}: {} {}", a.status, a.text);
             assert!(revision(&a) > 0);
-            let contact = if level == "linearizable" { ("", "") } else { ("0", "true") };
-            assert_eq!((a.header("ikada-last-contact"), a.header("ikada-known-leader")), contact, "{path} {level}");
+            let contact = if level == "linearizable" {
+                ("", "")
+            } else {
+                ("0", "true")
+            };
+            assert_eq!(
+                (
+                    a.header("ikada-last-contact"),
+                    a.header("ikada-known-leader")
+                ),
+                contact,
+                "{path} {level}"
+            );
         }
         let a = at(&app, path, "fresh").await;
         assert_eq!(
             (a.status, a.json()["detail"].as_str().unwrap()),
-            (400, "bad request: the header Ikada-Read must be one of linearizable, local, stale")
+            (
+                400,
+                "bad request: the header Ikada-Read must be one of linearizable, local, stale"
+            )
         );
     }
     // Cut off, within the lease and beyond it.
     let lease = Duration::from_millis(600);
-    for (since, local) in [(Some(Duration::from_millis(700)), 503), (None, 503), (Some(Duration::from_millis(600)), 200)] {
-        app.store.conditions().contact = Contact { leader: Some(3), since, lease };
+    for (since, local) in [
+        (Some(Duration::from_millis(700)), 503),
+        (None, 503),
+        (Some(Duration::from_millis(600)), 200),
+    ] {
+        app.store.conditions().contact = Contact {
+            leader: Some(3),
+            since,
+            lease,
+        };
         for path in READS {
             let a = at(&app, path, "local").await;
-            assert!(if local == 200 { ok(&a) } else { a.status == 503 }, "{path} {since:?}: {} {}", a.status, a.text);
+            assert!(
+                if local == 200 {
+                    ok(&a)
+                } else {
+                    a.status == 503
+                },
+                "{path} {since:?}: {} {}",
+                a.status,
+                a.text
+            );
             let a = at(&app, path, "stale").await;
             assert!(ok(&a), "{path}: {} {}", a.status, a.text);
             let age = since.map_or_else(|| "unknown".to_owned(), |s| s.as_millis().to_string());
-            assert_eq!((a.header("ikada-last-contact"), a.header("ikada-known-leader")), (age.as_str(), "true"));
+            assert_eq!(
+                (
+                    a.header("ikada-last-contact"),
+                    a.header("ikada-known-leader")
+                ),
+                (age.as_str(), "true")
+            );
             if local == 503 {
-                assert_eq!(app.get(path).await.status, 503, "linearizable is the default");
+                assert_eq!(
+                    app.get(path).await.status,
+                    503,
+                    "linearizable is the default"
+                );
             }
         }
     }
-    app.store.conditions().contact = Contact { leader: None, since: Some(Duration::from_millis(100)), lease };
+    app.store.conditions().contact = Contact {
+        leader: None,
+        since: Some(Duration::from_millis(100)),
+        lease,
+    };
     let a = at(&app, "/meshes", "local").await;
-    let want = "this node knows no leader and was in contact with one 100 ms ago: ask another node, or take what this one has with Ikada-Read: stale";
-    assert_eq!((a.status, a.json()["detail"].as_str().unwrap(), a.header("ikada-known-leader")), (503, want, "false"));
+    let want = "this node knows no leader and was in contact with one 100 ms ago: ask another \
+                node, or take what this one has with Ikada-Read: stale";
+    assert_eq!(
+        (
+            a.status,
+            a.json()["detail"].as_str().unwrap(),
+            a.header("ikada-known-leader")
+        ),
+        (503, want, "false")
+    );
     // Is there a control plane? Also without a leader; unless more is asked.
     assert_eq!(app.get("/").await.status, 200);
     assert_eq!(
-        (at(&app, "/", "local").await.status, at(&app, "/", "linearizable").await.status, at(&app, "/", "stale").await.status),
+        (
+            at(&app, "/", "local").await.status,
+            at(&app, "/", "linearizable").await.status,
+            at(&app, "/", "stale").await.status
+        ),
         (503, 503, 200)
     );
 }
@@ -121,14 +191,30 @@ async fn what_is_no_index_or_wait_is_refused() {
         ("wait=1s", "\"wait\" needs \"index\""),
     ] {
         let a = app.get(&format!("/meshes?{query}")).await;
-        assert!(a.status == 400 && a.text.contains(&detail.replace('"', "\\\"")), "{query}: {} {}", a.status, a.text);
+        assert!(
+            a.status == 400 && a.text.contains(&detail.replace('"', "\\\"")),
+            "{query}: {} {}",
+            a.status,
+            a.text
+        );
     }
     assert_eq!(app.get("/policies?index=1").await.status, 400);
     // What is wrong anyway is said at once.
-    for path in ["/meshes?size=0&index=99", "/meshes/default?format=x&index=99"] {
+    for path in [
+        "/meshes?size=0&index=99",
+        "/meshes/default?format=x&index=99",
+    ] {
         assert_eq!(app.get(path).await.status, 400, "{path}");
     }
-    let nobody = app.request("GET", "/meshes/default/secrets?index=99", &[], vec![], crate::common::REMOTE).await;
+    let nobody = app
+        .request(
+            "GET",
+            "/meshes/default/secrets?index=99",
+            &[],
+            vec![],
+            crate::common::REMOTE,
+        )
+        .await;
     assert_eq!(nobody.status, 403);
     assert!(DEFAULT_WAIT < MAX_WAIT);
 }
@@ -140,51 +226,109 @@ async fn a_list_waits_for_its_kind_and_mesh() {
     let first = app.get(path).await;
     let n = revision(&first);
     for old in [0, n - 1] {
-        assert_eq!(app.get(&format!("{path}?index={old}")).await.text, first.text, "what changed since is told at once");
+        assert_eq!(
+            app.get(&format!("{path}?index={old}")).await.text,
+            first.text,
+            "what changed since is told at once"
+        );
     }
     let waits = ask(&app, format!("{path}?index={n}&wait=5m"));
     waiting(&app, 1).await;
-    app.store.apply(vec![put(Kind::Secret, "default", "s"), put(Kind::Zone, "", "y")]);
-    app.store.apply(vec![put(Kind::Mesh, "", "other"), put(Kind::Dataplane, "other", "b")]);
-    app.store.apply(vec![put(Kind::DataplaneInsight, "default", "a")]);
+    app.store.apply(vec![
+        put(Kind::Secret, "default", "s"),
+        put(Kind::Zone, "", "y"),
+    ]);
+    app.store.apply(vec![
+        put(Kind::Mesh, "", "other"),
+        put(Kind::Dataplane, "other", "b"),
+    ]);
+    app.store
+        .apply(vec![put(Kind::DataplaneInsight, "default", "a")]);
     settle().await;
     assert!(!waits.is_finished(), "nothing of these concerns it");
     let changed = app.store.apply(vec![put(Kind::Dataplane, "default", "b")]);
     let a = waits.await.unwrap();
-    assert_eq!((a.json()["total"].as_u64(), revision(&a)), (Some(2), changed));
+    assert_eq!(
+        (a.json()["total"].as_u64(), revision(&a)),
+        (Some(2), changed)
+    );
     // A deletion counts, also in an entry of the past.
-    app.store.apply(vec![Op::Delete { key: Key::new(Kind::Dataplane, "default", "b"), expect: Expect::Any }]);
+    app.store.apply(vec![Op::Delete {
+        key: Key::new(Kind::Dataplane, "default", "b"),
+        expect: Expect::Any,
+    }]);
     app.store.apply(vec![put(Kind::Secret, "default", "s")]);
-    assert_eq!(app.get(&format!("{path}?index={changed}&wait=5m")).await.json()["total"], 1);
-    // Only others' changes since: it waits, and the client learns the newer revision when the wait is over.
+    assert_eq!(
+        app.get(&format!("{path}?index={changed}&wait=5m"))
+            .await
+            .json()["total"],
+        1
+    );
+    // Only others' changes since: it waits, and the client learns the newer revision when the wait
+    // is over.
     let n = revision(&app.get(path).await);
     let newest = app.store.apply(vec![put(Kind::Secret, "default", "s")]);
     let a = app.get(&format!("{path}?index={n}&wait=50ms")).await;
-    assert_eq!((a.json()["total"].as_u64(), revision(&a)), (Some(1), newest));
+    assert_eq!(
+        (a.json()["total"].as_u64(), revision(&a)),
+        (Some(1), newest)
+    );
     // The next page does not wait.
     app.store.apply(vec![put(Kind::Dataplane, "default", "c")]);
-    let next = app.get(&format!("{path}?size=1&index={n}&wait=1s")).await.json()["next"].as_str().unwrap().to_owned();
+    let next = app
+        .get(&format!("{path}?size=1&index={n}&wait=1s"))
+        .await
+        .json()["next"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     assert!(!next.contains("index") && !next.contains("wait"), "{next}");
 }
 
 #[tokio::test]
 async fn policy_and_status_do_not_wake_each_other() {
     let app = app();
-    app.store.apply(vec![put(Kind::DataplaneInsight, "default", "a"), put(Kind::MeshService, "default", "web")]);
+    app.store.apply(vec![
+        put(Kind::DataplaneInsight, "default", "a"),
+        put(Kind::MeshService, "default", "web"),
+    ]);
     let index = |path: &'static str| {
         let app = app.clone();
         async move { revision(&app.get(path).await) }
     };
-    let insights = ask(&app, format!("/meshes/default/dataplane-insights?index={}", index("/meshes/default/dataplane-insights").await));
-    let plain = ask(&app, format!("/meshes/default/dataplanes/a?index={}", index("/meshes/default/dataplanes/a").await));
-    let overview = ask(&app, format!("/meshes/default/dataplanes/a/_overview?index={}", index("/meshes/default/dataplanes/a/_overview").await));
+    let insights = ask(
+        &app,
+        format!(
+            "/meshes/default/dataplane-insights?index={}",
+            index("/meshes/default/dataplane-insights").await
+        ),
+    );
+    let plain = ask(
+        &app,
+        format!(
+            "/meshes/default/dataplanes/a?index={}",
+            index("/meshes/default/dataplanes/a").await
+        ),
+    );
+    let overview = ask(
+        &app,
+        format!(
+            "/meshes/default/dataplanes/a/_overview?index={}",
+            index("/meshes/default/dataplanes/a/_overview").await
+        ),
+    );
     waiting(&app, 3).await;
-    let status = app.store.apply(vec![put(Kind::DataplaneInsight, "default", "a")]);
+    let status = app
+        .store
+        .apply(vec![put(Kind::DataplaneInsight, "default", "a")]);
     assert_eq!(revision(&insights.await.unwrap()), status);
     assert_eq!(revision(&overview.await.unwrap()), status);
     settle().await;
     assert!(!plain.is_finished());
-    let insights = ask(&app, format!("/meshes/default/dataplane-insights?index={status}"));
+    let insights = ask(
+        &app,
+        format!("/meshes/default/dataplane-insights?index={status}"),
+    );
     waiting(&app, 2).await;
     let policy = app.store.apply(vec![put(Kind::Dataplane, "default", "a")]);
     assert_eq!(revision(&plain.await.unwrap()), policy);
@@ -192,11 +336,20 @@ async fn policy_and_status_do_not_wake_each_other() {
     assert!(!insights.is_finished());
     insights.abort();
     // The fast-changing part of a status is shown with its resource.
-    let service = ask(&app, format!("/meshes/default/meshservices/web?index={policy}"));
+    let service = ask(
+        &app,
+        format!("/meshes/default/meshservices/web?index={policy}"),
+    );
     waiting(&app, 1).await;
     let key = Key::new(Kind::MeshService, "default", "web");
-    app.store.apply(vec![Op::Status { key, status: Json::from_value(&json!({"dataplaneProxies": {"total": 7}})) }]);
-    assert_eq!(service.await.unwrap().json()["status"]["dataplaneProxies"]["total"], 7);
+    app.store.apply(vec![Op::Status {
+        key,
+        status: Json::from_value(&json!({"dataplaneProxies": {"total": 7}})),
+    }]);
+    assert_eq!(
+        service.await.unwrap().json()["status"]["dataplaneProxies"]["total"],
+        7
+    );
 }
 
 #[tokio::test]
@@ -204,13 +357,24 @@ async fn what_is_not_there_yet_is_waited_for() {
     let app = app();
     let absent = app.get("/meshes/default/dataplanes/new").await;
     assert_eq!(absent.status, 404);
-    let waits = ask(&app, format!("/meshes/default/dataplanes/new?index={}", revision(&absent)));
-    let mesh = ask(&app, format!("/meshes/later/dataplanes?index={}", revision(&app.get("/meshes/later/dataplanes").await)));
+    let waits = ask(
+        &app,
+        format!("/meshes/default/dataplanes/new?index={}", revision(&absent)),
+    );
+    let mesh = ask(
+        &app,
+        format!(
+            "/meshes/later/dataplanes?index={}",
+            revision(&app.get("/meshes/later/dataplanes").await)
+        ),
+    );
     waiting(&app, 2).await;
-    app.store.apply(vec![put(Kind::Dataplane, "default", "another")]);
+    app.store
+        .apply(vec![put(Kind::Dataplane, "default", "another")]);
     settle().await;
     assert!(!waits.is_finished());
-    app.store.apply(vec![put(Kind::Dataplane, "default", "new")]);
+    app.store
+        .apply(vec![put(Kind::Dataplane, "default", "new")]);
     assert_eq!(waits.await.unwrap().status, 200);
     app.store.apply(vec![put(Kind::Mesh, "", "later")]);
     assert_eq!(mesh.await.unwrap().status, 200);
@@ -256,7 +420,10 @@ async fn a_subscriber_that_lagged_looks_again() {
 
 #[tokio::test]
 async fn who_leaves_frees_its_place_and_there_are_so_many() {
-    let app = App::new(ApiOptions { waiters: 2, ..ApiOptions::default() });
+    let app = App::new(ApiOptions {
+        waiters: 2,
+        ..ApiOptions::default()
+    });
     app.store.apply(vec![put(Kind::Mesh, "", "default")]);
     let app = Arc::new(app);
     let path = "/meshes?index=1".to_owned();
@@ -266,7 +433,11 @@ async fn who_leaves_frees_its_place_and_there_are_so_many() {
         let a = app.get(&path).await;
         assert_eq!(a.status, 429);
         assert!(a.text.contains("2 requests wait"), "{}", a.text);
-        assert_eq!(app.get("/meshes").await.status, 200, "who does not wait is not concerned");
+        assert_eq!(
+            app.get("/meshes").await.status,
+            200,
+            "who does not wait is not concerned"
+        );
         waits.iter().for_each(JoinHandle::abort);
         waiting(&app, 0).await;
     }
@@ -275,7 +446,9 @@ async fn who_leaves_frees_its_place_and_there_are_so_many() {
 #[tokio::test]
 async fn a_stop_ends_waits_with_the_current_answer() {
     let stop = CancellationToken::new();
-    let app = Arc::new(App::of(ApiOptions::default(), |state| state.until(stop.clone())));
+    let app = Arc::new(App::of(ApiOptions::default(), |state| {
+        state.until(stop.clone())
+    }));
     app.store.apply(vec![put(Kind::Mesh, "", "default")]);
     let waits = ask(&app, "/meshes?index=1&wait=5m".into());
     waiting(&app, 1).await;
@@ -292,7 +465,11 @@ async fn contact_that_is_lost_during_a_wait_is_told() {
         tokio::spawn(async move { at(&app, "/meshes?index=1", "local").await })
     };
     waiting(&app, 1).await;
-    app.store.conditions().contact = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    app.store.conditions().contact = Contact {
+        leader: None,
+        since: None,
+        lease: Duration::from_millis(600),
+    };
     app.store.apply(vec![put(Kind::Mesh, "", "x")]);
     assert_eq!(local.await.unwrap().status, 503);
 }

@@ -1,5 +1,5 @@
-//! The REST suites of the conformance corpus, without a process: resources preloaded as they are, requests through the router, answers
-//! compared by the corpus' rules.
+//! The REST suites of the conformance corpus, without a process: resources preloaded as they are,
+//! requests through the router, answers compared by the corpus' rules.
 
 use crate::common::{App, HOST, bundle, diff, mask, read, yaml};
 use ikada_api::ApiOptions;
@@ -25,10 +25,22 @@ fn options(case: &Value) -> ApiOptions {
         "zone-federated" => Mode::Zone { federated: true },
         _ => Mode::Zone { federated: false },
     };
-    let mut o = ApiOptions { mode, zone: text(case, "zone").to_owned(), complete_dataplanes: false, ..ApiOptions::default() };
-    for (k, v) in case.get("env").and_then(Value::as_object).into_iter().flatten() {
+    let mut o = ApiOptions {
+        mode,
+        zone: text(case, "zone").to_owned(),
+        complete_dataplanes: false,
+        ..ApiOptions::default()
+    };
+    for (k, v) in case
+        .get("env")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
         match k.as_str() {
-            "KUMA_MULTIZONE_ZONE_DISABLE_ORIGIN_LABEL_VALIDATION" => o.disable_origin_label_validation = v.as_str() == Some("true"),
+            "KUMA_MULTIZONE_ZONE_DISABLE_ORIGIN_LABEL_VALIDATION" => {
+                o.disable_origin_label_validation = v.as_str() == Some("true")
+            }
             other => panic!("setting {other} is not known to this test"),
         }
     }
@@ -50,8 +62,15 @@ fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
                 Err(e) => return Some(e),
             };
             let list = |v: &Value, key: &str, message: &str| {
-                let items = v.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
-                let mut all: Vec<_> = items.iter().map(|p| (text(p, "field").to_owned(), text(p, message).to_owned())).collect();
+                let items = v
+                    .get(key)
+                    .and_then(Value::as_array)
+                    .cloned()
+                    .unwrap_or_default();
+                let mut all: Vec<_> = items
+                    .iter()
+                    .map(|p| (text(p, "field").to_owned(), text(p, message).to_owned()))
+                    .collect();
                 all.sort();
                 all
             };
@@ -60,8 +79,16 @@ fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
             (want != have).then(|| format!("violations: want {want:?}\n       got {have:?}"))
         }
         "labels" => {
-            let labels = |v: Value| v.get("labels").cloned().unwrap_or(Value::Object(Map::new()));
-            diff(&labels(json(&want).unwrap()), &labels(json(body).ok()?), "$.labels")
+            let labels = |v: Value| {
+                v.get("labels")
+                    .cloned()
+                    .unwrap_or(Value::Object(Map::new()))
+            };
+            diff(
+                &labels(json(&want).unwrap()),
+                &labels(json(body).ok()?),
+                "$.labels",
+            )
         }
         "" => {
             let have = match json(&mask(&body.replace(HOST, "{{address}}"))) {
@@ -77,11 +104,19 @@ fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
 async fn run(dir: &Path) -> Outcome {
     let case = yaml(&read(&dir.join("case.yaml"))).remove(0);
     let generated = |s: &Value| text(s, "path").contains("/_config") && s["status"] == 200;
-    if text(&case, "drivable") == "function" || case["steps"].as_array().is_some_and(|s| s.iter().any(generated)) {
+    if text(&case, "drivable") == "function"
+        || case["steps"]
+            .as_array()
+            .is_some_and(|s| s.iter().any(generated))
+    {
         return Outcome::Elsewhere;
     }
     let app = App::new(options(&case));
-    let loaded = case.get("resources").and_then(Value::as_str).map(|f| bundle(&read(&dir.join(f)))).unwrap_or_default();
+    let loaded = case
+        .get("resources")
+        .and_then(Value::as_str)
+        .map(|f| bundle(&read(&dir.join(f))))
+        .unwrap_or_default();
     app.store.preload(loaded).await;
     steps(dir, &case, &app).await
 }
@@ -89,7 +124,10 @@ async fn run(dir: &Path) -> Outcome {
 async fn steps(dir: &Path, case: &Value, app: &App) -> Outcome {
     for (i, step) in case["steps"].as_array().unwrap().iter().enumerate() {
         let (method, path) = (text(step, "method"), text(step, "path").replace(' ', "%20"));
-        let body = step.get("body").and_then(Value::as_str).map(|f| read(&dir.join(f)));
+        let body = step
+            .get("body")
+            .and_then(Value::as_str)
+            .map(|f| read(&dir.join(f)));
         let mut headers: Vec<(String, String)> = step
             .get("headers")
             .and_then(Value::as_object)
@@ -100,15 +138,30 @@ async fn steps(dir: &Path, case: &Value, app: &App) -> Outcome {
         if body.is_some() && !headers.iter().any(|(k, _)| k == "content-type") {
             headers.push(("content-type".into(), "application/json".into()));
         }
-        let headers: Vec<_> = headers.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        let answer = app.request(method, &path, &headers, body.unwrap_or_default().into_bytes(), crate::common::LOCAL).await;
+        let headers: Vec<_> = headers
+            .iter()
+            .map(|(k, v)| (k.as_str(), v.as_str()))
+            .collect();
+        let answer = app
+            .request(
+                method,
+                &path,
+                &headers,
+                body.unwrap_or_default().into_bytes(),
+                crate::common::LOCAL,
+            )
+            .await;
         let at = format!("step {i} {method} {path}: ");
         let want: Vec<u64> = match &step["status"] {
             Value::Array(a) => a.iter().filter_map(Value::as_u64).collect(),
             v => v.as_u64().into_iter().collect(),
         };
         if !want.contains(&u64::from(answer.status)) {
-            return Outcome::Failed(format!("{at}want status {want:?} got {} {}", answer.status, answer.text.replace('\n', " ")));
+            return Outcome::Failed(format!(
+                "{at}want status {want:?} got {} {}",
+                answer.status,
+                answer.text.replace('\n', " ")
+            ));
         }
         if let Some(d) = compare(dir, step, &answer.text) {
             return Outcome::Failed(format!("{at}{d}"));
@@ -146,7 +199,11 @@ async fn rest_suites() {
     let mut failures = Vec::new();
     let mut counts: BTreeMap<&str, [usize; 3]> = BTreeMap::new();
     for suite in SUITES {
-        let mut dirs: Vec<_> = fs::read_dir(corpus.join(suite)).unwrap().map(|d| d.unwrap().path()).filter(|d| d.is_dir()).collect();
+        let mut dirs: Vec<_> = fs::read_dir(corpus.join(suite))
+            .unwrap()
+            .map(|d| d.unwrap().path())
+            .filter(|d| d.is_dir())
+            .collect();
         dirs.sort();
         for dir in dirs {
             let n = counts.entry(suite).or_default();
@@ -155,14 +212,25 @@ async fn rest_suites() {
                 Outcome::Elsewhere => n[1] += 1,
                 Outcome::Failed(why) => {
                     n[2] += 1;
-                    failures.push(format!("{suite}/{}\n     {why}", dir.file_name().unwrap().to_string_lossy()));
+                    failures.push(format!(
+                        "{suite}/{}\n     {why}",
+                        dir.file_name().unwrap().to_string_lossy()
+                    ));
                 }
             }
         }
     }
-    println!("{:<28} {:>7} {:>9} {:>7}", "suite", "passed", "elsewhere", "failed");
+    println!(
+        "{:<28} {:>7} {:>9} {:>7}",
+        "suite", "passed", "elsewhere", "failed"
+    );
     for (suite, n) in &counts {
         println!("{suite:<28} {:>7} {:>9} {:>7}", n[0], n[1], n[2]);
     }
-    assert!(failures.is_empty(), "{} cases failed:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "{} cases failed:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }

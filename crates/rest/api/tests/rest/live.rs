@@ -1,4 +1,5 @@
-//! Answers of a running stock Kuma 2.14.3, for the state that its recording was made in (folder `01-defaults`).
+//! Answers of a running stock Kuma 2.14.3, for the state that its recording was made in (folder
+//! `01-defaults`).
 
 use crate::common::{App, diff, read, yaml};
 use ikada_api::{ApiOptions, Index};
@@ -12,7 +13,11 @@ fn recorded(dir: &Path, name: &str) -> (u16, String, String) {
     let (head, body) = text.split_once('\n').unwrap();
     let (_, answer) = head.rsplit_once("-> ").unwrap();
     let (status, content_type) = answer.split_once(' ').unwrap();
-    (status.parse().unwrap(), content_type.to_owned(), body.to_owned())
+    (
+        status.parse().unwrap(),
+        content_type.to_owned(),
+        body.to_owned(),
+    )
 }
 
 /// Blanks what differs from run to run: times, and the data of secrets (masked in the recording).
@@ -41,7 +46,10 @@ async fn like_the_recording(inputs: &Path, rest_dir: &Path) -> App {
     let options = ApiOptions {
         mode: Mode::Zone { federated: false },
         index,
-        gui: ikada_config_types::api::Gui { enabled: true, ..Default::default() },
+        gui: ikada_config_types::api::Gui {
+            enabled: true,
+            ..Default::default()
+        },
         ..ApiOptions::default()
     };
     let app = App::started(options).await;
@@ -50,18 +58,36 @@ async fn like_the_recording(inputs: &Path, rest_dir: &Path) -> App {
         "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]},
     });
     app.store("/meshes/default", &mesh).await;
-    for (file, plural) in [("web", "dataplanes"), ("cli", "dataplanes"), ("permit-all", "meshtrafficpermissions")] {
+    for (file, plural) in [
+        ("web", "dataplanes"),
+        ("cli", "dataplanes"),
+        ("permit-all", "meshtrafficpermissions"),
+    ] {
         let v = yaml(&read(&inputs.join(format!("{file}.yaml")))).remove(0);
-        app.store(&format!("/meshes/default/{plural}/{}", v["name"].as_str().unwrap()), &v).await;
+        app.store(
+            &format!("/meshes/default/{plural}/{}", v["name"].as_str().unwrap()),
+            &v,
+        )
+        .await;
     }
     // What the API cannot write: the insight of a connected proxy and the generated MeshServices.
     let body = |name: &str| serde_json::from_str::<Value>(&recorded(rest_dir, name).2).unwrap();
     let mut insight = body("dataplane._overview")["dataplaneInsight"].clone();
-    for (k, v) in [("type", "DataplaneInsight"), ("mesh", "default"), ("name", "cli")] {
+    for (k, v) in [
+        ("type", "DataplaneInsight"),
+        ("mesh", "default"),
+        ("name", "cli"),
+    ] {
         insight[k] = v.into();
     }
     let mut verbatim = vec![rest::from_value_verbatim(&insight).unwrap()];
-    verbatim.extend(body("meshservices")["items"].as_array().unwrap().iter().map(|v| rest::from_value_verbatim(v).unwrap()));
+    verbatim.extend(
+        body("meshservices")["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|v| rest::from_value_verbatim(v).unwrap()),
+    );
     app.store.preload(verbatim).await;
     app
 }
@@ -72,8 +98,16 @@ async fn answers_of_stock_kuma() {
     let live = ikada_testkit::shared("live");
     let dir = live.join("01-defaults/rest");
     let app = like_the_recording(&live.join("inputs"), &dir).await;
-    let timeout = |name: &str, spec: Value| json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": spec}).to_string();
-    let bad_kind = timeout("bad", json!({"targetRef": {"kind": "Nope"}, "to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1s"}}]}));
+    let timeout = |name: &str, spec: Value| {
+        json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": spec}).to_string()
+    };
+    let bad_kind = timeout(
+        "bad",
+        json!({
+            "targetRef": {"kind": "Nope"},
+            "to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1s"}}],
+        }),
+    );
     let empty = timeout("bad", json!({"targetRef": {"kind": "Mesh"}}));
     let requests: Vec<(&str, &str, &str, Option<&str>)> = vec![
         ("index", "GET", "/", None),
@@ -84,24 +118,79 @@ async fn answers_of_stock_kuma() {
         ("hostnamegenerators", "GET", "/hostnamegenerators", None),
         ("secrets", "GET", "/meshes/default/secrets", None),
         ("dataplane", "GET", "/meshes/default/dataplanes/cli", None),
-        ("dataplane._overview", "GET", "/meshes/default/dataplanes/cli/_overview", None),
-        ("dataplane+insights", "GET", "/meshes/default/dataplanes+insights/cli", None),
-        ("dataplane._layout", "GET", "/meshes/default/dataplanes/cli/_layout", None),
-        ("meshservice", "GET", "/meshes/default/meshservices/web", None),
+        (
+            "dataplane._overview",
+            "GET",
+            "/meshes/default/dataplanes/cli/_overview",
+            None,
+        ),
+        (
+            "dataplane+insights",
+            "GET",
+            "/meshes/default/dataplanes+insights/cli",
+            None,
+        ),
+        (
+            "dataplane._layout",
+            "GET",
+            "/meshes/default/dataplanes/cli/_layout",
+            None,
+        ),
+        (
+            "meshservice",
+            "GET",
+            "/meshes/default/meshservices/web",
+            None,
+        ),
         ("meshservices", "GET", "/meshes/default/meshservices", None),
         ("meshtimeouts", "GET", "/meshes/default/meshtimeouts", None),
-        ("meshcircuitbreakers", "GET", "/meshes/default/meshcircuitbreakers", None),
+        (
+            "meshcircuitbreakers",
+            "GET",
+            "/meshes/default/meshcircuitbreakers",
+            None,
+        ),
         ("meshretries", "GET", "/meshes/default/meshretries", None),
-        ("meshtrafficpermissions", "GET", "/meshes/default/meshtrafficpermissions", None),
+        (
+            "meshtrafficpermissions",
+            "GET",
+            "/meshes/default/meshtrafficpermissions",
+            None,
+        ),
         ("mesh-not-found", "GET", "/meshes/nomesh/dataplanes", None),
-        ("not-found", "GET", "/meshes/default/dataplanes/nobody", None),
+        (
+            "not-found",
+            "GET",
+            "/meshes/default/dataplanes/nobody",
+            None,
+        ),
         ("no-route", "GET", "/nothing", None),
         ("versions", "GET", "/versions", None),
         ("who-am-i", "GET", "/who-am-i", None),
-        ("put-invalid", "PUT", "/meshes/default/meshtimeouts/bad", Some(&bad_kind)),
-        ("put-name-mismatch", "PUT", "/meshes/default/meshtimeouts/other", Some(&empty)),
-        ("put-not-json", "PUT", "/meshes/default/meshtimeouts/bad", Some("{not json")),
-        ("token-bad", "POST", "/tokens/dataplane", Some(r#"{"name":"x","mesh":"default","type":"dataplane","validFor":"1h"}"#)),
+        (
+            "put-invalid",
+            "PUT",
+            "/meshes/default/meshtimeouts/bad",
+            Some(&bad_kind),
+        ),
+        (
+            "put-name-mismatch",
+            "PUT",
+            "/meshes/default/meshtimeouts/other",
+            Some(&empty),
+        ),
+        (
+            "put-not-json",
+            "PUT",
+            "/meshes/default/meshtimeouts/bad",
+            Some("{not json"),
+        ),
+        (
+            "token-bad",
+            "POST",
+            "/tokens/dataplane",
+            Some(r#"{"name":"x","mesh":"default","type":"dataplane","validFor":"1h"}"#),
+        ),
     ];
     let mut failures = Vec::new();
     let count = requests.len();
@@ -109,16 +198,23 @@ async fn answers_of_stock_kuma() {
         let (status, content_type, want) = recorded(&dir, name);
         let a = app.send(method, path, body.map(str::as_bytes)).await;
         if (a.status, a.header("content-type")) != (status, content_type.as_str()) {
-            failures.push(format!("{name}: want {status} {content_type} got {} {} {}", a.status, a.header("content-type"), a.text));
+            failures.push(format!(
+                "{name}: want {status} {content_type} got {} {} {}",
+                a.status,
+                a.header("content-type"),
+                a.text
+            ));
             continue;
         }
         let difference = match name {
             // A token is random.
             "token-bad" => None,
             // As it is, to the last blank; these have no field whose order is free.
-            _ if status >= 400 => (a.text.trim_end() != want.trim_end()).then(|| format!("want {want}\ngot {}", a.text)),
+            _ if status >= 400 => (a.text.trim_end() != want.trim_end())
+                .then(|| format!("want {want}\ngot {}", a.text)),
             _ => {
-                let (mut have, mut want) = (a.json(), serde_json::from_str::<Value>(&want).unwrap());
+                let (mut have, mut want) =
+                    (a.json(), serde_json::from_str::<Value>(&want).unwrap());
                 mask(&mut have);
                 mask(&mut want);
                 if name == "index" {
@@ -130,6 +226,9 @@ async fn answers_of_stock_kuma() {
         };
         failures.extend(difference.map(|d| format!("{name}: {d}")));
     }
-    println!("{} of {count} recordings answered alike", count - failures.len());
+    println!(
+        "{} of {count} recordings answered alike",
+        count - failures.len()
+    );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -15,14 +15,27 @@ use tower::ServiceExt;
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn put(kind: Kind, mesh: &str, name: &str, x: u64) -> Op {
-    Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(&json!({"x": x}))))
+    Op::Put(Put::new(
+        Key::new(kind, mesh, name),
+        Labels::new(),
+        Json::from_value(&json!({"x": x})),
+    ))
 }
 fn delete(kind: Kind, mesh: &str, name: &str) -> Op {
-    Op::Delete { key: Key::new(kind, mesh, name), expect: Expect::Any }
+    Op::Delete {
+        key: Key::new(kind, mesh, name),
+        expect: Expect::Any,
+    }
 }
 fn app() -> App {
-    let app = App::new(ApiOptions { watch_heartbeat: Duration::from_millis(20), ..ApiOptions::default() });
-    app.store.apply(vec![put(Kind::Mesh, "", "default", 0), put(Kind::Secret, "default", "s", 0)]);
+    let app = App::new(ApiOptions {
+        watch_heartbeat: Duration::from_millis(20),
+        ..ApiOptions::default()
+    });
+    app.store.apply(vec![
+        put(Kind::Mesh, "", "default", 0),
+        put(Kind::Secret, "default", "s", 0),
+    ]);
     app
 }
 
@@ -30,7 +43,13 @@ fn app() -> App {
 async fn keys_in_resources_are_not_in_the_events_of_anonymous_callers() {
     let app = app();
     let spec = json!({"mtls": {"backends": [{"name": "b", "conf": {"key": {"inline": "a2V5"}}}]}});
-    let mesh = |name: &str| Op::Put(Put::new(Key::new(Kind::Mesh, "", name), Labels::new(), Json::from_value(&spec)));
+    let mesh = |name: &str| {
+        Op::Put(Put::new(
+            Key::new(Kind::Mesh, "", name),
+            Labels::new(),
+            Json::from_value(&spec),
+        ))
+    };
     app.store.apply(vec![mesh("m")]);
     let (_, mut s) = Stream::try_open(&app, "/_watch?kinds=Mesh", None, REMOTE).await;
     app.store.apply(vec![mesh("late")]);
@@ -53,7 +72,13 @@ struct Event {
 impl Event {
     fn short(&self) -> String {
         let part = |k: &str| self.data[k].as_str().unwrap_or("").to_owned();
-        format!("{} {}/{}{}", self.name, part("type"), part("name"), if self.id.is_some() { " id" } else { "" })
+        format!(
+            "{} {}/{}{}",
+            self.name,
+            part("type"),
+            part("name"),
+            if self.id.is_some() { " id" } else { "" }
+        )
     }
 }
 
@@ -74,18 +99,29 @@ impl Stream {
             rq = rq.header("last-event-id", last.to_string());
         }
         let mut rq = rq.body(Body::empty()).unwrap();
-        rq.extensions_mut().insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
+        rq.extensions_mut()
+            .insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
         let response = app.router.clone().oneshot(rq).await.unwrap();
         if response.status() == 200 {
             assert_eq!(response.headers()["content-type"], "text/event-stream");
         }
-        (response.status().as_u16(), Stream { body: response.into_body(), text: String::new() })
+        (
+            response.status().as_u16(),
+            Stream {
+                body: response.into_body(),
+                text: String::new(),
+            },
+        )
     }
     /// The next event or comment; `None` when the stream has ended.
     async fn raw(&mut self) -> Option<Event> {
         loop {
             if let Some((block, rest)) = self.text.split_once("\n\n") {
-                let mut e = Event { name: String::new(), id: None, data: Value::Null };
+                let mut e = Event {
+                    name: String::new(),
+                    id: None,
+                    data: Value::Null,
+                };
                 for line in block.lines() {
                     match line.split_once(": ").unwrap_or_else(|| panic!("{line:?}")) {
                         ("event", v) => e.name = v.to_owned(),
@@ -98,7 +134,9 @@ impl Stream {
                 self.text = rest.to_owned();
                 return Some(e);
             }
-            let frame = tokio::time::timeout(LIMIT, self.body.frame()).await.expect("a stream that lives")?;
+            let frame = tokio::time::timeout(LIMIT, self.body.frame())
+                .await
+                .expect("a stream that lives")?;
             let bytes = frame.unwrap().into_data().unwrap();
             self.text.push_str(std::str::from_utf8(&bytes).unwrap());
         }
@@ -123,24 +161,46 @@ impl Stream {
 #[tokio::test]
 async fn a_snapshot_then_changes_and_the_id_comes_last() {
     let app = app();
-    app.store.apply(vec![put(Kind::Dataplane, "default", "a", 1), put(Kind::Dataplane, "other", "b", 1)]);
+    app.store.apply(vec![
+        put(Kind::Dataplane, "default", "a", 1),
+        put(Kind::Dataplane, "other", "b", 1),
+    ]);
     let mut s = Stream::open(&app, "/_watch?kinds=Mesh,dataplanes&mesh=default", None).await;
-    assert_eq!(s.take(3).await, ["sync Mesh/default", "sync Dataplane/a", "synced / id"]);
-    app.store.apply(vec![put(Kind::Dataplane, "other", "b", 2), put(Kind::Secret, "default", "s", 2)]);
+    assert_eq!(
+        s.take(3).await,
+        ["sync Mesh/default", "sync Dataplane/a", "synced / id"]
+    );
+    app.store.apply(vec![
+        put(Kind::Dataplane, "other", "b", 2),
+        put(Kind::Secret, "default", "s", 2),
+    ]);
     let index = app.store.apply(vec![
         put(Kind::Dataplane, "default", "a", 2),
         delete(Kind::Dataplane, "default", "a"),
         put(Kind::Dataplane, "default", "c", 1),
     ]);
     let first = s.next().await;
-    assert_eq!((first.id, first.data["revision"].as_u64()), (None, Some(index)));
-    assert_eq!(first.data["resource"]["x"], 2, "what it was then, although it is gone by now");
+    assert_eq!(
+        (first.id, first.data["revision"].as_u64()),
+        (None, Some(index))
+    );
+    assert_eq!(
+        first.data["resource"]["x"], 2,
+        "what it was then, although it is gone by now"
+    );
     assert_eq!(first.data["mesh"], "default");
-    assert_eq!(s.take(2).await, ["delete Dataplane/a", "put Dataplane/c id"]);
+    assert_eq!(
+        s.take(2).await,
+        ["delete Dataplane/a", "put Dataplane/c id"]
+    );
     // The body is that of REST.
-    app.store.apply(vec![put(Kind::Dataplane, "default", "d", 5)]);
+    app.store
+        .apply(vec![put(Kind::Dataplane, "default", "d", 5)]);
     let e = s.next().await;
-    assert_eq!(e.data["resource"], app.get("/meshes/default/dataplanes/d").await.json());
+    assert_eq!(
+        e.data["resource"],
+        app.get("/meshes/default/dataplanes/d").await.json()
+    );
 }
 
 #[tokio::test]
@@ -148,15 +208,31 @@ async fn who_comes_back_misses_nothing() {
     let app = app();
     let mut s = Stream::open(&app, "/_watch?kinds=Dataplane", None).await;
     let synced = s.next().await;
-    let index = app.store.apply(vec![put(Kind::Dataplane, "default", "a", 1), put(Kind::Dataplane, "default", "b", 1)]);
+    let index = app.store.apply(vec![
+        put(Kind::Dataplane, "default", "a", 1),
+        put(Kind::Dataplane, "default", "b", 1),
+    ]);
     // Half of an entry was read: all of it comes again.
     assert_eq!(s.take(1).await, ["put Dataplane/a"]);
     drop(s);
-    app.store.apply(vec![delete(Kind::Dataplane, "default", "a")]);
+    app.store
+        .apply(vec![delete(Kind::Dataplane, "default", "a")]);
     let mut s = Stream::open(&app, "/_watch?kinds=Dataplane", synced.id).await;
-    assert_eq!(s.take(3).await, ["put Dataplane/a", "put Dataplane/b id", "delete Dataplane/a id"]);
+    assert_eq!(
+        s.take(3).await,
+        [
+            "put Dataplane/a",
+            "put Dataplane/b id",
+            "delete Dataplane/a id"
+        ]
+    );
     // Also by index; and what a browser sends goes before it.
-    let mut s = Stream::open(&app, &format!("/_watch?kinds=Dataplane&index={index}"), None).await;
+    let mut s = Stream::open(
+        &app,
+        &format!("/_watch?kinds=Dataplane&index={index}"),
+        None,
+    )
+    .await;
     assert_eq!(s.take(1).await, ["delete Dataplane/a id"]);
     let mut s = Stream::open(&app, "/_watch?kinds=Dataplane&index=1", Some(index)).await;
     assert_eq!(s.take(1).await, ["delete Dataplane/a id"]);
@@ -178,14 +254,28 @@ async fn what_is_not_known_any_more_is_said() {
         app.store.apply(vec![put(Kind::Secret, "default", "s", i)]);
     }
     let e = s.next().await;
-    assert!(e.name == "resync" && e.id.is_none() && e.data["reason"].as_str().unwrap().contains("no longer fully known"), "{e:?}");
-    assert_eq!(s.take(3).await, ["sync Mesh/default", "sync Mesh/m", "synced / id"]);
+    assert!(
+        e.name == "resync"
+            && e.id.is_none()
+            && e.data["reason"]
+                .as_str()
+                .unwrap()
+                .contains("no longer fully known"),
+        "{e:?}"
+    );
+    assert_eq!(
+        s.take(3).await,
+        ["sync Mesh/default", "sync Mesh/m", "synced / id"]
+    );
     app.store.apply(vec![delete(Kind::Mesh, "", "m")]);
     assert_eq!(s.take(1).await, ["delete Mesh/m id"]);
     // A revision that this cluster never had.
     let mut s = Stream::open(&app, "/_watch?kinds=Mesh&index=1000000", None).await;
     let e = s.next().await;
-    assert!(e.name == "resync" && e.data["reason"].as_str().unwrap().contains("ahead"), "{e:?}");
+    assert!(
+        e.name == "resync" && e.data["reason"].as_str().unwrap().contains("ahead"),
+        "{e:?}"
+    );
     assert_eq!(s.take(2).await, ["sync Mesh/default", "synced / id"]);
 }
 
@@ -197,38 +287,89 @@ async fn secrets_are_for_those_who_may_read_them() {
     assert_eq!(status, 403);
     let (_, mut s) = Stream::try_open(&app, "/_watch", None, REMOTE).await;
     assert_eq!(s.take(2).await, ["sync Mesh/default", "synced / id"]);
-    app.store.apply(vec![put(Kind::Secret, "default", "s", 3), put(Kind::Config, "", "internal", 2), put(Kind::Mesh, "", "m", 1)]);
+    app.store.apply(vec![
+        put(Kind::Secret, "default", "s", 3),
+        put(Kind::Config, "", "internal", 2),
+        put(Kind::Mesh, "", "m", 1),
+    ]);
     assert_eq!(s.take(1).await, ["put Mesh/m id"]);
     let mut s = Stream::open(&app, "/_watch", None).await;
-    assert_eq!(s.take(4).await, ["sync Mesh/default", "sync Mesh/m", "sync Secret/s", "synced / id"]);
-    for (query, status) in
-        [("kinds=Nothing", 400), ("kinds=Config", 400), ("kinds=ServiceInsight", 400), ("kinds=Zone&mesh=m", 400), ("index=x", 400)]
-    {
-        assert_eq!(Stream::try_open(&app, &format!("/_watch?{query}"), None, LOCAL).await.0, status, "{query}");
+    assert_eq!(
+        s.take(4).await,
+        [
+            "sync Mesh/default",
+            "sync Mesh/m",
+            "sync Secret/s",
+            "synced / id"
+        ]
+    );
+    for (query, status) in [
+        ("kinds=Nothing", 400),
+        ("kinds=Config", 400),
+        ("kinds=ServiceInsight", 400),
+        ("kinds=Zone&mesh=m", 400),
+        ("index=x", 400),
+    ] {
+        assert_eq!(
+            Stream::try_open(&app, &format!("/_watch?{query}"), None, LOCAL)
+                .await
+                .0,
+            status,
+            "{query}"
+        );
     }
-    assert_eq!(app.request("GET", "/_watch", &[("last-event-id", "x")], vec![], LOCAL).await.status, 400);
+    assert_eq!(
+        app.request("GET", "/_watch", &[("last-event-id", "x")], vec![], LOCAL)
+            .await
+            .status,
+        400
+    );
 }
 
 #[tokio::test]
 async fn status_is_shown_with_its_resource() {
     let app = app();
-    app.store.apply(vec![put(Kind::MeshService, "default", "web", 1)]);
+    app.store
+        .apply(vec![put(Kind::MeshService, "default", "web", 1)]);
     let mut s = Stream::open(&app, "/_watch?kinds=MeshService,DataplaneInsight", None).await;
     assert_eq!(s.take(2).await, ["sync MeshService/web", "synced / id"]);
     let status = Json::from_value(&json!({"dataplaneProxies": {"total": 4}}));
-    app.store.apply(vec![Op::Status { key: Key::new(Kind::MeshService, "default", "web"), status }, put(Kind::DataplaneInsight, "default", "d", 1)]);
+    app.store.apply(vec![
+        Op::Status {
+            key: Key::new(Kind::MeshService, "default", "web"),
+            status,
+        },
+        put(Kind::DataplaneInsight, "default", "d", 1),
+    ]);
     let e = s.next().await;
-    assert_eq!((e.short().as_str(), &e.data["resource"]["status"]["dataplaneProxies"]["total"]), ("put MeshService/web", &json!(4)));
+    assert_eq!(
+        (
+            e.short().as_str(),
+            &e.data["resource"]["status"]["dataplaneProxies"]["total"]
+        ),
+        ("put MeshService/web", &json!(4))
+    );
     assert_eq!(s.take(1).await, ["put DataplaneInsight/d id"]);
-    app.store.apply(vec![delete(Kind::MeshService, "default", "web")]);
-    assert_eq!(s.take(1).await, ["delete MeshService/web id"], "once, although its status goes too");
+    app.store
+        .apply(vec![delete(Kind::MeshService, "default", "web")]);
+    assert_eq!(
+        s.take(1).await,
+        ["delete MeshService/web id"],
+        "once, although its status goes too"
+    );
 }
 
 #[tokio::test]
 async fn streams_end_with_the_node_its_contact_and_their_client() {
     let stop = CancellationToken::new();
-    let app =
-        App::of(ApiOptions { waiters: 1, watch_heartbeat: Duration::from_millis(20), ..ApiOptions::default() }, |state| state.until(stop.clone()));
+    let app = App::of(
+        ApiOptions {
+            waiters: 1,
+            watch_heartbeat: Duration::from_millis(20),
+            ..ApiOptions::default()
+        },
+        |state| state.until(stop.clone()),
+    );
     let s = Stream::open(&app, "/_watch", None).await;
     assert_eq!(Stream::try_open(&app, "/_watch", None, LOCAL).await.0, 429);
     drop(s);
@@ -240,7 +381,11 @@ async fn streams_end_with_the_node_its_contact_and_their_client() {
             break s;
         }
     };
-    app.store.conditions().contact = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    app.store.conditions().contact = Contact {
+        leader: None,
+        since: None,
+        lease: Duration::from_millis(600),
+    };
     while s.raw().await.is_some() {}
     app.store.conditions().contact = Contact::ALONE;
     let mut s = Stream::open(&app, "/_watch", None).await;
@@ -253,16 +398,29 @@ async fn a_summary_coalesces_changes_and_reports_the_quorum() {
     let app = App::new(ApiOptions::default());
     app.store.apply(vec![put(Kind::Mesh, "", "default", 0)]);
     let mut s = Stream::open(&app, "/_watch?summary=true", None).await;
-    assert_eq!(s.raw().await.unwrap().name, "synced", "the current state is not sent");
+    assert_eq!(
+        s.raw().await.unwrap().name,
+        "synced",
+        "the current state is not sent"
+    );
     assert_eq!(s.raw().await.unwrap().data, json!({"quorum": true}));
 
-    let last = (0..200).map(|n| app.store.apply(vec![put(Kind::MeshRetry, "default", &format!("r{n}"), 0)])).max().unwrap();
+    let last = (0..200)
+        .map(|n| {
+            app.store
+                .apply(vec![put(Kind::MeshRetry, "default", &format!("r{n}"), 0)])
+        })
+        .max()
+        .unwrap();
     let mut events = 0;
     loop {
         let event = s.raw().await.unwrap();
         if event.name == "changed" {
             events += 1;
-            assert_eq!(event.data["changes"], json!([{"type": "MeshRetry", "mesh": "default"}]));
+            assert_eq!(
+                event.data["changes"],
+                json!([{"type": "MeshRetry", "mesh": "default"}])
+            );
         }
         if event.data["revision"] == last {
             break;
@@ -270,7 +428,11 @@ async fn a_summary_coalesces_changes_and_reports_the_quorum() {
     }
     assert!(events < 10, "200 changes took {events} events");
 
-    app.store.conditions().contact = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    app.store.conditions().contact = Contact {
+        leader: None,
+        since: None,
+        lease: Duration::from_millis(600),
+    };
     while s.raw().await.unwrap().data != json!({"quorum": false}) {}
 }
 
@@ -319,19 +481,32 @@ impl Client {
         if self.last.is_none() {
             self.state.clear();
         }
-        Stream::open(app, "/_watch?kinds=Mesh,Dataplane,DataplaneInsight,MeshService", self.last).await
+        Stream::open(
+            app,
+            "/_watch?kinds=Mesh,Dataplane,DataplaneInsight,MeshService",
+            self.last,
+        )
+        .await
     }
 }
 
 fn random_op(r: &mut Random, meshes: &[&str]) -> Op {
     let mesh = meshes[r.below(meshes.len() as u64) as usize];
     let name = format!("n{}", r.below(6));
-    let kind = [Kind::Dataplane, Kind::DataplaneInsight, Kind::MeshService, Kind::Secret][r.below(4) as usize];
+    let kind = [
+        Kind::Dataplane,
+        Kind::DataplaneInsight,
+        Kind::MeshService,
+        Kind::Secret,
+    ][r.below(4) as usize];
     match r.below(10) {
         0..=4 => put(kind, mesh, &name, r.below(1000)),
         5 => {
             let status = Json::from_value(&json!({"x": r.below(1000)}));
-            Op::Status { key: Key::new(Kind::MeshService, mesh, &name), status }
+            Op::Status {
+                key: Key::new(Kind::MeshService, mesh, &name),
+                status,
+            }
         }
         6..=8 => delete(kind, mesh, &name),
         // Takes everything in it along.
@@ -350,12 +525,20 @@ async fn whoever_comes_back_at_random_sees_exactly_what_is() {
         for _ in 0..40 {
             match r.below(12) {
                 0..=5 => {
-                    let mut ops: Vec<Op> = (0..=r.below(4)).map(|_| random_op(&mut r, &["default", "other"])).collect();
+                    let mut ops: Vec<Op> = (0..=r.below(4))
+                        .map(|_| random_op(&mut r, &["default", "other"]))
+                        .collect();
                     if r.below(3) == 0 {
                         let owner = Some(Key::new(Kind::Mesh, "", "default"));
-                        let dataplane =
-                            Put::new(Key::new(Kind::Dataplane, "default", "owned"), Labels::new(), Json::from_value(&json!({"x": r.below(9)})));
-                        ops.extend([put(Kind::Mesh, "", "default", r.below(9)), Op::Put(Put { owner, ..dataplane })]);
+                        let dataplane = Put::new(
+                            Key::new(Kind::Dataplane, "default", "owned"),
+                            Labels::new(),
+                            Json::from_value(&json!({"x": r.below(9)})),
+                        );
+                        ops.extend([
+                            put(Kind::Mesh, "", "default", r.below(9)),
+                            Op::Put(Put { owner, ..dataplane }),
+                        ]);
                     }
                     app.store.apply(ops);
                 }
@@ -382,7 +565,12 @@ async fn whoever_comes_back_at_random_sees_exactly_what_is() {
             client.take(&stream.raw().await.unwrap());
         }
         let mut want = BTreeMap::new();
-        for path in ["/meshes", "/dataplanes", "/dataplane-insights", "/meshservices"] {
+        for path in [
+            "/meshes",
+            "/dataplanes",
+            "/dataplane-insights",
+            "/meshservices",
+        ] {
             let a = app.get(&format!("{path}?size=1000")).await.json();
             for item in a["items"].as_array().unwrap() {
                 let part = |k: &str| item[k].as_str().unwrap_or("").to_owned();
@@ -392,5 +580,8 @@ async fn whoever_comes_back_at_random_sees_exactly_what_is() {
         assert_eq!(client.state, want, "seed {seed}");
         resyncs += client.resyncs;
     }
-    assert!(resumed > 80 && resyncs > 8, "{resumed} {resyncs}: both were tried");
+    assert!(
+        resumed > 80 && resyncs > 8,
+        "{resumed} {resyncs}: both were tried"
+    );
 }

@@ -1,11 +1,14 @@
 //! Our log files beside sled as the engine of the log: why the log is not kept in sled.
 //!
-//! `bench-parts log-engines [DIR]`: appends entries of 256 bytes, one and 32 to a sync, in turns, into
-//! a directory below DIR (default: the current one), then writes over the same 10 000 indexes of 1 KiB (append and purge). sled is used as
-//! it has to be to be durable: one batch, `flush`, then `fdatasync` of its file, which `flush` alone does not do on Linux.
+//! `bench-parts log-engines [DIR]`: appends entries of 256 bytes, one and 32 to a sync, in turns,
+//! into a directory below DIR (default: the current one), then writes over the same 10 000 indexes
+//! of 1 KiB (append and purge). sled is used as it has to be to be durable: one batch, `flush`,
+//! then `fdatasync` of its file, which `flush` alone does not do on Linux.
 
 use crate::Result;
-use ikada_store::{ClusterId, FileLog, FileLogOptions, Identity, LogRecord, LogStore, Mark, disk::RealDisk};
+use ikada_store::{
+    ClusterId, FileLog, FileLogOptions, Identity, LogRecord, LogStore, Mark, disk::RealDisk,
+};
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
@@ -28,12 +31,19 @@ struct Ours(FileLog);
 
 impl Engine for Ours {
     fn append(&mut self, from: u64, count: u64, size: usize) -> Result<()> {
-        let record = |index| LogRecord { mark: Mark { index, term: 1 }, payload: vec![index as u8; size].into() };
-        self.0.append(&(from..from + count).map(record).collect::<Vec<_>>())?;
+        let record = |index| LogRecord {
+            mark: Mark { index, term: 1 },
+            payload: vec![index as u8; size].into(),
+        };
+        self.0
+            .append(&(from..from + count).map(record).collect::<Vec<_>>())?;
         Ok(self.0.sync()?)
     }
     fn purge(&mut self, below: u64) -> Result<()> {
-        Ok(self.0.purge_to(Mark { index: below, term: 1 })?)
+        Ok(self.0.purge_to(Mark {
+            index: below,
+            term: 1,
+        })?)
     }
 }
 
@@ -72,20 +82,36 @@ fn size(dir: &Path) -> Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        sum += if entry.metadata()?.is_dir() { size(&entry.path())? } else { entry.metadata()?.len() };
+        sum += if entry.metadata()?.is_dir() {
+            size(&entry.path())?
+        } else {
+            entry.metadata()?.len()
+        };
     }
     Ok(sum)
 }
 
 pub fn run(dir: Option<String>) -> Result<()> {
-    let base = dir.map_or_else(|| PathBuf::from("."), PathBuf::from).join(format!("log-engines-{}", std::process::id()));
+    let base = dir
+        .map_or_else(|| PathBuf::from("."), PathBuf::from)
+        .join(format!("log-engines-{}", std::process::id()));
     let (a, b) = (base.join("files"), base.join("sled"));
     fs::create_dir_all(&a)?;
-    let id = Identity { cluster: ClusterId([1; 16]), node: 1 };
+    let id = Identity {
+        cluster: ClusterId([1; 16]),
+        node: 1,
+    };
     let ours = FileLog::open(Arc::new(RealDisk), &a, id, FileLogOptions::default(), None)?;
-    let db = sled::Config::new().path(&b).flush_every_ms(None).mode(sled::Mode::LowSpace).open()?;
+    let db = sled::Config::new()
+        .path(&b)
+        .flush_every_ms(None)
+        .mode(sled::Mode::LowSpace)
+        .open()?;
     let file = File::open(b.join("db"))?;
-    let mut engines: [(&str, Box<dyn Engine>, &Path); 2] = [("files", Box::new(Ours(ours)), &a), ("sled", Box::new(Sled { db, file, first: 0 }), &b)];
+    let mut engines: [(&str, Box<dyn Engine>, &Path); 2] = [
+        ("files", Box::new(Ours(ours)), &a),
+        ("sled", Box::new(Sled { db, file, first: 0 }), &b),
+    ];
     let mut next = 0;
     for count in [1, 32] {
         let mut times = [Vec::new(), Vec::new()];
@@ -100,7 +126,10 @@ pub fn run(dir: Option<String>) -> Result<()> {
             next += SYNCS * count;
         }
         for ((name, ..), times) in engines.iter().zip(&mut times) {
-            println!("{name}: {count} entries of 256 bytes and a sync: p50 {:?}", median(times));
+            println!(
+                "{name}: {count} entries of 256 bytes and a sync: p50 {:?}",
+                median(times)
+            );
         }
     }
     for (name, engine, dir) in &mut engines {
@@ -110,7 +139,11 @@ pub fn run(dir: Option<String>) -> Result<()> {
                 engine.purge(next + part * 1000 - KEPT)?;
             }
         }
-        println!("{name}: {} MB on the disk for {} MB of entries", size(dir)? / 1_000_000, KEPT * 1024 / 1_000_000);
+        println!(
+            "{name}: {} MB on the disk for {} MB of entries",
+            size(dir)? / 1_000_000,
+            KEPT * 1024 / 1_000_000
+        );
     }
     drop(engines);
     fs::remove_dir_all(base)?;

@@ -17,7 +17,10 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Measure one component of the control plane.
 #[derive(Parser)]
-#[command(version, after_help = "Example:\n  make bench-parts ARGS=\"writes /var/tmp/bench 3 encrypted\"")]
+#[command(
+    version,
+    after_help = "Example:\n  make bench-parts ARGS=\"writes /var/tmp/bench 3 encrypted\""
+)]
 enum Part {
     /// Measure memory per connected proxy, by protocol layer.
     Connections {
@@ -51,7 +54,9 @@ enum Part {
 
 fn main() -> Result<()> {
     match Part::parse() {
-        Part::Connections { args } => connections::run(&args).map_err(|error| error.to_string().into()),
+        Part::Connections { args } => {
+            connections::run(&args).map_err(|error| error.to_string().into())
+        }
         Part::Encryption { dir } => encryption::run(dir),
         Part::LogEngines { dir } => log_engines::run(dir),
         Part::Planner => {

@@ -1,8 +1,9 @@
-//! Latency and throughput of a cluster of three nodes in one process, over TCP without TLS: for profiles of replication.
+//! Latency and throughput of a cluster of three nodes in one process, over TCP without TLS: for
+//! profiles of replication.
 //!
-//! `bench-parts replication [DIR] [SECONDS]`: writes of 256 bytes with 1 and 64 clients at the leader
-//! and spread over all nodes, and linearizable reads, each for SECONDS. Directories go into DIR (default: one that is removed afterwards,
-//! in the current one).
+//! `bench-parts replication [DIR] [SECONDS]`: writes of 256 bytes with 1 and 64 clients at the
+//! leader and spread over all nodes, and linearizable reads, each for SECONDS. Directories go into
+//! DIR (default: one that is removed afterwards, in the current one).
 
 use crate::Result;
 use async_trait::async_trait;
@@ -47,24 +48,49 @@ async fn serve(listener: TcpListener, store: Arc<RaftStore>) {
         tokio::spawn(async move {
             stream.set_nodelay(true).ok();
             if let Ok(node) = stream.read_u64().await {
-                serve_connection(Box::new(stream), Some(PeerIdentity { node }), routes, CancellationToken::new()).await;
+                serve_connection(
+                    Box::new(stream),
+                    Some(PeerIdentity { node }),
+                    routes,
+                    CancellationToken::new(),
+                )
+                .await;
             }
         });
     }
 }
 
-async fn node(dir: PathBuf, id: u64, start: impl FnOnce(String) -> Start) -> Result<(Arc<RaftStore>, String)> {
+async fn node(
+    dir: PathBuf,
+    id: u64,
+    start: impl FnOnce(String) -> Start,
+) -> Result<(Arc<RaftStore>, String)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
-    let store = RaftStore::open(Options { start: start(address.clone()), net: Arc::new(Tcp(id)), ..Options::new(dir) }).await?;
+    let store = RaftStore::open(Options {
+        start: start(address.clone()),
+        net: Arc::new(Tcp(id)),
+        ..Options::new(dir)
+    })
+    .await?;
     tokio::spawn(serve(listener, store.clone()));
     Ok((store, address))
 }
 
 fn report(what: &str, mut times: Vec<Duration>, spent: Duration) {
     times.sort_unstable();
-    let at = |p: f64| times.get(((times.len() as f64 - 1.0) * p).round().max(0.0) as usize).copied().unwrap_or_default();
-    println!("{what}: p50 {:?} p99 {:?} {:.0}/s", at(0.5), at(0.99), times.len() as f64 / spent.as_secs_f64());
+    let at = |p: f64| {
+        times
+            .get(((times.len() as f64 - 1.0) * p).round().max(0.0) as usize)
+            .copied()
+            .unwrap_or_default()
+    };
+    println!(
+        "{what}: p50 {:?} p99 {:?} {:.0}/s",
+        at(0.5),
+        at(0.99),
+        times.len() as f64 / spent.as_secs_f64()
+    );
 }
 
 /// Runs `work` on the stores in turn with so many clients.
@@ -87,7 +113,8 @@ async fn measure<F>(
                 let mut times = Vec::new();
                 while start.elapsed() < time {
                     let began = Instant::now();
-                    if let Err(e) = work(store.clone(), next.fetch_add(1, Ordering::Relaxed)).await {
+                    if let Err(e) = work(store.clone(), next.fetch_add(1, Ordering::Relaxed)).await
+                    {
                         eprintln!("{e}");
                     }
                     times.push(began.elapsed());
@@ -108,13 +135,31 @@ pub async fn run(args: Vec<String>) -> Result<()> {
     let mut args = args.into_iter();
     let given = args.next().map(PathBuf::from);
     let time = Duration::from_secs_f64(args.next().map_or(Ok(2.0), |s| s.parse())?);
-    let dir = given.clone().unwrap_or_else(|| PathBuf::from(format!("cluster-bench-{}", std::process::id())));
-    let (leader, _) = node(dir.join("1"), 1, |address| Start::Create { address, name: String::new() }).await?;
+    let dir = given
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("cluster-bench-{}", std::process::id())));
+    let (leader, _) = node(dir.join("1"), 1, |address| Start::Create {
+        address,
+        name: String::new(),
+    })
+    .await?;
     let mut stores = vec![leader.clone()];
     for _ in 0..2 {
         let id = leader.allocate_node_id().await?;
-        let (store, address) = node(dir.join(id.to_string()), id, |_| Start::Join { cluster: leader.cluster_id(), node: id }).await?;
-        leader.add_learner(Member { id, address, name: String::new(), wants_vote: true, format: 1 }).await?;
+        let (store, address) = node(dir.join(id.to_string()), id, |_| Start::Join {
+            cluster: leader.cluster_id(),
+            node: id,
+        })
+        .await?;
+        leader
+            .add_learner(Member {
+                id,
+                address,
+                name: String::new(),
+                wants_vote: true,
+                format: 1,
+            })
+            .await?;
         stores.push(store);
     }
     let voters: BTreeSet<u64> = stores.iter().map(|s| s.node_id()).collect();
@@ -124,23 +169,91 @@ pub async fn run(args: Vec<String>) -> Result<()> {
     }
     let spec = Json::from_text(&format!("{{\"padding\":\"{:0>240}\"}}", 0))?;
     let write = move |store: Arc<RaftStore>, n: u64| {
-        let put = Put::new(Key::new(Kind::MeshTimeout, "default", &format!("b-{}", n % 10_000)), Labels::new(), spec.clone());
-        let command = Command { id: store.new_id(), ops: vec![Op::Put(put)] };
-        async move { store.propose(command).await.map(|_| ()).map_err(|e| e.to_string()) }
+        let put = Put::new(
+            Key::new(Kind::MeshTimeout, "default", &format!("b-{}", n % 10_000)),
+            Labels::new(),
+            spec.clone(),
+        );
+        let command = Command {
+            id: store.new_id(),
+            ops: vec![Op::Put(put)],
+        };
+        async move {
+            store
+                .propose(command)
+                .await
+                .map(|_| ())
+                .map_err(|e| e.to_string())
+        }
     };
-    let read = |store: Arc<RaftStore>, _| async move { store.linearizable().await.map(|_| ()).map_err(|e| e.to_string()) };
+    let read = |store: Arc<RaftStore>, _| async move {
+        store
+            .linearizable()
+            .await
+            .map(|_| ())
+            .map_err(|e| e.to_string())
+    };
     let only = std::env::var("ONLY").unwrap_or_default();
     if only.is_empty() || only == "writes" {
-        measure("1 client, writes at the leader", &stores[..1], 1, time, write.clone()).await;
-        measure("1 client, writes at a follower", &stores[1..2], 1, time, write.clone()).await;
-        measure("64 clients, writes at the leader", &stores[..1], 64, time, write.clone()).await;
-        measure("64 clients, writes at a follower", &stores[1..2], 64, time, write.clone()).await;
+        measure(
+            "1 client, writes at the leader",
+            &stores[..1],
+            1,
+            time,
+            write.clone(),
+        )
+        .await;
+        measure(
+            "1 client, writes at a follower",
+            &stores[1..2],
+            1,
+            time,
+            write.clone(),
+        )
+        .await;
+        measure(
+            "64 clients, writes at the leader",
+            &stores[..1],
+            64,
+            time,
+            write.clone(),
+        )
+        .await;
+        measure(
+            "64 clients, writes at a follower",
+            &stores[1..2],
+            64,
+            time,
+            write.clone(),
+        )
+        .await;
         measure("64 clients, writes at all", &stores, 64, time, write).await;
     }
     if only.is_empty() || only == "reads" {
-        measure("1 client, linearizable reads at the leader", &stores[..1], 1, time, read).await;
-        measure("64 clients, linearizable reads at the leader", &stores[..1], 64, time, read).await;
-        measure("64 clients, linearizable reads at all", &stores, 64, time, read).await;
+        measure(
+            "1 client, linearizable reads at the leader",
+            &stores[..1],
+            1,
+            time,
+            read,
+        )
+        .await;
+        measure(
+            "64 clients, linearizable reads at the leader",
+            &stores[..1],
+            64,
+            time,
+            read,
+        )
+        .await;
+        measure(
+            "64 clients, linearizable reads at all",
+            &stores,
+            64,
+            time,
+            read,
+        )
+        .await;
     }
     println!("fsync {:?}", leader.timings().fsync);
     for store in &stores {

@@ -1,9 +1,9 @@
 //! Latency and throughput of durable writes, beside what the disk does.
 //!
-//! `bench-parts writes [DIR] [SECONDS] [encrypted]`: creates resources of 256 bytes with 1 and 32 writers in
-//! a new store in DIR (default: a directory that is removed afterwards, in the current one), in turns with `fdatasync` of
-//! a small write to a preallocated file in the same directory. With `encrypted`, what goes to the disk is encrypted with a key that is made
-//! up for the run.
+//! `bench-parts writes [DIR] [SECONDS] [encrypted]`: creates resources of 256 bytes with 1 and 32
+//! writers in a new store in DIR (default: a directory that is removed afterwards, in the current
+//! one), in turns with `fdatasync` of a small write to a preallocated file in the same directory.
+//! With `encrypted`, what goes to the disk is encrypted with a key that is made up for the run.
 
 use crate::Result;
 use ikada_model::{Json, Key, Kind, Labels};
@@ -31,7 +31,12 @@ fn percentile(sorted: &[Duration], p: f64) -> Duration {
 /// Times of a 304-byte write (an entry of this benchmark) and its `fdatasync`.
 fn raw_sync(dir: &Path, rounds: usize) -> Result<Vec<Duration>> {
     let path = dir.join("raw-sync");
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(&path)?;
     file.write_all_at(&vec![0; 1 << 20], 0)?;
     file.sync_all()?;
     let mut times = Vec::with_capacity(rounds);
@@ -57,9 +62,19 @@ async fn writes(store: &Arc<RaftStore>, writers: usize, time: Duration) -> Resul
             let mut times = Vec::new();
             while Instant::now() < until {
                 let n = next.fetch_add(1, Ordering::Relaxed) % 10_000;
-                let put = Put::new(Key::new(Kind::MeshTimeout, "default", &format!("b-{n}")), Labels::new(), spec.clone());
+                let put = Put::new(
+                    Key::new(Kind::MeshTimeout, "default", &format!("b-{n}")),
+                    Labels::new(),
+                    spec.clone(),
+                );
                 let start = Instant::now();
-                store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await.map_err(|e| e.to_string())?;
+                store
+                    .propose(Command {
+                        id: store.new_id(),
+                        ops: vec![Op::Put(put)],
+                    })
+                    .await
+                    .map_err(|e| e.to_string())?;
                 times.push(start.elapsed());
             }
             Ok::<_, String>(times)
@@ -78,19 +93,32 @@ pub async fn run(args: Vec<String>) -> Result<()> {
     let mut args = args.into_iter();
     let given = args.next().map(PathBuf::from);
     let time = Duration::from_secs_f64(args.next().map_or(Ok(3.0), |s| s.parse())?);
-    let random: [[u8; 16]; 2] = std::array::from_fn(|_| ikada_raft::Randomness::bytes16(&ikada_raft::OsRandomness));
+    let random: [[u8; 16]; 2] =
+        std::array::from_fn(|_| ikada_raft::Randomness::bytes16(&ikada_raft::OsRandomness));
     let encryption = match args.next().as_deref() {
-        Some("encrypted") => Some(Keys::parse(&Keys::line("bench", std::array::from_fn(|i| random[i / 16][i % 16]))?)?),
+        Some("encrypted") => Some(Keys::parse(&Keys::line(
+            "bench",
+            std::array::from_fn(|i| random[i / 16][i % 16]),
+        )?)?),
         Some(other) => return Err(format!("{other:?} is not an argument").into()),
         None => None,
     };
-    let dir = given.clone().unwrap_or_else(|| PathBuf::from(format!("write-bench-{}", std::process::id())));
+    let dir = given
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("write-bench-{}", std::process::id())));
     std::fs::create_dir_all(&dir)?;
     let start = Instant::now();
-    let store = RaftStore::open(Options { encryption: encryption.clone(), ..Options::new(dir.join("store")) }).await?;
+    let store = RaftStore::open(Options {
+        encryption: encryption.clone(),
+        ..Options::new(dir.join("store"))
+    })
+    .await?;
     println!("open: {:?}", start.elapsed());
     let mut raw = Vec::new();
-    let mut measured = [(1, Vec::new(), Duration::ZERO), (32, Vec::new(), Duration::ZERO)];
+    let mut measured = [
+        (1, Vec::new(), Duration::ZERO),
+        (32, Vec::new(), Duration::ZERO),
+    ];
     // In turns, since a shared disk changes from second to second.
     for _ in 0..ROUNDS {
         raw.extend(raw_sync(&dir, 100)?);
@@ -101,13 +129,20 @@ pub async fn run(args: Vec<String>) -> Result<()> {
         }
     }
     raw.sort_unstable();
-    println!("raw fdatasync: p50 {:?} p99 {:?}", percentile(&raw, 0.5), percentile(&raw, 0.99));
+    println!(
+        "raw fdatasync: p50 {:?} p99 {:?}",
+        percentile(&raw, 0.5),
+        percentile(&raw, 0.99)
+    );
     for (writers, mut times, spent) in measured {
         times.sort_unstable();
         let rate = times.len() as f64 / spent.as_secs_f64();
         let (p50, p99) = (percentile(&times, 0.5), percentile(&times, 0.99));
         let multiple = p50.as_secs_f64() / percentile(&raw, 0.5).as_secs_f64();
-        println!("{writers} writers: p50 {p50:?} ({multiple:.2} x fdatasync) p99 {p99:?} {rate:.0} writes/s");
+        println!(
+            "{writers} writers: p50 {p50:?} ({multiple:.2} x fdatasync) p99 {p99:?} {rate:.0} \
+             writes/s"
+        );
     }
     let mut times = Vec::new();
     for _ in 0..2000 {
@@ -116,11 +151,24 @@ pub async fn run(args: Vec<String>) -> Result<()> {
         times.push(start.elapsed());
     }
     times.sort_unstable();
-    println!("linearizable read: p50 {:?} p99 {:?}", percentile(&times, 0.5), percentile(&times, 0.99));
+    println!(
+        "linearizable read: p50 {:?} p99 {:?}",
+        percentile(&times, 0.5),
+        percentile(&times, 0.99)
+    );
     store.shutdown().await?;
     let start = Instant::now();
-    let store = RaftStore::open(Options { encryption: encryption.clone(), ..Options::new(dir.join("store")) }).await?;
-    println!("reopen: {:?} with {} resources at index {}", start.elapsed(), store.world().len(), store.world().index());
+    let store = RaftStore::open(Options {
+        encryption: encryption.clone(),
+        ..Options::new(dir.join("store"))
+    })
+    .await?;
+    println!(
+        "reopen: {:?} with {} resources at index {}",
+        start.elapsed(),
+        store.world().len(),
+        store.world().index()
+    );
     store.shutdown().await?;
     if given.is_none() {
         std::fs::remove_dir_all(dir)?;

@@ -1,4 +1,5 @@
-//! `bench-policies`: what matching policies and generating a proxy's configuration cost (`make bench-policies`).
+//! `bench-policies`: what matching policies and generating a proxy's configuration cost
+//! (`make bench-policies`).
 //!
 //! One thread, no network: `bench-xds` measures the same together with the delivery.
 
@@ -17,7 +18,10 @@ use ikada_bench::report;
 
 /// Measures matching and generation; prints a table and writes target/bench/policies.json.
 #[derive(Debug, Parser)]
-#[command(version, after_help = "Example:\n  bench-policies --only cold,matching")]
+#[command(
+    version,
+    after_help = "Example:\n  bench-policies --only cold,matching"
+)]
 struct Args {
     /// Only these groups of rows.
     #[arg(long, value_delimiter = ',')]
@@ -46,7 +50,10 @@ enum Group {
 fn main() -> Result<()> {
     let args = Args::parse();
     let mut rows = Vec::new();
-    for group in Group::value_variants().iter().filter(|g| args.only.is_empty() || args.only.contains(g)) {
+    for group in Group::value_variants()
+        .iter()
+        .filter(|g| args.only.is_empty() || args.only.contains(g))
+    {
         rows.extend(match group {
             Group::Cold => rows::cold()?,
             Group::Shared => rows::shared()?,
@@ -57,5 +64,8 @@ fn main() -> Result<()> {
             Group::Gateway => gateway::rows()?,
         });
     }
-    report::publish(&rows, &ikada_tests::process::workspace().join("target/bench/policies.json"))
+    report::publish(
+        &rows,
+        &ikada_tests::process::workspace().join("target/bench/policies.json"),
+    )
 }

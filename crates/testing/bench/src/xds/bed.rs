@@ -32,7 +32,12 @@ pub struct Bed {
 
 /// Repetitions of a change.
 pub fn times(times: usize, pause: Duration) -> Times {
-    Times { times, pause: Span(pause), timeout: Span(Duration::from_secs(120)), keep: false }
+    Times {
+        times,
+        pause: Span(pause),
+        timeout: Span(Duration::from_secs(120)),
+        keep: false,
+    }
 }
 
 impl Bed {
@@ -42,8 +47,17 @@ impl Bed {
         cp.serves().await?;
         tokio::time::sleep(BEFORE_EMPTY).await;
         let empty = usage::of(cp.process.id())?;
-        let target = Target { dp_addresses: vec![cp.dp.clone()], ca: None, api: api(&cp)?, pid: Some(cp.process.id()) };
-        Ok(Bed { fleet: Fleet::new(scenario, target).await?, cp, empty })
+        let target = Target {
+            dp_addresses: vec![cp.dp.clone()],
+            ca: None,
+            api: api(&cp)?,
+            pid: Some(cp.process.id()),
+        };
+        Ok(Bed {
+            fleet: Fleet::new(scenario, target).await?,
+            cp,
+            empty,
+        })
     }
 
     /// A step, told on standard error.
@@ -59,8 +73,8 @@ impl Bed {
         report.inspect(|r| eprintln!("  {}", r.text()))
     }
 
-    /// The control plane ends with the proxies connected, and starts again; then all come at once. The process is a new one, so its CPU time and its peak
-    /// are those of its start too.
+    /// The control plane ends with the proxies connected, and starts again; then all come at once.
+    /// The process is a new one, so its CPU time and its peak are those of its start too.
     pub async fn restart(&mut self, resume: bool) -> Result<Report> {
         self.cp.process.signal(Signal::SIGTERM)?;
         self.cp.process.wait(SETTLE).await?;
@@ -69,7 +83,11 @@ impl Bed {
         self.cp.serves().await?;
         self.fleet.set_pid(self.cp.process.id());
         let report = self.fleet.connect_all(resume, CONNECT).await?;
-        eprintln!("  {} {}", if resume { "resume" } else { "restart" }, report.text());
+        eprintln!(
+            "  {} {}",
+            if resume { "resume" } else { "restart" },
+            report.text()
+        );
         Ok(report)
     }
 
@@ -79,19 +97,32 @@ impl Bed {
     }
 }
 
-/// A mesh with mTLS and the default policies, in which each sidecar reaches 20 services by explicit outbounds.
+/// A mesh with mTLS and the default policies, in which each sidecar reaches 20 services by explicit
+/// outbounds.
 pub fn mesh(services: usize, sidecars: usize) -> Result<Scenario> {
-    let mut scenario = Scenario::parse(&format!("{{name: bench, services: {services}, instances: 1}}"))?;
+    let mut scenario = Scenario::parse(&format!(
+        "{{name: bench, services: {services}, instances: 1}}"
+    ))?;
     scenario.resize(sidecars);
     Ok(scenario)
 }
 
 /// A client of a node's REST API.
 pub fn api(cp: &ControlPlane) -> Result<Api> {
-    Api::new(&format!("http://{}", cp.api), None, &ServerTrust { ca_pem: None, skip_verify: true })
+    Api::new(
+        &format!("http://{}", cp.api),
+        None,
+        &ServerTrust {
+            ca_pem: None,
+            skip_verify: true,
+        },
+    )
 }
 
 /// Seconds until the last proxy was configured.
 pub fn seconds(report: &Report) -> f64 {
-    report.connect.as_ref().map_or(f64::INFINITY, |c| c.max / 1000.0)
+    report
+        .connect
+        .as_ref()
+        .map_or(f64::INFINITY, |c| c.max / 1000.0)
 }

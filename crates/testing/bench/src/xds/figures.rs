@@ -48,7 +48,9 @@ impl Figure {
             Figure::Configured => "time to configure all",
             Figure::ConfiguredCpu => "CPU to configure all",
             Figure::MeshPolicyCpu => "CPU of a mesh-wide policy",
-            Figure::ResumeCpu => "CPU when all reconnect to a restarted node with initial_resource_versions",
+            Figure::ResumeCpu => {
+                "CPU when all reconnect to a restarted node with initial_resource_versions"
+            }
             Figure::FirstMinute => "idle CPU in the minute after they connect",
             Figure::Idle => "idle CPU after that minute",
             Figure::Memory => "resident memory",
@@ -59,7 +61,10 @@ impl Figure {
     /// A value with its unit.
     pub fn show(self, value: f64) -> String {
         match self {
-            Figure::Configured | Figure::ConfiguredCpu | Figure::MeshPolicyCpu | Figure::ResumeCpu => format!("{value:.2} s"),
+            Figure::Configured
+            | Figure::ConfiguredCpu
+            | Figure::MeshPolicyCpu
+            | Figure::ResumeCpu => format!("{value:.2} s"),
             Figure::FirstMinute | Figure::Idle => format!("{value:.2} % of a core"),
             Figure::Memory => format!("{:.0} MiB", value / MIB),
             Figure::MemoryPerProxy => format!("{:.0} KiB", value / 1024.0),
@@ -80,27 +85,50 @@ pub fn latency(step: &Report) -> Result<(f64, f64)> {
     if let Some(row) = failure(&step.step, step, "") {
         bail!("{}: {}", row.what, row.ours);
     }
-    let times = &step.propagation.as_ref().context("the step made no change")?.request;
+    let times = &step
+        .propagation
+        .as_ref()
+        .context("the step made no change")?
+        .request;
     Ok((times.p50, times.p99))
 }
 
-/// Runs all steps. `restarts` adds a restart of the node, which Kuma's memory store would not survive.
-pub async fn measure(program: &Program, size: Size, restarts: bool, args: &Args, dir: &Path) -> Result<Figures> {
+/// Runs all steps. `restarts` adds a restart of the node, which Kuma's memory store would not
+/// survive.
+pub async fn measure(
+    program: &Program,
+    size: Size,
+    restarts: bool,
+    args: &Args,
+    dir: &Path,
+) -> Result<Figures> {
     let scenario = mesh(size.services, size.sidecars)?;
     let mut bed = Bed::start(program, dir, &scenario).await?;
     let connected = bed.connect().await?;
     bed.settle().await;
     // Ikada writes its state cache within a minute of a change.
     let first_minute = bed.step(Step::Idle(Span(Duration::from_secs(60)))).await;
-    let idle = bed.step(Step::Idle(Span(Duration::from_secs(args.idle)))).await;
-    ensure!(idle.streams == scenario.sidecars(), "only {} of {} proxies stayed connected", idle.streams, scenario.sidecars());
+    let idle = bed
+        .step(Step::Idle(Span(Duration::from_secs(args.idle))))
+        .await;
+    ensure!(
+        idle.streams == scenario.sidecars(),
+        "only {} of {} proxies stayed connected",
+        idle.streams,
+        scenario.sidecars()
+    );
     let resident = memory(&idle).0;
 
     let pause = Duration::from_millis(300);
     let endpoint = latency(&bed.step(Step::Endpoints(times(args.changes, pause))).await)?;
-    let service_policy = latency(&bed.step(Step::ServicePolicy(times(args.changes, pause))).await)?;
+    let service_policy = latency(
+        &bed.step(Step::ServicePolicy(times(args.changes, pause)))
+            .await,
+    )?;
     let changes = args.changes.min(5);
-    let step = bed.step(Step::MeshPolicy(times(changes, Duration::from_secs(2)))).await;
+    let step = bed
+        .step(Step::MeshPolicy(times(changes, Duration::from_secs(2))))
+        .await;
     let mesh_policy = latency(&step)?;
     let mut figures = Figures::from([
         (Figure::EndpointP50, endpoint.0),
@@ -112,10 +140,16 @@ pub async fn measure(program: &Program, size: Size, restarts: bool, args: &Args,
         (Figure::Configured, seconds(&connected)),
         (Figure::ConfiguredCpu, cpu(&connected)),
         (Figure::MeshPolicyCpu, cpu(&step) / changes as f64),
-        (Figure::FirstMinute, 100.0 * cpu(&first_minute) / first_minute.seconds),
+        (
+            Figure::FirstMinute,
+            100.0 * cpu(&first_minute) / first_minute.seconds,
+        ),
         (Figure::Idle, 100.0 * cpu(&idle) / idle.seconds),
         (Figure::Memory, resident),
-        (Figure::MemoryPerProxy, (resident - bed.empty.resident as f64) / scenario.sidecars() as f64),
+        (
+            Figure::MemoryPerProxy,
+            (resident - bed.empty.resident as f64) / scenario.sidecars() as f64,
+        ),
     ]);
     if restarts {
         figures.insert(Figure::ResumeCpu, cpu(&bed.restart(true).await?));

@@ -1,4 +1,5 @@
-//! Counts a control plane's instructions with valgrind. The counts do not depend on what else the machine does, but they leave out the kernel.
+//! Counts a control plane's instructions with valgrind. The counts do not depend on what else the
+//! machine does, but they leave out the kernel.
 
 use crate::{
     bed::{Bed, mesh, times},
@@ -10,11 +11,17 @@ use ikada_loadgen::scenario::Step;
 use std::{fs, path::Path, process::Command, time::Duration};
 
 /// The mesh is small, because a program is about 50 times slower under valgrind.
-pub const SIZE: Size = Size { sidecars: 60, services: 60 };
+pub const SIZE: Size = Size {
+    sidecars: 60,
+    services: 60,
+};
 const OUTPUT: &str = "callgrind.out";
 
 pub fn is_available() -> bool {
-    Command::new("valgrind").arg("--version").output().is_ok_and(|out| out.status.success())
+    Command::new("valgrind")
+        .arg("--version")
+        .output()
+        .is_ok_and(|out| out.status.success())
 }
 
 /// Reads the counter of a process under callgrind.
@@ -26,24 +33,46 @@ struct Counter {
 impl Counter {
     /// The instructions since the last call. Each dump resets the counter.
     async fn take(&mut self, bed: &Bed) -> Result<f64> {
-        let out = tokio::process::Command::new("vgdb").arg(format!("--pid={}", bed.cp.process.id())).arg("dump").output().await;
+        let out = tokio::process::Command::new("vgdb")
+            .arg(format!("--pid={}", bed.cp.process.id()))
+            .arg("dump")
+            .output()
+            .await;
         let out = out.context("cannot run vgdb, which comes with valgrind")?;
-        ensure!(out.status.success(), "vgdb failed: {}", String::from_utf8_lossy(&out.stderr).trim());
+        ensure!(
+            out.status.success(),
+            "vgdb failed: {}",
+            String::from_utf8_lossy(&out.stderr).trim()
+        );
         self.dumps += 1;
         let path = bed.cp.dir().join(format!("{OUTPUT}.{}", self.dumps));
-        let dump = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        dump.lines().find_map(|line| line.strip_prefix("summary:")?.trim().parse().ok()).context("callgrind's dump has no summary")
+        let dump =
+            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        dump.lines()
+            .find_map(|line| line.strip_prefix("summary:")?.trim().parse().ok())
+            .context("callgrind's dump has no summary")
     }
 }
 
 /// The instructions of each step, by its name.
 pub async fn measure(program: &Program, dir: &Path) -> Result<Vec<(&'static str, f64)>> {
-    // Under valgrind, registrations would miss the usual deadline, and their retries would be counted.
-    // The periodic write of the insights would fall into one step or another by chance.
-    let settings = "IKADA_RAFT_PROPOSAL_DEADLINE=2m KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL=1h";
-    let wrapper = format!("env {settings} valgrind --tool=callgrind --fair-sched=yes --callgrind-out-file={OUTPUT}");
+    // Under valgrind, registrations would miss the usual deadline, and their retries would be
+    // counted. The periodic write of the insights would fall into one step or another by chance.
+    let settings =
+        "IKADA_RAFT_PROPOSAL_DEADLINE=2m KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL=1h";
+    let wrapper = format!(
+        "env {settings} valgrind --tool=callgrind --fair-sched=yes --callgrind-out-file={OUTPUT}"
+    );
     let wrapper = wrapper.split(' ').map(str::to_owned).collect();
-    let bed = Bed::start(&Program { wrapper, ..program.clone() }, dir, &mesh(SIZE.services, SIZE.sidecars)?).await?;
+    let bed = Bed::start(
+        &Program {
+            wrapper,
+            ..program.clone()
+        },
+        dir,
+        &mesh(SIZE.services, SIZE.sidecars)?,
+    )
+    .await?;
     let (mut counter, mut counts) = (Counter::default(), Vec::new());
     counter.take(&bed).await?;
     bed.connect().await?;
@@ -52,9 +81,18 @@ pub async fn measure(program: &Program, dir: &Path) -> Result<Vec<(&'static str,
 
     let pause = Duration::from_millis(300);
     let steps = [
-        ("instructions to add and remove an endpoint", Step::Endpoints(times(3, pause))),
-        ("instructions of a policy on one service", Step::ServicePolicy(times(2, pause))),
-        ("instructions of a mesh-wide policy", Step::MeshPolicy(times(2, pause))),
+        (
+            "instructions to add and remove an endpoint",
+            Step::Endpoints(times(3, pause)),
+        ),
+        (
+            "instructions of a policy on one service",
+            Step::ServicePolicy(times(2, pause)),
+        ),
+        (
+            "instructions of a mesh-wide policy",
+            Step::MeshPolicy(times(2, pause)),
+        ),
     ];
     for (name, step) in steps {
         latency(&bed.step(step).await)?;
@@ -63,6 +101,9 @@ pub async fn measure(program: &Program, dir: &Path) -> Result<Vec<(&'static str,
     }
     bed.fleet.disconnect().await;
     bed.fleet.connect_all(true, crate::bed::CONNECT).await?;
-    counts.push(("instructions when all reconnect with initial_resource_versions", counter.take(&bed).await?));
+    counts.push((
+        "instructions when all reconnect with initial_resource_versions",
+        counter.take(&bed).await?,
+    ));
     Ok(counts)
 }

@@ -1,7 +1,8 @@
 //! `bench-xds`: what a change costs a control plane with thousands of proxies (`make bench-xds`).
 //!
-//! Each scenario starts a real `ikada-cp` with its data on the disk; the proxies are those of the load generator, in this process. CPU seconds and
-//! memory are of the control plane's process alone; times include what the generator takes of the same cores.
+//! Each scenario starts a real `ikada-cp` with its data on the disk; the proxies are those of the
+//! load generator, in this process. CPU seconds and memory are of the control plane's process
+//! alone; times include what the generator takes of the same cores.
 
 mod bed;
 mod compare;
@@ -24,7 +25,8 @@ use ikada_bench::{
 };
 use std::path::PathBuf;
 
-/// Measures the delivery of configuration to proxies; prints a table and writes target/bench/xds.json.
+/// Measures the delivery of configuration to proxies; prints a table and writes
+/// target/bench/xds.json.
 #[derive(Clone, Debug, Parser)]
 #[command(version)]
 pub struct Args {
@@ -43,10 +45,12 @@ pub struct Args {
     /// Times that an endpoint is added and removed, and that a policy on one service changes.
     #[arg(long, default_value_t = 30)]
     changes: usize,
-    /// Run this kuma-cp in turn with Ikada in the group peer, instead of showing Kuma's recorded figures.
+    /// Run this kuma-cp in turn with Ikada in the group peer, instead of showing Kuma's recorded
+    /// figures.
     #[arg(long, value_name = "FILE", conflicts_with = "base")]
     kuma_cp: Option<PathBuf>,
-    /// Compare with this ikada-cp instead, in the groups peer, full, writers and instructions. Writes target/bench/compare.json.
+    /// Compare with this ikada-cp instead, in the groups peer, full, writers and instructions.
+    /// Writes target/bench/compare.json.
     #[arg(long, value_name = "FILE")]
     base: Option<PathBuf>,
     /// The ikada-cp that is compared with --base. Default: the one beside this program.
@@ -58,7 +62,8 @@ pub struct Args {
     /// Number of sidecars in the group spread.
     #[arg(long, default_value_t = 2000)]
     spread: usize,
-    /// A directory on the disk that is to be measured. The data goes into its folder xds-data, which is emptied first. Default: target/bench.
+    /// A directory on the disk that is to be measured. The data goes into its folder xds-data,
+    /// which is emptied first. Default: target/bench.
     #[arg(long)]
     dir: Option<PathBuf>,
 }
@@ -91,8 +96,12 @@ impl Args {
 async fn run(args: &Args) -> Result<()> {
     for &wanted in &args.only {
         match (wanted, args.base.is_some()) {
-            (Group::Writers | Group::Instructions, false) => bail!("the groups writers and instructions need --base"),
-            (Group::Scale | Group::Reachable | Group::Spread, true) => bail!("a comparison has only the groups peer, full, writers and instructions"),
+            (Group::Writers | Group::Instructions, false) => {
+                bail!("the groups writers and instructions need --base")
+            }
+            (Group::Scale | Group::Reachable | Group::Spread, true) => {
+                bail!("a comparison has only the groups peer, full, writers and instructions")
+            }
             _ => {}
         }
     }
@@ -100,29 +109,56 @@ async fn run(args: &Args) -> Result<()> {
     let dir = args.dir.as_ref().unwrap_or(&target).join("xds-data");
     std::fs::remove_dir_all(&dir).ok();
     if let Some(base) = &args.base {
-        return report::publish(&compare::run(base, args, &dir).await?, &target.join("compare.json"));
+        return report::publish(
+            &compare::run(base, args, &dir).await?,
+            &target.join("compare.json"),
+        );
     }
     if let Some(path) = &args.kuma_cp {
         Program::at(path)?.version()?;
     }
     let mut rows = Vec::new();
     if args.wants(Group::Peer) {
-        group(&mut rows, "peer", peer::TARGET, &dir, |d| async move { peer::run(args, &d).await }).await;
+        group(&mut rows, "peer", peer::TARGET, &dir, |d| async move {
+            peer::run(args, &d).await
+        })
+        .await;
     }
     let mut sizes = args.sizes.clone();
     sizes.sort_unstable();
     let largest = sizes.last().copied();
     for size in sizes {
-        if args.wants(if Some(size) == largest { Group::Full } else { Group::Scale }) {
+        if args.wants(if Some(size) == largest {
+            Group::Full
+        } else {
+            Group::Scale
+        }) {
             let name = format!("sidecars {size}");
-            group(&mut rows, &name, "see docs/reference/benchmarks.md", &dir, |d| async move { scenarios::sidecars(size, args, &d).await }).await;
+            group(
+                &mut rows,
+                &name,
+                "see docs/reference/benchmarks.md",
+                &dir,
+                |d| async move { scenarios::sidecars(size, args, &d).await },
+            )
+            .await;
         }
     }
     if args.wants(Group::Reachable) {
-        group(&mut rows, "reachable", "all configured ≤ 60 s", &dir, |d| async move { scenarios::reachable(&d).await }).await;
+        group(
+            &mut rows,
+            "reachable",
+            "all configured ≤ 60 s",
+            &dir,
+            |d| async move { scenarios::reachable(&d).await },
+        )
+        .await;
     }
     if args.wants(Group::Spread) {
-        group(&mut rows, "spread", spread::TARGET, &dir, |d| async move { spread::run(args.spread, &d).await }).await;
+        group(&mut rows, "spread", spread::TARGET, &dir, |d| async move {
+            spread::run(args.spread, &d).await
+        })
+        .await;
     }
     report::publish(&rows, &target.join("xds.json"))
 }
@@ -130,5 +166,9 @@ async fn run(args: &Args) -> Result<()> {
 fn main() -> Result<()> {
     ikada_tests::process::init();
     let args = Args::parse();
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(run(&args))
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?
+        .block_on(run(&args))
 }

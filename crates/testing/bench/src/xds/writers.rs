@@ -18,10 +18,20 @@ async fn write(address: String, client: u32, end: Instant) -> Result<u32> {
     let (mut connection, name) = (Connection::open(&address).await?, format!("bench-{client}"));
     let (path, mut written) = (format!("/meshes/default/meshtimeouts/{name}"), 0);
     while Instant::now() < end {
-        let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": format!("{}ms", written + 1)}}]);
-        let policy = json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": {"to": to}});
-        let (status, answer) = connection.ask(Method::PUT, &path, &[], policy.to_string().into()).await?;
-        ensure!(status < 300, "PUT {path} answered {status}: {}", String::from_utf8_lossy(&answer));
+        let to = json!([{
+            "targetRef": {"kind": "Mesh"},
+            "default": {"connectionTimeout": format!("{}ms", written + 1)},
+        }]);
+        let policy =
+            json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": {"to": to}});
+        let (status, answer) = connection
+            .ask(Method::PUT, &path, &[], policy.to_string().into())
+            .await?;
+        ensure!(
+            status < 300,
+            "PUT {path} answered {status}: {}",
+            String::from_utf8_lossy(&answer)
+        );
         written += 1;
     }
     Ok(written)
@@ -32,7 +42,9 @@ pub async fn measure(program: &Program, dir: &Path) -> Result<f64> {
     let nodes = cluster::start(program, dir, 0).await?;
     let leader = &nodes[cluster::leader_of(&nodes).await?];
     let start = Instant::now();
-    let clients: JoinSet<_> = (0..CLIENTS).map(|client| write(leader.api.clone(), client, start + TIME)).collect();
+    let clients: JoinSet<_> = (0..CLIENTS)
+        .map(|client| write(leader.api.clone(), client, start + TIME))
+        .collect();
     let written = clients.join_all().await.into_iter().sum::<Result<u32>>()?;
     Ok(f64::from(written) / start.elapsed().as_secs_f64())
 }

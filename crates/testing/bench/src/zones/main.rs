@@ -1,4 +1,5 @@
-//! `bench-zones`: what a global and its zones cost, and how long a change takes between them (`make bench-zones`).
+//! `bench-zones`: what a global and its zones cost, and how long a change takes between them
+//! (`make bench-zones`).
 
 mod delivery;
 mod relay;
@@ -12,7 +13,8 @@ use anyhow::Result;
 use clap::Parser;
 use ikada_bench::report::{self, group};
 
-/// Measures a global with zones of one node each; prints a table and writes target/bench/zones.json.
+/// Measures a global with zones of one node each; prints a table and writes
+/// target/bench/zones.json.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
@@ -55,7 +57,10 @@ async fn main() -> Result<()> {
         group(&mut rows, "service", see, &dir, delivery::new_services).await;
     }
     if wanted(Group::Size) {
-        group(&mut rows, "size", see, &dir, |dir| size::rows(dir, args.zones.into(), args.dataplanes.into())).await;
+        group(&mut rows, "size", see, &dir, |dir| {
+            size::rows(dir, args.zones.into(), args.dataplanes.into())
+        })
+        .await;
     }
     report::publish(&rows, &target.join("zones.json"))
 }

@@ -40,10 +40,12 @@ impl Link {
         self.bytes.swap(0, Ordering::Relaxed)
     }
 
-    /// Carries the next connection to one port of this machine on to another. Before and after it connections are refused.
+    /// Carries the next connection to one port of this machine on to another. Before and after it
+    /// connections are refused.
     pub async fn open(from: u16, to: u16) -> Result<Link> {
         let listener = TcpListener::bind(("127.0.0.1", from)).await?;
-        let (mut near, _) = tokio::time::timeout(ikada_tests::zones::WAIT_LIMIT, listener.accept()).await??;
+        let (mut near, _) =
+            tokio::time::timeout(ikada_tests::zones::WAIT_LIMIT, listener.accept()).await??;
         let mut far = TcpStream::connect(("127.0.0.1", to)).await?;
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
@@ -56,6 +58,10 @@ impl Link {
                 () = carry(far.0, near.1, &counted) => {}
             }
         });
-        Ok(Link { since: Instant::now(), bytes, _task: task })
+        Ok(Link {
+            since: Instant::now(),
+            bytes,
+            _task: task,
+        })
     }
 }

@@ -1,4 +1,5 @@
-//! What large zones cost their global and their link. Dataplanes are written by REST and have no proxies, hence no insights.
+//! What large zones cost their global and their link. Dataplanes are written by REST and have no
+//! proxies, hence no insights.
 
 use crate::relay::Link;
 use anyhow::Result;
@@ -40,19 +41,27 @@ async fn fill(zone: &Zone, topology: &Topology, dataplanes: usize) -> Result<()>
 }
 
 async fn has(global: &Global, dataplanes: usize) -> Result<Duration> {
-    shows(&global.cp, "/meshes/default/dataplanes?size=1", |page| page["total"] == dataplanes).await
+    shows(&global.cp, "/meshes/default/dataplanes?size=1", |page| {
+        page["total"] == dataplanes
+    })
+    .await
 }
 
 /// The first zone is watched on its link; then the others come.
 pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<Row>> {
-    let topology = Topology::new(&Scenario::parse("{name: size, services: 1000, instances: 10}")?);
+    let topology = Topology::new(&Scenario::parse(
+        "{name: size, services: 1000, instances: 10}",
+    )?);
     let global = Global::start(&dir, &[]).await?;
     // With MeshServices, of which each zone gets those of all others.
     global.cp.api.apply(&mesh()).await?;
     let port = free_port()?;
     let address = format!("grpcs://localhost:{port}");
     let relayed = [("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str())];
-    let (first, link) = tokio::try_join!(global.zone(&dir, "zone-0", &relayed), Link::open(port, global.kds_port))?;
+    let (first, link) = tokio::try_join!(
+        global.zone(&dir, "zone-0", &relayed),
+        Link::open(port, global.kds_port)
+    )?;
     drop(link);
     fill(&first, &topology, dataplanes - 1).await?;
     let link = Link::open(port, global.kds_port).await?;
@@ -61,7 +70,11 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     let full = link.take_bytes();
     drop(link);
 
-    first.cp.api.apply(&topology.dataplane(dataplanes - 1)).await?;
+    first
+        .cp
+        .api
+        .apply(&topology.dataplane(dataplanes - 1))
+        .await?;
     let back = Instant::now();
     let link = Link::open(port, global.kds_port).await?;
     let dialled = back.elapsed().as_secs_f64();
@@ -70,14 +83,30 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     sleep(SETTLE).await;
     let again = link.take_bytes();
     let share = 100.0 * again as f64 / full as f64;
-    let what = |what: &str| format!("a zone of {dataplanes} Dataplanes reconnects, one is new: {what}");
+    let what =
+        |what: &str| format!("a zone of {dataplanes} Dataplanes reconnects, one is new: {what}");
     let mut rows = vec![
-        row(what("bytes on the wire, with TLS and gzip"), format!("{again} of {full}, {share:.2} %"), "none", true),
-        row(what("connection → the global has it"), format!("{seconds:.2} s; the zone dialled after {dialled:.2} s"), "≤ 1 s", seconds <= 1.0),
+        row(
+            what("bytes on the wire, with TLS and gzip"),
+            format!("{again} of {full}, {share:.2} %"),
+            "none",
+            true,
+        ),
+        row(
+            what("connection → the global has it"),
+            format!("{seconds:.2} s; the zone dialled after {dialled:.2} s"),
+            "≤ 1 s",
+            seconds <= 1.0,
+        ),
     ];
     sleep(IDLE).await;
     let idle = link.take_bytes();
-    rows.push(row("idle link".into(), format!("{idle} bytes in {IDLE:?}"), "nothing but keepalive", idle <= KEEPALIVE_BYTES));
+    rows.push(row(
+        "idle link".into(),
+        format!("{idle} bytes in {IDLE:?}"),
+        "nothing but keepalive",
+        idle <= KEEPALIVE_BYTES,
+    ));
 
     let mut all = vec![first];
     for n in 1..zones {
@@ -90,20 +119,46 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     sleep(SETTLE).await;
     let (before, start) = (usage::of(global.cp.process.id())?, Instant::now());
     let mut pace = tokio::time::interval(Duration::from_millis(10));
-    let apis = all.iter().map(|zone| Api::new(zone.cp.api.port).map(Arc::new)).collect::<Result<Vec<_>>>()?;
+    let apis = all
+        .iter()
+        .map(|zone| Api::new(zone.cp.api.port).map(Arc::new))
+        .collect::<Result<Vec<_>>>()?;
     let mut writes = JoinSet::new();
     for (n, api) in apis.iter().cycle().take(CHANGES).enumerate() {
         pace.tick().await;
         let (api, dataplane) = (api.clone(), topology.extra(n, n % topology.services()));
         writes.spawn(async move { api.apply(&dataplane).await.map(drop) });
     }
-    writes.join_all().await.into_iter().collect::<Result<()>>()?;
+    writes
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<()>>()?;
     has(&global, zones * dataplanes + CHANGES).await?;
-    let (after, seconds) = (usage::of(global.cp.process.id())?, start.elapsed().as_secs_f64());
+    let (after, seconds) = (
+        usage::of(global.cp.process.id())?,
+        start.elapsed().as_secs_f64(),
+    );
     let (cores, rate) = ((after.cpu - before.cpu) / seconds, CHANGES as f64 / seconds);
-    let what = |what: &str| format!("{zones} zones × {dataplanes} Dataplanes without insights: {what} of the global");
-    let memory = format!("{} MB, peak {} MB", after.resident / 1_000_000, after.peak / 1_000_000);
-    rows.push(row(what("memory"), memory, "≤ 1.5 GB", after.peak <= 1_500_000_000));
-    rows.push(row(what("CPU"), format!("{cores:.2} cores at {rate:.0} changes/s"), "≤ 1 core at 100/s", cores <= 1.0 && rate >= 95.0));
+    let what = |what: &str| {
+        format!("{zones} zones × {dataplanes} Dataplanes without insights: {what} of the global")
+    };
+    let memory = format!(
+        "{} MB, peak {} MB",
+        after.resident / 1_000_000,
+        after.peak / 1_000_000
+    );
+    rows.push(row(
+        what("memory"),
+        memory,
+        "≤ 1.5 GB",
+        after.peak <= 1_500_000_000,
+    ));
+    rows.push(row(
+        what("CPU"),
+        format!("{cores:.2} cores at {rate:.0} changes/s"),
+        "≤ 1 core at 100/s",
+        cores <= 1.0 && rate >= 95.0,
+    ));
     Ok(rows)
 }

@@ -13,28 +13,43 @@ use envoy_types::pb::{
             listener::v3::{Filter, FilterChain, Listener, filter},
         },
         extensions::{
-            filters::network::http_connection_manager::v3::{HttpConnectionManager, Rds, http_connection_manager::RouteSpecifier},
+            filters::network::http_connection_manager::v3::{
+                HttpConnectionManager, Rds, http_connection_manager::RouteSpecifier,
+            },
             transport_sockets::tls::v3::{
-                CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, UpstreamTlsContext,
+                CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret,
+                UpstreamTlsContext,
                 common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
             },
         },
-        service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse, Resource},
+        service::discovery::v3::{
+            DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
+            Resource,
+        },
     },
     google::protobuf::Any,
 };
 use prost::Message as _;
 
 fn any(t: &str, m: &impl prost::Message) -> Any {
-    Any { type_url: format!("type.googleapis.com/{t}"), value: m.encode_to_vec() }
+    Any {
+        type_url: format!("type.googleapis.com/{t}"),
+        value: m.encode_to_vec(),
+    }
 }
 
 fn sds(name: &str) -> SdsSecretConfig {
-    SdsSecretConfig { name: name.into(), sds_config: Some(Default::default()) }
+    SdsSecretConfig {
+        name: name.into(),
+        sds_config: Some(Default::default()),
+    }
 }
 
 fn context() -> CommonTlsContext {
-    let combined = CombinedCertificateValidationContext { validation_context_sds_secret_config: Some(sds("ca")), ..Default::default() };
+    let combined = CombinedCertificateValidationContext {
+        validation_context_sds_secret_config: Some(sds("ca")),
+        ..Default::default()
+    };
     CommonTlsContext {
         tls_certificate_sds_secret_configs: vec![sds("identity")],
         validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
@@ -43,16 +58,28 @@ fn context() -> CommonTlsContext {
 }
 
 fn socket(context: Any) -> Option<TransportSocket> {
-    Some(TransportSocket { name: "tls".into(), config_type: Some(transport_socket::ConfigType::TypedConfig(context)) })
+    Some(TransportSocket {
+        name: "tls".into(),
+        config_type: Some(transport_socket::ConfigType::TypedConfig(context)),
+    })
 }
 
 fn cluster(name: &str, service: &str) -> Vec<u8> {
-    let upstream = UpstreamTlsContext { common_tls_context: Some(context()), ..Default::default() };
+    let upstream = UpstreamTlsContext {
+        common_tls_context: Some(context()),
+        ..Default::default()
+    };
     Cluster {
         name: name.into(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
-        eds_cluster_config: Some(EdsClusterConfig { service_name: service.into(), ..Default::default() }),
-        transport_socket: socket(any("envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext", &upstream)),
+        eds_cluster_config: Some(EdsClusterConfig {
+            service_name: service.into(),
+            ..Default::default()
+        }),
+        transport_socket: socket(any(
+            "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
+            &upstream,
+        )),
         ..Default::default()
     }
     .encode_to_vec()
@@ -62,30 +89,59 @@ fn assignment(name: &str, endpoints: usize) -> Vec<u8> {
     let lb_endpoints = vec![LbEndpoint::default(); endpoints];
     ClusterLoadAssignment {
         cluster_name: name.into(),
-        endpoints: vec![LocalityLbEndpoints { lb_endpoints, ..Default::default() }],
+        endpoints: vec![LocalityLbEndpoints {
+            lb_endpoints,
+            ..Default::default()
+        }],
         ..Default::default()
     }
     .encode_to_vec()
 }
 
 fn listener() -> Vec<u8> {
-    let rds = Rds { route_config_name: "routes".into(), ..Default::default() };
-    let hcm = HttpConnectionManager { route_specifier: Some(RouteSpecifier::Rds(rds)), ..Default::default() };
-    let config = any("envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager", &hcm);
-    let downstream = DownstreamTlsContext { common_tls_context: Some(context()), ..Default::default() };
-    let chain = FilterChain {
-        filters: vec![Filter { name: "hcm".into(), config_type: Some(filter::ConfigType::TypedConfig(config)) }],
-        transport_socket: socket(any("envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext", &downstream)),
+    let rds = Rds {
+        route_config_name: "routes".into(),
         ..Default::default()
     };
-    Listener { name: "inbound".into(), filter_chains: vec![chain], ..Default::default() }.encode_to_vec()
+    let hcm = HttpConnectionManager {
+        route_specifier: Some(RouteSpecifier::Rds(rds)),
+        ..Default::default()
+    };
+    let config = any(
+        "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+        &hcm,
+    );
+    let downstream = DownstreamTlsContext {
+        common_tls_context: Some(context()),
+        ..Default::default()
+    };
+    let chain = FilterChain {
+        filters: vec![Filter {
+            name: "hcm".into(),
+            config_type: Some(filter::ConfigType::TypedConfig(config)),
+        }],
+        transport_socket: socket(any(
+            "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
+            &downstream,
+        )),
+        ..Default::default()
+    };
+    Listener {
+        name: "inbound".into(),
+        filter_chains: vec![chain],
+        ..Default::default()
+    }
+    .encode_to_vec()
 }
 
 fn delta(t: Type, nonce: &str, resources: &[(&str, &str, Vec<u8>)], removed: &[&str]) -> Vec<u8> {
     let resources = resources.iter().map(|(name, version, value)| Resource {
         name: (*name).into(),
         version: (*version).into(),
-        resource: Some(Any { type_url: t.url().into(), value: value.clone() }),
+        resource: Some(Any {
+            type_url: t.url().into(),
+            value: value.clone(),
+        }),
         ..Default::default()
     });
     DeltaDiscoveryResponse {
@@ -99,7 +155,10 @@ fn delta(t: Type, nonce: &str, resources: &[(&str, &str, Vec<u8>)], removed: &[&
 }
 
 fn sotw(t: Type, nonce: &str, resources: &[Vec<u8>]) -> Vec<u8> {
-    let resources = resources.iter().map(|value| Any { type_url: t.url().into(), value: value.clone() });
+    let resources = resources.iter().map(|value| Any {
+        type_url: t.url().into(),
+        value: value.clone(),
+    });
     DiscoveryResponse {
         version_info: format!("v{nonce}"),
         type_url: t.url().into(),
@@ -113,7 +172,13 @@ fn sotw(t: Type, nonce: &str, resources: &[Vec<u8>]) -> Vec<u8> {
 fn take(client: &mut Client, body: &[u8]) -> (Vec<DeltaDiscoveryRequest>, Vec<Type>) {
     let response = Response::read(Variant::Delta, body).unwrap().unwrap();
     let out = client.accept(&response);
-    (out.requests.iter().map(|r| DeltaDiscoveryRequest::decode(&**r).unwrap()).collect(), out.acknowledged)
+    (
+        out.requests
+            .iter()
+            .map(|r| DeltaDiscoveryRequest::decode(&**r).unwrap())
+            .collect(),
+        out.acknowledged,
+    )
 }
 
 fn names(mut names: Vec<String>) -> String {
@@ -123,42 +188,127 @@ fn names(mut names: Vec<String>) -> String {
 
 /// Type, added names, nonce of each request.
 fn said(requests: Vec<DeltaDiscoveryRequest>) -> Vec<(Type, String, String)> {
-    requests.into_iter().map(|r| (Type::by_url(&r.type_url).unwrap(), names(r.resource_names_subscribe), r.response_nonce)).collect()
+    requests
+        .into_iter()
+        .map(|r| {
+            (
+                Type::by_url(&r.type_url).unwrap(),
+                names(r.resource_names_subscribe),
+                r.response_nonce,
+            )
+        })
+        .collect()
 }
 
 fn expect(said: &[(Type, String, String)], expected: &[(Type, &str, &str)]) {
-    let said: Vec<_> = said.iter().map(|(t, n, nonce)| (*t, n.as_str(), nonce.as_str())).collect();
+    let said: Vec<_> = said
+        .iter()
+        .map(|(t, n, nonce)| (*t, n.as_str(), nonce.as_str()))
+        .collect();
     assert_eq!(said, expected);
 }
 
 /// A new delta client that has taken everything.
 fn configured() -> Client {
     let mut c = Client::new(Variant::Delta, true);
-    let node = envoy_types::pb::envoy::config::core::v3::Node { id: "m.n".into(), ..Default::default() }.encode_to_vec();
+    let node = envoy_types::pb::envoy::config::core::v3::Node {
+        id: "m.n".into(),
+        ..Default::default()
+    }
+    .encode_to_vec();
     let first = DeltaDiscoveryRequest::decode(&*c.start(&node, false)[0]).unwrap();
-    assert_eq!((first.node.unwrap().id.as_str(), first.type_url.as_str()), ("m.n", Type::Cluster.url()));
+    assert_eq!(
+        (first.node.unwrap().id.as_str(), first.type_url.as_str()),
+        ("m.n", Type::Cluster.url())
+    );
 
-    let clusters = [("a", "1", cluster("a", "")), ("b", "1", cluster("b", "eds-b"))];
+    let clusters = [
+        ("a", "1", cluster("a", "")),
+        ("b", "1", cluster("b", "eds-b")),
+    ];
     let (requests, acknowledged) = take(&mut c, &delta(Type::Cluster, "n1", &clusters, &[]));
-    expect(&said(requests), &[(Type::Endpoints, "a,eds-b", ""), (Type::Secret, "ca,identity", "")]);
-    assert!(acknowledged.is_empty() && c.is_warming(), "the clusters are not warm");
+    expect(
+        &said(requests),
+        &[
+            (Type::Endpoints, "a,eds-b", ""),
+            (Type::Secret, "ca,identity", ""),
+        ],
+    );
+    assert!(
+        acknowledged.is_empty() && c.is_warming(),
+        "the clusters are not warm"
+    );
 
-    let (requests, acknowledged) = take(&mut c, &delta(Type::Endpoints, "n2", &[("a", "1", assignment("a", 3))], &[]));
+    let (requests, acknowledged) = take(
+        &mut c,
+        &delta(
+            Type::Endpoints,
+            "n2",
+            &[("a", "1", assignment("a", 3))],
+            &[],
+        ),
+    );
     expect(&said(requests), &[(Type::Endpoints, "", "n2")]);
     assert_eq!(acknowledged, [Type::Endpoints]);
-    let (requests, acknowledged) = take(&mut c, &delta(Type::Endpoints, "n3", &[("eds-b", "00000000000000af", assignment("eds-b", 2))], &[]));
-    expect(&said(requests), &[(Type::Endpoints, "", "n3"), (Type::Cluster, "", "n1"), (Type::Listener, "", "")]);
+    let (requests, acknowledged) = take(
+        &mut c,
+        &delta(
+            Type::Endpoints,
+            "n3",
+            &[("eds-b", "00000000000000af", assignment("eds-b", 2))],
+            &[],
+        ),
+    );
+    expect(
+        &said(requests),
+        &[
+            (Type::Endpoints, "", "n3"),
+            (Type::Cluster, "", "n1"),
+            (Type::Listener, "", ""),
+        ],
+    );
     assert_eq!(acknowledged, [Type::Endpoints, Type::Cluster]);
 
-    let (requests, _) = take(&mut c, &delta(Type::Listener, "n4", &[("inbound", "1", listener())], &[]));
-    expect(&said(requests), &[(Type::Route, "routes", ""), (Type::Listener, "", "n4")]);
-    let wanted = Expected { reach: 1, instances: 3, mtls: true };
+    let (requests, _) = take(
+        &mut c,
+        &delta(Type::Listener, "n4", &[("inbound", "1", listener())], &[]),
+    );
+    expect(
+        &said(requests),
+        &[(Type::Route, "routes", ""), (Type::Listener, "", "n4")],
+    );
+    let wanted = Expected {
+        reach: 1,
+        instances: 3,
+        mtls: true,
+    };
     assert!(!c.is_configured(&wanted), "secrets and routes are missing");
-    take(&mut c, &delta(Type::Secret, "n5", &[("ca", "1", Secret::default().encode_to_vec()), ("identity", "1", vec![])], &[]));
-    take(&mut c, &delta(Type::Route, "n6", &[("routes", "1", vec![])], &[]));
+    take(
+        &mut c,
+        &delta(
+            Type::Secret,
+            "n5",
+            &[
+                ("ca", "1", Secret::default().encode_to_vec()),
+                ("identity", "1", vec![]),
+            ],
+            &[],
+        ),
+    );
+    take(
+        &mut c,
+        &delta(Type::Route, "n6", &[("routes", "1", vec![])], &[]),
+    );
     assert!(c.is_configured(&wanted));
-    assert!(!c.is_configured(&Expected { reach: 2, ..wanted }), "the other service has two endpoints");
-    assert!(c.is_configured(&Expected { reach: 2, instances: 2, mtls: true }));
+    assert!(
+        !c.is_configured(&Expected { reach: 2, ..wanted }),
+        "the other service has two endpoints"
+    );
+    assert!(c.is_configured(&Expected {
+        reach: 2,
+        instances: 2,
+        mtls: true
+    }));
     assert_eq!(c.counts(), [2, 2, 1, 1, 2]);
     c
 }
@@ -171,27 +321,60 @@ fn a_new_proxy_asks_for_what_clusters_and_listeners_refer_to() {
 #[test]
 fn a_changed_cluster_waits_for_its_endpoints_and_a_removed_one_takes_them_along() {
     let mut c = configured();
-    let (requests, _) = take(&mut c, &delta(Type::Cluster, "n7", &[("a", "1", cluster("a", ""))], &[]));
+    let (requests, _) = take(
+        &mut c,
+        &delta(Type::Cluster, "n7", &[("a", "1", cluster("a", ""))], &[]),
+    );
     expect(&said(requests), &[(Type::Cluster, "", "n7")]);
-    let (requests, acknowledged) = take(&mut c, &delta(Type::Cluster, "n8", &[("a", "2", cluster("a", ""))], &[]));
+    let (requests, acknowledged) = take(
+        &mut c,
+        &delta(Type::Cluster, "n8", &[("a", "2", cluster("a", ""))], &[]),
+    );
     assert!(requests.is_empty() && acknowledged.is_empty(), "it changed");
     let (requests, _) = take(&mut c, &delta(Type::Cluster, "n9", &[], &["a"]));
     assert_eq!(requests[0].resource_names_unsubscribe, ["a"]);
-    expect(&said(requests), &[(Type::Endpoints, "", ""), (Type::Cluster, "", "n8"), (Type::Cluster, "", "n9")]);
+    expect(
+        &said(requests),
+        &[
+            (Type::Endpoints, "", ""),
+            (Type::Cluster, "", "n8"),
+            (Type::Cluster, "", "n9"),
+        ],
+    );
     assert_eq!(c.counts(), [1, 1, 1, 1, 2]);
-    let (_, acknowledged) = take(&mut c, &delta(Type::Cluster, "n10", &[("b", "2", cluster("b", "eds-b"))], &[]));
+    let (_, acknowledged) = take(
+        &mut c,
+        &delta(
+            Type::Cluster,
+            "n10",
+            &[("b", "2", cluster("b", "eds-b"))],
+            &[],
+        ),
+    );
     assert!(acknowledged.is_empty());
     let mut out = Outcome::default();
     c.warm(&mut out);
-    assert_eq!(out.acknowledged, [Type::Cluster], "it does not wait for ever");
+    assert_eq!(
+        out.acknowledged,
+        [Type::Cluster],
+        "it does not wait for ever"
+    );
 }
 
 #[test]
 fn a_proxy_that_comes_back_says_what_it_has() {
     let mut c = configured();
-    let requests: Vec<_> = c.start(b"", true).iter().map(|r| DeltaDiscoveryRequest::decode(&**r).unwrap()).collect();
+    let requests: Vec<_> = c
+        .start(b"", true)
+        .iter()
+        .map(|r| DeltaDiscoveryRequest::decode(&**r).unwrap())
+        .collect();
     let initial = |i: usize| {
-        let mut all: Vec<_> = requests[i].initial_resource_versions.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        let mut all: Vec<_> = requests[i]
+            .initial_resource_versions
+            .iter()
+            .map(|(k, v)| format!("{k}={v}"))
+            .collect();
         all.sort();
         all.join(",")
     };
@@ -207,9 +390,16 @@ fn a_proxy_that_comes_back_says_what_it_has() {
             (Type::Secret, "ca,identity", ""),
         ],
     );
-    let wanted = Expected { reach: 1, instances: 3, mtls: true };
+    let wanted = Expected {
+        reach: 1,
+        instances: 3,
+        mtls: true,
+    };
     assert!(c.is_configured(&wanted), "nothing need be sent");
-    take(&mut c, &delta(Type::Cluster, "1", &[("a", "2", cluster("a", ""))], &[]));
+    take(
+        &mut c,
+        &delta(Type::Cluster, "1", &[("a", "2", cluster("a", ""))], &[]),
+    );
     assert!(!c.is_configured(&wanted), "a cluster changed meanwhile");
     assert_eq!(c.start(b"", false).len(), 1, "as a new process");
     assert_eq!(c.counts(), [0; 5]);
@@ -219,12 +409,33 @@ fn a_proxy_that_comes_back_says_what_it_has() {
 fn the_valid_part_of_a_rejected_response_is_applied() {
     let mut c = configured();
     let valid = ["d", "e"].map(|name| (name, "1", cluster(name, "")));
-    let body = delta(Type::Cluster, "n7", &[&[("c", "1", cluster("c", ""))][..], &valid].concat(), &["a"]);
-    let out = c.reject(&Response::read(Variant::Delta, &body).unwrap().unwrap(), "no");
+    let body = delta(
+        Type::Cluster,
+        "n7",
+        &[&[("c", "1", cluster("c", ""))][..], &valid].concat(),
+        &["a"],
+    );
+    let out = c.reject(
+        &Response::read(Variant::Delta, &body).unwrap().unwrap(),
+        "no",
+    );
     let nack = DeltaDiscoveryRequest::decode(&**out.requests.last().unwrap()).unwrap();
-    assert_eq!((nack.response_nonce.as_str(), nack.error_detail.unwrap().message.as_str()), ("n7", "c: no"));
-    let clusters = c.kinds[Type::Cluster as usize].known.keys().map(|name| name.to_string()).collect();
-    assert_eq!((names(clusters), out.acknowledged), ("b,d,e".to_owned(), vec![]));
+    assert_eq!(
+        (
+            nack.response_nonce.as_str(),
+            nack.error_detail.unwrap().message.as_str()
+        ),
+        ("n7", "c: no")
+    );
+    let clusters = c.kinds[Type::Cluster as usize]
+        .known
+        .keys()
+        .map(|name| name.to_string())
+        .collect();
+    assert_eq!(
+        (names(clusters), out.acknowledged),
+        ("b,d,e".to_owned(), vec![])
+    );
 }
 
 #[test]
@@ -233,16 +444,40 @@ fn the_state_of_the_world_says_what_is_gone() {
     c.start(b"", false);
     let mut take = |body: Vec<u8>| {
         let out = c.accept(&Response::read(Variant::Sotw, &body).unwrap().unwrap());
-        let requests: Vec<_> = out.requests.iter().map(|r| DiscoveryRequest::decode(&**r).unwrap()).collect();
+        let requests: Vec<_> = out
+            .requests
+            .iter()
+            .map(|r| DiscoveryRequest::decode(&**r).unwrap())
+            .collect();
         let text = |r: DiscoveryRequest| {
-            format!("{:?} {} {} {}", Type::by_url(&r.type_url).unwrap(), names(r.resource_names), r.response_nonce, r.version_info)
+            format!(
+                "{:?} {} {} {}",
+                Type::by_url(&r.type_url).unwrap(),
+                names(r.resource_names),
+                r.response_nonce,
+                r.version_info
+            )
         };
-        (requests.into_iter().map(text).collect::<Vec<_>>(), c.counts())
+        (
+            requests.into_iter().map(text).collect::<Vec<_>>(),
+            c.counts(),
+        )
     };
-    let (requests, _) = take(sotw(Type::Cluster, "1", &[cluster("a", ""), cluster("b", "")]));
+    let (requests, _) = take(sotw(
+        Type::Cluster,
+        "1",
+        &[cluster("a", ""), cluster("b", "")],
+    ));
     assert_eq!(requests, ["Endpoints a,b  ", "Secret ca,identity  "]);
-    let (requests, _) = take(sotw(Type::Endpoints, "2", &[assignment("a", 1), assignment("b", 1)]));
-    assert_eq!(requests, ["Endpoints a,b 2 v2", "Cluster  1 v1", "Listener   "]);
+    let (requests, _) = take(sotw(
+        Type::Endpoints,
+        "2",
+        &[assignment("a", 1), assignment("b", 1)],
+    ));
+    assert_eq!(
+        requests,
+        ["Endpoints a,b 2 v2", "Cluster  1 v1", "Listener   "]
+    );
     let (requests, counts) = take(sotw(Type::Cluster, "3", &[cluster("b", "")]));
     assert_eq!(requests, ["Endpoints b 2 v2", "Cluster  3 v3"]);
     assert_eq!(counts, [1, 1, 0, 0, 0]);
@@ -251,7 +486,10 @@ fn the_state_of_the_world_says_what_is_gone() {
 #[test]
 fn anything_may_come_in() {
     assert!(Response::read(Variant::Delta, &[0xff]).is_err());
-    assert!(Response::read(Variant::Delta, b"").unwrap().is_none(), "no type");
+    assert!(
+        Response::read(Variant::Delta, b"").unwrap().is_none(),
+        "no type"
+    );
     let mut c = configured();
     let whole = delta(Type::Listener, "n", &[("x", "1", listener())], &[]);
     for cut in 0..whole.len() {
@@ -264,7 +502,16 @@ fn anything_may_come_in() {
 #[test]
 fn a_report_names_the_clusters_and_assignments_of_the_services_in_use() {
     let request = configured().report_loaded(&["b".to_owned()]);
-    assert_eq!(DeltaDiscoveryRequest::decode(&*request).unwrap().type_url, ikada_first_use::REPORT_TYPE);
-    let report = ikada_first_use::Report::decode(wire::one(&request, ikada_first_use::REPORT_FIELD).unwrap()).unwrap();
-    assert_eq!((names(report.clusters), names(report.endpoints)), ("b".to_owned(), "eds-b".to_owned()));
+    assert_eq!(
+        DeltaDiscoveryRequest::decode(&*request).unwrap().type_url,
+        ikada_first_use::REPORT_TYPE
+    );
+    let report = ikada_first_use::Report::decode(
+        wire::one(&request, ikada_first_use::REPORT_FIELD).unwrap(),
+    )
+    .unwrap();
+    assert_eq!(
+        (names(report.clusters), names(report.endpoints)),
+        ("b".to_owned(), "eds-b".to_owned())
+    );
 }

@@ -26,7 +26,8 @@ pub struct AccessAudit {
 #[serde(default, rename_all = "camelCase")]
 #[proto("ikada.access.v1.AccessAudit.Rule")]
 pub struct AuditRule {
-    /// The resource types that the rule selects. If it is empty, the rule selects all but those in the setting `access.audit.skipDefaultTypes`.
+    /// The resource types that the rule selects. If it is empty, the rule selects all but those in
+    /// the setting `access.audit.skipDefaultTypes`.
     #[proto(1)]
     pub types: Vec<String>,
     /// Limits the rule to one Mesh and the resources in it. `*` stands for every mesh.
@@ -35,7 +36,8 @@ pub struct AuditRule {
     /// The selected actions.
     #[proto(3)]
     pub access: Vec<Access>,
-    /// Selects all actions, including logins and the administration of the cluster. It excludes `access`.
+    /// Selects all actions, including logins and the administration of the cluster. It excludes
+    /// `access`.
     #[proto(4)]
     pub access_all: bool,
 }
@@ -44,8 +46,11 @@ impl View for AccessAudit {
     const KIND: Kind = Kind::AccessAudit;
 }
 
-pub static KIND: KindSpec =
-    KindSpec { validate: |_, spec, out| validate(spec, out), unused: unused_types, ..KindSpec::message::<AccessAudit>(Kind::AccessAudit) };
+pub static KIND: KindSpec = KindSpec {
+    validate: |_, spec, out| validate(spec, out),
+    unused: unused_types,
+    ..KindSpec::message::<AccessAudit>(Kind::AccessAudit)
+};
 
 fn validate(spec: &Value, out: &mut Violations) {
     for (at, rule) in items(&Path::root(), spec, "rules", true, out) {

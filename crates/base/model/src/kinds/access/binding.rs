@@ -49,8 +49,10 @@ impl View for AccessRoleBinding {
     const KIND: Kind = Kind::AccessRoleBinding;
 }
 
-pub static KIND: KindSpec =
-    KindSpec { validate: |_, spec, out| validate(spec, out), ..KindSpec::message::<AccessRoleBinding>(Kind::AccessRoleBinding) };
+pub static KIND: KindSpec = KindSpec {
+    validate: |_, spec, out| validate(spec, out),
+    ..KindSpec::message::<AccessRoleBinding>(Kind::AccessRoleBinding)
+};
 
 fn validate(spec: &Value, out: &mut Violations) {
     for (at, subject) in items(&Path::root(), spec, "subjects", true, out) {

@@ -1,4 +1,5 @@
-//! AccessRole, AccessRoleBinding and AccessAudit, in Kong Mesh's format. They guard the API of one control plane and are never synced.
+//! AccessRole, AccessRoleBinding and AccessAudit, in Kong Mesh's format. They guard the API of one
+//! control plane and are never synced.
 
 mod audit;
 mod binding;
@@ -19,11 +20,13 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The most items in any list of these kinds. Every request of a user walks the rules of the user's roles.
+/// The most items in any list of these kinds. Every request of a user walks the rules of the user's
+/// roles.
 const MAX_ITEMS: usize = 1000;
 
 /// Something that a user can be allowed to do.
-// Kong Mesh does not publish its numbers. These start high, so that a number from a Kong Mesh file is rejected and not misread.
+// Kong Mesh does not publish its numbers. These start high, so that a number from a Kong Mesh file
+// is rejected and not misread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Proto)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 #[proto("ikada.access.v1.Access")]
@@ -103,7 +106,10 @@ impl Access {
 
     /// Whether it applies to resources, so that `types` and `names` narrow it.
     pub fn is_for_resources(self) -> bool {
-        matches!(self, Access::Create | Access::Update | Access::Delete | Access::Read)
+        matches!(
+            self,
+            Access::Create | Access::Update | Access::Delete | Access::Read
+        )
     }
 }
 
@@ -113,7 +119,13 @@ pub fn belongs_to_a_mesh(kind: Kind) -> bool {
 }
 
 /// Checks the length of a list, and returns its items with their paths.
-fn items<'a>(at: &Path, parent: &'a Value, field: &str, is_required: bool, out: &mut Violations) -> Vec<(Path, &'a Value)> {
+fn items<'a>(
+    at: &Path,
+    parent: &'a Value,
+    field: &str,
+    is_required: bool,
+    out: &mut Violations,
+) -> Vec<(Path, &'a Value)> {
     let (at, all) = (at.field(field), list(parent, field));
     if is_required && all.is_empty() {
         out.add(&at, "must have at least one element");
@@ -121,7 +133,11 @@ fn items<'a>(at: &Path, parent: &'a Value, field: &str, is_required: bool, out: 
     if all.len() > MAX_ITEMS {
         out.add(&at, format!("must have at most {MAX_ITEMS} elements"));
     }
-    all.iter().take(MAX_ITEMS).enumerate().map(|(i, item)| (at.index(i), item)).collect()
+    all.iter()
+        .take(MAX_ITEMS)
+        .enumerate()
+        .map(|(i, item)| (at.index(i), item))
+        .collect()
 }
 
 /// Warns of the names in `rules[].types` that can never match.
@@ -130,9 +146,14 @@ fn unused_types(spec: &Value) -> Vec<String> {
     for (i, rule) in list(spec, "rules").iter().enumerate() {
         for name in list(rule, "types").iter().filter_map(Value::as_str) {
             match Kind::by_name(name) {
-                None => found.push(format!("rules[{i}].types: this control plane has no type {name:?}")),
+                None => found.push(format!(
+                    "rules[{i}].types: this control plane has no type {name:?}"
+                )),
                 Some(kind) if rule.get("mesh").is_some() && !belongs_to_a_mesh(kind) => {
-                    found.push(format!("rules[{i}].types: {kind} is not in a mesh, so a rule with a mesh does not apply to it"));
+                    found.push(format!(
+                        "rules[{i}].types: {kind} is not in a mesh, so a rule with a mesh does \
+                         not apply to it"
+                    ));
                 }
                 Some(_) => {}
             }

@@ -14,7 +14,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// An AccessRole is a named set of permissions, which an AccessRoleBinding gives to users and groups.
+/// An AccessRole is a named set of permissions, which an AccessRoleBinding gives to users and
+/// groups.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("ikada.access.v1.AccessRole")]
@@ -57,7 +58,8 @@ pub struct Qualifier {
     /// Applies to each of the `destinations` of a legacy policy.
     #[proto(2)]
     pub destinations: Option<Selector>,
-    /// Applies to each of the `selectors` of a resource, and to the tags of each inbound of a Dataplane.
+    /// Applies to each of the `selectors` of a resource, and to the tags of each inbound of a
+    /// Dataplane.
     #[proto(3)]
     pub selectors: Option<Selector>,
     /// Applies to the `spec.targetRef` of a policy.
@@ -147,8 +149,11 @@ impl View for AccessRole {
     const KIND: Kind = Kind::AccessRole;
 }
 
-pub static KIND: KindSpec =
-    KindSpec { validate: |_, spec, out| validate(spec, out), unused: unused_types, ..KindSpec::message::<AccessRole>(Kind::AccessRole) };
+pub static KIND: KindSpec = KindSpec {
+    validate: |_, spec, out| validate(spec, out),
+    unused: unused_types,
+    ..KindSpec::message::<AccessRole>(Kind::AccessRole)
+};
 
 fn validate(spec: &Value, out: &mut Violations) {
     for (at, rule) in items(&Path::root(), spec, "rules", true, out) {
@@ -164,14 +169,26 @@ fn validate(spec: &Value, out: &mut Violations) {
 /// An empty condition would accept everything, which its author cannot have meant.
 fn qualifier(at: &Path, condition: &Value, out: &mut Violations) {
     let has = |fields: &[&str]| fields.iter().any(|field| condition.get(*field).is_some());
-    let families = [has(&["sources", "destinations"]), has(&["selectors"]), has(&["targetRef", "from", "to"])];
+    let families = [
+        has(&["sources", "destinations"]),
+        has(&["selectors"]),
+        has(&["targetRef", "from", "to"]),
+    ];
     match families.into_iter().filter(|is_used| *is_used).count() {
         0 if !has(&["dpToken"]) => out.add(at, "must have at least one condition"),
         0 | 1 => {}
-        _ => out.add(at, "no resource has all of these parts: use separate items for sources and destinations, for selectors, and for targetRef"),
+        _ => out.add(
+            at,
+            "no resource has all of these parts: use separate items for sources and destinations, \
+             for selectors, and for targetRef",
+        ),
     }
     for field in ["sources", "destinations", "selectors"] {
-        if condition.get(field).is_some_and(|selector| selector["match"].as_object().is_none_or(|tags| tags.is_empty())) {
+        if condition.get(field).is_some_and(|selector| {
+            selector["match"]
+                .as_object()
+                .is_none_or(|tags| tags.is_empty())
+        }) {
             out.add(at.field(field).field("match"), "must have at least one tag");
         }
     }
@@ -188,8 +205,14 @@ fn qualifier(at: &Path, condition: &Value, out: &mut Violations) {
         items(&at, token, "tags", true, out);
         items(&at, token, "labels", false, out);
         for (field, item) in [("tags", "tag"), ("labels", "label")] {
-            if list(token, field).iter().any(|pair| pair.get("name").is_none() || pair.get("value").is_none()) {
-                out.add(at.field(field), format!("each {item} must have a name and a value"));
+            if list(token, field)
+                .iter()
+                .any(|pair| pair.get("name").is_none() || pair.get("value").is_none())
+            {
+                out.add(
+                    at.field(field),
+                    format!("each {item} must have a name and a value"),
+                );
             }
         }
     }
@@ -197,7 +220,13 @@ fn qualifier(at: &Path, condition: &Value, out: &mut Violations) {
 
 fn target(at: &Path, reference: &Value, out: &mut Violations) {
     let kinds = TargetRefKind::ALL.map(TargetRefKind::as_str);
-    if !reference["kind"].as_str().is_some_and(|kind| kinds.contains(&kind)) {
-        out.add(at.field("kind"), format!("must be one of {}", kinds.join(", ")));
+    if !reference["kind"]
+        .as_str()
+        .is_some_and(|kind| kinds.contains(&kind))
+    {
+        out.add(
+            at.field("kind"),
+            format!("must be one of {}", kinds.join(", ")),
+        );
     }
 }

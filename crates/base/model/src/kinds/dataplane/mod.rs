@@ -288,11 +288,14 @@ pub struct ReachableRef {
 }
 
 impl TransparentProxying {
-    /// Whether these lists let a proxy of a mesh with this mode reach a port of a real destination. Without lists: everything.
+    /// Whether these lists let a proxy of a mesh with this mode reach a port of a real destination.
+    /// Without lists: everything.
     pub fn reaches(&self, mode: MeshServicesMode, destination: &Resource, port: u32) -> bool {
         match &self.reachable_backends {
             Some(backends) => backends.refs.iter().any(|r| r.selects(destination, port)),
-            None => self.reachable_services.is_empty() && mode != MeshServicesMode::ReachableBackends,
+            None => {
+                self.reachable_services.is_empty() && mode != MeshServicesMode::ReachableBackends
+            }
         }
     }
 }
@@ -305,9 +308,14 @@ impl ReachableRef {
             return false;
         }
         if !self.labels.is_empty() {
-            return self.labels.iter().all(|(k, v)| destination.label(k) == Some(v));
+            return self
+                .labels
+                .iter()
+                .all(|(k, v)| destination.label(k) == Some(v));
         }
-        !self.name.is_empty() && destination.display_name() == self.name && (self.namespace.is_empty() || destination.namespace() == self.namespace)
+        !self.name.is_empty()
+            && destination.display_name() == self.name
+            && (self.namespace.is_empty() || destination.namespace() == self.namespace)
     }
 }
 
@@ -422,8 +430,11 @@ pub enum ListenerState {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec =
-    KindSpec { validate: rules::validate, validate_write: rules::validate_write, ..KindSpec::message::<Dataplane>(Kind::Dataplane) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    validate_write: rules::validate_write,
+    ..KindSpec::message::<Dataplane>(Kind::Dataplane)
+};
 
 impl View for Dataplane {
     const KIND: Kind = Kind::Dataplane;
@@ -432,7 +443,11 @@ impl View for Dataplane {
 impl Inbound {
     /// Section name: the inbound's name, else the port as text.
     pub fn section(&self) -> String {
-        if self.name.is_empty() { self.port.to_string() } else { self.name.clone() }
+        if self.name.is_empty() {
+            self.port.to_string()
+        } else {
+            self.name.clone()
+        }
     }
     /// Tag `kuma.io/service`.
     pub fn service(&self) -> Option<&str> {
@@ -440,7 +455,11 @@ impl Inbound {
     }
     /// Field, else tag, under the protocol's own name.
     pub fn protocol(&self) -> Option<&str> {
-        let written = if self.protocol.is_empty() { self.tags.get(TAG_PROTOCOL)? } else { &self.protocol };
+        let written = if self.protocol.is_empty() {
+            self.tags.get(TAG_PROTOCOL)?
+        } else {
+            &self.protocol
+        };
         Some(protocol::canonical(written))
     }
     /// State Ready and not reported unhealthy.
@@ -449,22 +468,38 @@ impl Inbound {
     }
     /// Port of the application.
     pub fn workload_port(&self) -> u32 {
-        if self.service_port == 0 { self.port } else { self.service_port }
+        if self.service_port == 0 {
+            self.port
+        } else {
+            self.service_port
+        }
     }
 }
 
 impl Networking {
     /// Address an inbound binds.
     pub fn inbound_address<'a>(&'a self, inbound: &'a Inbound) -> &'a str {
-        if inbound.address.is_empty() { &self.address } else { &inbound.address }
+        if inbound.address.is_empty() {
+            &self.address
+        } else {
+            &inbound.address
+        }
     }
     /// Address given to other proxies.
     pub fn advertised<'a>(&'a self, inbound: &'a Inbound) -> &'a str {
-        if self.advertised_address.is_empty() { self.inbound_address(inbound) } else { &self.advertised_address }
+        if self.advertised_address.is_empty() {
+            self.inbound_address(inbound)
+        } else {
+            &self.advertised_address
+        }
     }
     /// Address of the application behind an inbound.
     pub fn workload_address<'a>(&'a self, inbound: &'a Inbound) -> &'a str {
-        if inbound.service_address.is_empty() { self.inbound_address(inbound) } else { &inbound.service_address }
+        if inbound.service_address.is_empty() {
+            self.inbound_address(inbound)
+        } else {
+            &inbound.service_address
+        }
     }
 }
 
@@ -473,7 +508,14 @@ impl Dataplane {
     pub fn tag_set(&self) -> BTreeMap<String, BTreeSet<String>> {
         let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let gateway = self.networking.gateway.iter().map(|g| &g.tags);
-        for (k, v) in self.networking.inbound.iter().map(|i| &i.tags).chain(gateway).flatten() {
+        for (k, v) in self
+            .networking
+            .inbound
+            .iter()
+            .map(|i| &i.tags)
+            .chain(gateway)
+            .flatten()
+        {
             all.entry(k.clone()).or_default().insert(v.clone());
         }
         all
@@ -482,8 +524,8 @@ impl Dataplane {
     pub fn services(&self) -> BTreeSet<String> {
         self.tag_set().remove(TAG_SERVICE).unwrap_or_default()
     }
-    /// Whom its certificate names, as `spiffe://<mesh>/<name>`: its services, or without any the workload that `labels` name. Clients accept
-    /// its MeshServices by the same names.
+    /// Whom its certificate names, as `spiffe://<mesh>/<name>`: its services, or without any the
+    /// workload that `labels` name. Clients accept its MeshServices by the same names.
     pub fn identities(&self, labels: &Labels) -> BTreeSet<String> {
         let mut all = self.services();
         if all.is_empty() {
@@ -493,7 +535,10 @@ impl Dataplane {
     }
     /// First service in byte order, or `unknown`.
     pub fn identifying_service(&self) -> String {
-        self.services().into_iter().next().unwrap_or_else(|| "unknown".to_owned())
+        self.services()
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| "unknown".to_owned())
     }
     /// Any gateway.
     pub fn is_gateway(&self) -> bool {
@@ -501,6 +546,9 @@ impl Dataplane {
     }
     /// Gateway served by Envoy itself.
     pub fn is_builtin_gateway(&self) -> bool {
-        self.networking.gateway.as_ref().is_some_and(|g| g.kind == GatewayType::Builtin)
+        self.networking
+            .gateway
+            .as_ref()
+            .is_some_and(|g| g.kind == GatewayType::Builtin)
     }
 }

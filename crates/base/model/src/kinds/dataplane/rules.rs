@@ -16,19 +16,25 @@ use std::{
 };
 
 const REF_KINDS: &[&str] = &["MeshExternalService", "MeshMultiZoneService", "MeshService"];
-const REF_KIND: &str = "invalid value. Available values are: MeshExternalService,MeshMultiZoneService,MeshService";
+const REF_KIND: &str =
+    "invalid value. Available values are: MeshExternalService,MeshMultiZoneService,MeshService";
 const IP_ONLY: &str = "address has to be valid IP address";
 
 /// Rules on a Dataplane. They do not depend on its meta data.
 pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let at = Path::of("networking");
-    let Some(net) = spec.get("networking") else { return out.add(at, "must be defined") };
+    let Some(net) = spec.get("networking") else {
+        return out.add(at, "must be defined");
+    };
     admin(&at.field("admin").field("port"), net, out);
     let gateway = net.get("gateway");
     let builtin = gateway.is_some_and(|g| text(g, "type") == "BUILTIN");
     let forbid = |what: &str, present: bool, kind: &str, out: &mut Violations| {
         if present {
-            out.add(at.field(what), format!("{what} cannot be defined for {kind} gateways"));
+            out.add(
+                at.field(what),
+                format!("{what} cannot be defined for {kind} gateways"),
+            );
         }
     };
     let has = |what: &str| !list(net, what).is_empty();
@@ -58,17 +64,28 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         if text(backend, "type") == metrics::PROMETHEUS {
             metrics::validate_conf(&at.field("conf"), backend.get("conf"), out);
         } else {
-            out.add(at.field("type"), "unknown backend type. Available backends: \"prometheus\"");
+            out.add(
+                at.field("type"),
+                "unknown backend type. Available backends: \"prometheus\"",
+            );
         }
     }
 }
 
 /// The listener of `probes` binds the Dataplane's address, so no inbound can have its port there.
 pub fn validate_write(spec: &Value, out: &mut Violations) {
-    let Some(probes) = spec.get("probes") else { return };
+    let Some(probes) = spec.get("probes") else {
+        return;
+    };
     let net = &spec["networking"];
-    let shares_address = |address: &str| ["", text(net, "address")].contains(&address) || checks::ip(address).is_some_and(|ip| ip.is_unspecified());
-    if list(net, "inbound").iter().any(|inbound| number(inbound, "port") == number(probes, "port") && shares_address(text(inbound, "address"))) {
+    let shares_address = |address: &str| {
+        ["", text(net, "address")].contains(&address)
+            || checks::ip(address).is_some_and(|ip| ip.is_unspecified())
+    };
+    if list(net, "inbound").iter().any(|inbound| {
+        number(inbound, "port") == number(probes, "port")
+            && shares_address(text(inbound, "address"))
+    }) {
         out.add("probes.port", "must differ from the ports of the inbounds");
     }
 }
@@ -83,7 +100,9 @@ fn networking(at: &Path, net: &Value, out: &mut Violations) {
     }
     // Kuma's path lacks a letter.
     let at = at.field("transparentProxing.reachableBackends.refs");
-    let refs = net.pointer("/transparentProxying/reachableBackends").map_or(&[][..], |r| list(r, "refs"));
+    let refs = net
+        .pointer("/transparentProxying/reachableBackends")
+        .map_or(&[][..], |r| list(r, "refs"));
     for (i, x) in refs.iter().enumerate() {
         reachable(&at.index(i), x, out);
     }
@@ -91,9 +110,12 @@ fn networking(at: &Path, net: &Value, out: &mut Violations) {
 
 /// The admin port is bound to loopback: nothing else may use it there.
 fn admin(at: &Path, net: &Value, out: &mut Violations) {
-    let Some(port) = net.get("admin").map(|a| number(a, "port")) else { return };
+    let Some(port) = net.get("admin").map(|a| number(a, "port")) else {
+        return;
+    };
     let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let overlaps = |address: &str| checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == loopback);
+    let overlaps =
+        |address: &str| checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == loopback);
     let or = |first: u64, second: u64| if first == 0 { second } else { first };
     let outbound = list(net, "outbound").iter().any(|o| {
         let address = text(o, "address");
@@ -111,7 +133,8 @@ fn admin(at: &Path, net: &Value, out: &mut Violations) {
             "" => proxy,
             own => own,
         };
-        (number(i, "port") == port && overlaps(proxy)) || (or(number(i, "servicePort"), number(i, "port")) == port && overlaps(app))
+        (number(i, "port") == port && overlaps(proxy))
+            || (or(number(i, "servicePort"), number(i, "port")) == port && overlaps(app))
     });
     if inbound {
         out.add(at, "must differ from inbound");
@@ -130,8 +153,13 @@ fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violat
         if checks::ip(service_address).is_none() {
             out.add(&at, "serviceAddress has to be valid IP address");
         }
-        if (service_address == dataplane_address || service_address == address) && (service_port == 0 || service_port == port) {
-            out.add(&at, "serviceAddress and servicePort has to differ from address and port");
+        if (service_address == dataplane_address || service_address == address)
+            && (service_port == 0 || service_port == port)
+        {
+            out.add(
+                &at,
+                "serviceAddress and servicePort has to differ from address and port",
+            );
         }
     }
     if !address.is_empty() && checks::ip(address).is_none() {
@@ -148,7 +176,9 @@ fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violat
         "" => {}
         protocol => checks::protocol(&at.field("protocol"), protocol, out),
     }
-    let Some(probe) = inbound.get("serviceProbe") else { return };
+    let Some(probe) = inbound.get("serviceProbe") else {
+        return;
+    };
     let at = at.field("serviceProbe");
     if let Some(http) = probe.get("http") {
         http_probe(&at.field("http"), http, out);
@@ -165,8 +195,9 @@ fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violat
     }
 }
 
-/// Tags are optional as a whole; with tags there must be a service. The zone alone does not count: the control plane adds it to owners
-/// without tags ([`prepare_dataplane`]), and what it stores must stay writable.
+/// Tags are optional as a whole; with tags there must be a service. The zone alone does not count:
+/// the control plane adds it to owners without tags ([`prepare_dataplane`]), and what it stores
+/// must stay writable.
 fn lacks_service(tags: &[(&str, &str)]) -> bool {
     tags.iter().any(|(k, _)| *k != labels::ZONE) && !checks::has_service(tags)
 }
@@ -207,7 +238,13 @@ fn gateway(at: &Path, gateway: &Value, out: &mut Violations) {
     if let Some((_, protocol)) = tags.iter().find(|(k, _)| *k == TAG_PROTOCOL)
         && protocol::canonical(protocol) != "tcp"
     {
-        out.add(at.key(TAG_PROTOCOL), format!("other values than tcp are not allowed, provided value {}", go::quote(protocol)));
+        out.add(
+            at.key(TAG_PROTOCOL),
+            format!(
+                "other values than tcp are not allowed, provided value {}",
+                go::quote(protocol)
+            ),
+        );
     }
     checks::tags(at, &tags, TagValues::Real, out);
     if lacks_service(&tags) {
@@ -219,7 +256,11 @@ fn reachable(at: &Path, reference: &Value, out: &mut Violations) {
     if !REF_KINDS.contains(&text(reference, "kind")) {
         out.add(at.field("kind"), REF_KIND);
     }
-    let (name, namespace, labels) = (text(reference, "name"), text(reference, "namespace"), text_map(reference, "labels"));
+    let (name, namespace, labels) = (
+        text(reference, "name"),
+        text(reference, "namespace"),
+        text_map(reference, "labels"),
+    );
     let at_name = at.field("name");
     match (name.is_empty(), namespace.is_empty()) {
         (false, _) => ident::validate_reference(&at_name, name, out),
@@ -229,7 +270,10 @@ fn reachable(at: &Path, reference: &Value, out: &mut Violations) {
     }
     let named = !name.is_empty() || !namespace.is_empty();
     if named && !labels.is_empty() {
-        out.add(at.field("labels"), "labels cannot be defined when name is specified");
+        out.add(
+            at.field("labels"),
+            "labels cannot be defined when name is specified",
+        );
     }
     if reference.get("port").is_some() {
         checks::port(&at.field("port"), number(reference, "port"), out);
@@ -239,7 +283,11 @@ fn reachable(at: &Path, reference: &Value, out: &mut Violations) {
 /// Listeners of zone proxies: each has its own name and its own address, also against the inbounds.
 fn listeners(at: &Path, net: &Value, out: &mut Violations) {
     let inbounds = list(net, "inbound");
-    let mut names: HashSet<&str> = inbounds.iter().map(|i| text(i, "name")).filter(|n| !n.is_empty()).collect();
+    let mut names: HashSet<&str> = inbounds
+        .iter()
+        .map(|i| text(i, "name"))
+        .filter(|n| !n.is_empty())
+        .collect();
     let taken: HashSet<(&str, u64)> = inbounds
         .iter()
         .map(|i| match text(i, "address") {
@@ -254,31 +302,60 @@ fn listeners(at: &Path, net: &Value, out: &mut Violations) {
         if !matches!(kind, "ZoneIngress" | "ZoneEgress") {
             out.add(at.field("type"), "type must be ZoneIngress or ZoneEgress");
         }
-        let (address, port, name) = (text(listener, "address"), number(listener, "port"), text(listener, "name"));
+        let (address, port, name) = (
+            text(listener, "address"),
+            number(listener, "port"),
+            text(listener, "name"),
+        );
         checks::address(&at, address, out);
         checks::port(&at.field("port"), port, out);
         if !name.is_empty() && !names.insert(name) {
-            out.add(at.field("name"), format!("name {} must be unique across inbounds and listeners", go::quote(name)));
+            out.add(
+                at.field("name"),
+                format!(
+                    "name {} must be unique across inbounds and listeners",
+                    go::quote(name)
+                ),
+            );
         }
         let place = (address, port);
         match used.get(&place) {
-            Some(other) if *other == kind => out.add(&at, format!("address:port {address}:{port} is already used by another listener")),
-            Some(_) => out.add(&at, format!("address:port {address}:{port} is used by listeners of different types")),
+            Some(other) if *other == kind => out.add(
+                &at,
+                format!("address:port {address}:{port} is already used by another listener"),
+            ),
+            Some(_) => out.add(
+                &at,
+                format!("address:port {address}:{port} is used by listeners of different types"),
+            ),
             None => {
                 used.insert(place, kind);
             }
         }
         if taken.contains(&place) {
-            out.add(&at, format!("address:port {address}:{port} collides with an inbound listener"));
+            out.add(
+                &at,
+                format!("address:port {address}:{port} collides with an inbound listener"),
+            );
         }
     }
 }
 
 fn http_probe(at: &Path, probe: &Value, out: &mut Violations) {
-    for field in ["path", "host"].into_iter().filter(|field| !text(probe, field).bytes().all(|b| b.is_ascii_graphic())) {
-        out.add(at.field(field), "must be ASCII without spaces and control characters");
+    for field in ["path", "host"]
+        .into_iter()
+        .filter(|field| !text(probe, field).bytes().all(|b| b.is_ascii_graphic()))
+    {
+        out.add(
+            at.field(field),
+            "must be ASCII without spaces and control characters",
+        );
     }
-    if text(probe, "path").bytes().next().is_some_and(|first| first != b'/') {
+    if text(probe, "path")
+        .bytes()
+        .next()
+        .is_some_and(|first| first != b'/')
+    {
         out.add(at.field("path"), "must begin with /");
     }
 }
@@ -287,7 +364,11 @@ fn probes(at: &Path, probes: &Value, out: &mut Violations) {
     checks::port(&at.field("port"), number(probes, "port"), out);
     for (i, endpoint) in list(probes, "endpoints").iter().enumerate() {
         let at = at.field("endpoints").index(i);
-        checks::port(&at.field("inboundPort"), number(endpoint, "inboundPort"), out);
+        checks::port(
+            &at.field("inboundPort"),
+            number(endpoint, "inboundPort"),
+            out,
+        );
         for field in ["inboundPath", "path"] {
             if !checks::is_url_path(text(endpoint, field)) {
                 out.add(at.field(field), "should be a valid URL Path");
@@ -298,12 +379,29 @@ fn probes(at: &Path, probes: &Value, out: &mut Violations) {
 
 /// What the control plane changes in a canonical Dataplane spec before it validates and stores it.
 ///
-/// The zone tag of every inbound and of the gateway is overwritten. An inbound without tags stays without when the mesh runs in mode
-/// Exclusive. When the proxy is created, inbounds with a `serviceProbe` start as not ready, because nothing has probed them yet.
-pub fn prepare_dataplane(zone: &str, mesh_mode: MeshServicesMode, create: bool, mut spec: Value) -> Value {
-    let Some(networking) = spec.get_mut("networking").and_then(Value::as_object_mut) else { return spec };
-    for inbound in networking.get_mut("inbound").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
-        let has_tags = inbound.get("tags").and_then(Value::as_object).is_some_and(|t| !t.is_empty());
+/// The zone tag of every inbound and of the gateway is overwritten. An inbound without tags stays
+/// without when the mesh runs in mode Exclusive. When the proxy is created, inbounds with a
+/// `serviceProbe` start as not ready, because nothing has probed them yet.
+pub fn prepare_dataplane(
+    zone: &str,
+    mesh_mode: MeshServicesMode,
+    create: bool,
+    mut spec: Value,
+) -> Value {
+    let Some(networking) = spec.get_mut("networking").and_then(Value::as_object_mut) else {
+        return spec;
+    };
+    for inbound in networking
+        .get_mut("inbound")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
+        let has_tags = inbound
+            .get("tags")
+            .and_then(Value::as_object)
+            .is_some_and(|t| !t.is_empty());
         if has_tags || mesh_mode != MeshServicesMode::Exclusive {
             set_zone(inbound, zone);
         }
@@ -332,29 +430,52 @@ mod tests {
 
     #[test]
     fn prepared() {
-        let spec = json!({"networking": {
-            "inbound": [{"port": 1}, {"port": 2, "tags": {"kuma.io/zone": "x"}, "serviceProbe": {"tcp": {}}}],
-            "gateway": {"tags": {"kuma.io/service": "g"}},
-        }});
+        let spec = json!({
+            "networking": {
+                "inbound": [
+                    {"port": 1},
+                    {"port": 2, "tags": {"kuma.io/zone": "x"}, "serviceProbe": {"tcp": {}}},
+                ],
+                "gateway": {"tags": {"kuma.io/service": "g"}},
+            },
+        });
         let out = prepare_dataplane("z", MeshServicesMode::Exclusive, true, spec.clone());
         assert_eq!(
             out,
-            json!({"networking": {
-                "inbound": [
-                    {"port": 1},
-                    {"port": 2, "tags": {"kuma.io/zone": "z"}, "serviceProbe": {"tcp": {}}, "state": "NotReady", "health": {}},
-                ],
-                "gateway": {"tags": {"kuma.io/service": "g", "kuma.io/zone": "z"}},
-            }})
+            json!({
+                "networking": {
+                    "inbound": [
+                        {"port": 1},
+                        {
+                            "port": 2,
+                            "tags": {"kuma.io/zone": "z"},
+                            "serviceProbe": {"tcp": {}},
+                            "state": "NotReady",
+                            "health": {},
+                        },
+                    ],
+                    "gateway": {"tags": {"kuma.io/service": "g", "kuma.io/zone": "z"}},
+                },
+            })
         );
         let out = prepare_dataplane("z", MeshServicesMode::Disabled, false, spec);
-        assert_eq!(out["networking"]["inbound"][0], json!({"port": 1, "tags": {"kuma.io/zone": "z"}}));
+        assert_eq!(
+            out["networking"]["inbound"][0],
+            json!({"port": 1, "tags": {"kuma.io/zone": "z"}})
+        );
         assert_eq!(out["networking"]["inbound"][1].get("state"), None);
-        assert_eq!(prepare_dataplane("z", MeshServicesMode::Disabled, true, json!({})), json!({}));
+        assert_eq!(
+            prepare_dataplane("z", MeshServicesMode::Disabled, true, json!({})),
+            json!({})
+        );
     }
 
     fn errors(networking: Value) -> Vec<String> {
-        let spec = crate::protobuf::canonicalize(crate::protobuf::message::<crate::Dataplane>(), &json!({ "networking": networking })).unwrap();
+        let spec = crate::protobuf::canonicalize(
+            crate::protobuf::message::<crate::Dataplane>(),
+            &json!({ "networking": networking }),
+        )
+        .unwrap();
         let mut out = Violations::new();
         validate(&ValidateContext::default(), &spec, &mut out);
         out.into_iter().map(|v| v.to_string()).collect()
@@ -362,20 +483,33 @@ mod tests {
 
     #[test]
     fn admin_port() {
-        let with = |inbound: Value| errors(json!({"address": "10.0.0.1", "admin": {"port": 9901}, "inbound": [inbound]}));
+        let with = |inbound: Value| {
+            errors(json!({"address": "10.0.0.1", "admin": {"port": 9901}, "inbound": [inbound]}))
+        };
         assert!(with(json!({"port": 9901})).is_empty());
         let refused = ["networking.admin.port: must differ from inbound"];
         assert_eq!(with(json!({"port": 9901, "address": "127.0.0.1"})), refused);
         assert_eq!(with(json!({"port": 9901, "address": "0.0.0.0"})), refused);
-        assert_eq!(with(json!({"port": 80, "servicePort": 9901, "serviceAddress": "127.0.0.1"})), refused);
+        assert_eq!(
+            with(json!({"port": 80, "servicePort": 9901, "serviceAddress": "127.0.0.1"})),
+            refused
+        );
         assert!(with(json!({"port": 80, "servicePort": 9901})).is_empty());
     }
 
     #[test]
     fn references() {
-        let with = |r: Value| errors(json!({"address": "10.0.0.1", "transparentProxying": {"reachableBackends": {"refs": [r]}}}));
+        let with = |r: Value| {
+            errors(json!({
+                "address": "10.0.0.1",
+                "transparentProxying": {"reachableBackends": {"refs": [r]}},
+            }))
+        };
         let at = "networking.transparentProxing.reachableBackends.refs[0]";
-        assert_eq!(with(json!({"kind": "MeshService"})), [format!("{at}.name: name or labels are required")]);
+        assert_eq!(
+            with(json!({"kind": "MeshService"})),
+            [format!("{at}.name: name or labels are required")]
+        );
         assert_eq!(
             with(json!({"kind": "x", "namespace": "ns", "labels": {"a": "b"}})),
             [
@@ -387,21 +521,41 @@ mod tests {
         assert_eq!(with(json!({"kind": "MeshService", "name": "A"})).len(), 1);
         assert_eq!(
             with(json!({"kind": "MeshService", "name": "a", "labels": {"a": "b"}})),
-            [format!("{at}.labels: labels cannot be defined when name is specified")]
+            [format!(
+                "{at}.labels: labels cannot be defined when name is specified"
+            )]
         );
         assert!(with(json!({"kind": "MeshService", "name": "a", "port": 80})).is_empty());
     }
 
     #[test]
     fn zone_listeners() {
-        let listener = |kind: &str, port: u64| json!({"type": kind, "address": "10.0.0.1", "port": port});
-        let with = |listeners: Value| errors(json!({"address": "10.0.0.1", "inbound": [{"port": 80}], "listeners": listeners}));
-        assert!(with(json!([listener("ZoneIngress", 1), listener("ZoneEgress", 2)])).is_empty());
+        let listener =
+            |kind: &str, port: u64| json!({"type": kind, "address": "10.0.0.1", "port": port});
+        let with = |listeners: Value| {
+            errors(
+                json!({"address": "10.0.0.1", "inbound": [{"port": 80}], "listeners": listeners}),
+            )
+        };
+        assert!(
+            with(json!([
+                listener("ZoneIngress", 1),
+                listener("ZoneEgress", 2)
+            ]))
+            .is_empty()
+        );
         assert_eq!(
-            with(json!([listener("ZoneIngress", 1), listener("ZoneEgress", 1), listener("ZoneEgress", 80), {"address": "10.0.0.1", "port": 3}])),
+            with(json!([
+                listener("ZoneIngress", 1),
+                listener("ZoneEgress", 1),
+                listener("ZoneEgress", 80),
+                {"address": "10.0.0.1", "port": 3},
+            ])),
             [
-                "networking.listeners[1]: address:port 10.0.0.1:1 is used by listeners of different types",
-                "networking.listeners[2]: address:port 10.0.0.1:80 collides with an inbound listener",
+                "networking.listeners[1]: address:port 10.0.0.1:1 is used by listeners of \
+                 different types",
+                "networking.listeners[2]: address:port 10.0.0.1:80 collides with an inbound \
+                 listener",
                 "networking.listeners[3].type: type must be ZoneIngress or ZoneEgress",
             ]
         );
@@ -409,12 +563,24 @@ mod tests {
 
     #[test]
     fn what_is_prepared_stays_valid() {
-        let spec = json!({"networking": {"address": "10.0.0.1", "inbound": [{"port": 80}], "transparentProxying": {}}});
+        let spec = json!({
+            "networking": {
+                "address": "10.0.0.1",
+                "inbound": [{"port": 80}],
+                "transparentProxying": {},
+            },
+        });
         let prepared = prepare_dataplane("z", MeshServicesMode::Disabled, true, spec);
-        assert_eq!(prepared["networking"]["inbound"][0]["tags"], json!({"kuma.io/zone": "z"}));
+        assert_eq!(
+            prepared["networking"]["inbound"][0]["tags"],
+            json!({"kuma.io/zone": "z"})
+        );
         assert_eq!(errors(prepared["networking"].clone()), Vec::<String>::new());
         assert_eq!(
-            errors(json!({"address": "10.0.0.1", "inbound": [{"port": 80, "tags": {"kuma.io/zone": "z", "v": "1"}}]})),
+            errors(json!({
+                "address": "10.0.0.1",
+                "inbound": [{"port": 80, "tags": {"kuma.io/zone": "z", "v": "1"}}],
+            })),
             ["networking.inbound[0].tags[\"kuma.io/service\"]: tag has to exist"]
         );
     }

@@ -21,29 +21,42 @@ static BUILTIN: Message = Message {
         "caCert",
         Type::Message(&Message {
             name: "kuma.plugins.ca.BuiltinCertificateAuthorityConfig.CaCert",
-            fields: &[field(1, "RSAbits", Type::U32), field(2, "expiration", Type::String)],
+            fields: &[
+                field(1, "RSAbits", Type::U32),
+                field(2, "expiration", Type::String),
+            ],
         }),
     )],
 };
 static PROVIDED: Message = Message {
     name: "kuma.plugins.ca.ProvidedCertificateAuthorityConfig",
-    fields: &[field(1, "cert", DataSource::TYPE), field(2, "key", DataSource::TYPE)],
+    fields: &[
+        field(1, "cert", DataSource::TYPE),
+        field(2, "key", DataSource::TYPE),
+    ],
 };
 
 /// Longest name of a Secret of a builtin backend.
 const MAX_SECRET_NAME: usize = 255;
 
-/// What a canonical data source lacks: (field below the source, message). Loading it is the caller's part.
+/// What a canonical data source lacks: (field below the source, message). Loading it is the
+/// caller's part.
 pub(super) fn source_error(source: &Value) -> Option<(&'static str, &'static str)> {
-    let given = ["secret", "file", "inline", "inlineString"].into_iter().find_map(|f| Some((f, source.get(f)?.as_str()?)));
+    let given = ["secret", "file", "inline", "inlineString"]
+        .into_iter()
+        .find_map(|f| Some((f, source.get(f)?.as_str()?)));
     match given {
-        None => Some(("", "data source has to be chosen. Available sources: secret, file, inline")),
+        None => Some((
+            "",
+            "data source has to be chosen. Available sources: secret, file, inline",
+        )),
         Some((field, "")) => Some((field, EMPTY)),
         Some(_) => None,
     }
 }
 
-/// Rules of the CA plugins on a canonical Mesh spec that need no cryptography: types, names, presence of data sources.
+/// Rules of the CA plugins on a canonical Mesh spec that need no cryptography: types, names,
+/// presence of data sources.
 pub fn validate_backends(mesh: &str, spec: &Value, out: &mut Violations) {
     let mtls = spec.get("mtls").unwrap_or(&Value::Null);
     let skip = checks::flag(mtls, "skipValidation");
@@ -55,10 +68,16 @@ pub fn validate_backends(mesh: &str, spec: &Value, out: &mut Violations) {
             "builtin" => builtin(mesh, text(backend, "name"), &conf_path(i), conf, out),
             "provided" if skip => {}
             "provided" => provided(&conf_path(i), conf, out),
-            // `skipValidation` only leaves out the trial certificate: a credential in a wrong field would not be hidden.
-            kind if external_ca::TYPES.contains(&kind) => drop(ExternalConf::read(kind, conf, &conf_path(i), out)),
+            // `skipValidation` only leaves out the trial certificate: a credential in a wrong field
+            // would not be hidden.
+            kind if external_ca::TYPES.contains(&kind) => {
+                drop(ExternalConf::read(kind, conf, &conf_path(i), out))
+            }
             _ => {
-                out.add(at.field("type"), "could not find installed plugin for this type");
+                out.add(
+                    at.field("type"),
+                    "could not find installed plugin for this type",
+                );
                 return;
             }
         }
@@ -76,7 +95,10 @@ fn builtin(mesh: &str, name: &str, at: &Path, conf: &Value, out: &mut Violations
         Ok(conf) => {
             let expiration = conf.get("caCert").map_or("", |c| text(c, "expiration"));
             if !expiration.is_empty() && parse_lifetime(expiration).is_none() {
-                out.add(at.field("caCert").field("expiration"), "has to be a valid format");
+                out.add(
+                    at.field("caCert").field("expiration"),
+                    "has to be a valid format",
+                );
             }
         }
     }
@@ -84,9 +106,15 @@ fn builtin(mesh: &str, name: &str, at: &Path, conf: &Value, out: &mut Violations
     // The path repeats itself, as Kuma writes it.
     let at = at.field("mtls.backends.name");
     if secret.len() > MAX_SECRET_NAME {
-        out.add(at, format!("Backend name is too long. Max length: {MAX_SECRET_NAME}"));
+        out.add(
+            at,
+            format!("Backend name is too long. Max length: {MAX_SECRET_NAME}"),
+        );
     } else if !ident::is_rfc1123_subdomain(&secret) {
-        out.add(at, format!("{} name must be valid dns name", go::quote(name)));
+        out.add(
+            at,
+            format!("{} name must be valid dns name", go::quote(name)),
+        );
     }
 }
 
@@ -128,33 +156,66 @@ mod tests {
             [r#"mtls.backends[0].conf.mtls.backends.name: "B_" name must be valid dns name"#]
         );
         assert_eq!(
-            errors("m", &mesh(json!({"name": "b".repeat(250), "type": "builtin"}))),
-            ["mtls.backends[0].conf.mtls.backends.name: Backend name is too long. Max length: 255"]
+            errors(
+                "m",
+                &mesh(json!({"name": "b".repeat(250), "type": "builtin"}))
+            ),
+            [
+                "mtls.backends[0].conf.mtls.backends.name: Backend name is too long. Max length: \
+                 255"
+            ]
         );
         assert_eq!(
             errors("m", &mesh(json!({"name": "b", "type": "unknown"}))),
             ["mtls.backends[0].type: could not find installed plugin for this type"]
         );
-        let with = |cert: Value| mesh(json!({"name": "b", "type": "builtin", "conf": {"caCert": cert}}));
+        let with =
+            |cert: Value| mesh(json!({"name": "b", "type": "builtin", "conf": {"caCert": cert}}));
         assert!(errors("m", &with(json!({"RSAbits": 4096, "expiration": "1y"}))).is_empty());
-        assert_eq!(errors("m", &with(json!({"expiration": "1 year"}))), ["mtls.backends[0].conf.caCert.expiration: has to be a valid format"]);
+        assert_eq!(
+            errors("m", &with(json!({"expiration": "1 year"}))),
+            ["mtls.backends[0].conf.caCert.expiration: has to be a valid format"]
+        );
         assert_eq!(
             errors("m", &with(json!({"RSAbits": "x"}))),
-            ["mtls.backends[0].conf: could not convert backend config: json: cannot unmarshal string into Go value of type uint32"]
+            [
+                "mtls.backends[0].conf: could not convert backend config: json: cannot unmarshal \
+                 string into Go value of type uint32"
+            ]
         );
     }
 
     #[test]
     fn provided_sources() {
         assert_eq!(
-            errors("m", &mesh(json!({"name": "p", "type": "provided", "conf": {"key": {"secret": ""}}}))),
-            ["mtls.backends[0].conf.cert: has to be defined", "mtls.backends[0].conf.key.secret: cannot be empty"]
+            errors(
+                "m",
+                &mesh(json!({"name": "p", "type": "provided", "conf": {"key": {"secret": ""}}}))
+            ),
+            [
+                "mtls.backends[0].conf.cert: has to be defined",
+                "mtls.backends[0].conf.key.secret: cannot be empty"
+            ]
         );
         assert_eq!(
-            errors("m", &mesh(json!({"name": "p", "type": "provided", "conf": {"cert": {}, "key": {"file": "/k"}}}))),
-            ["mtls.backends[0].conf.cert: data source has to be chosen. Available sources: secret, file, inline"]
+            errors(
+                "m",
+                &mesh(json!({
+                    "name": "p",
+                    "type": "provided",
+                    "conf": {"cert": {}, "key": {"file": "/k"}},
+                }))
+            ),
+            [
+                "mtls.backends[0].conf.cert: data source has to be chosen. Available sources: \
+                 secret, file, inline"
+            ]
         );
-        let full = mesh(json!({"name": "p", "type": "provided", "conf": {"cert": {"inline": "YWJj"}, "key": {"secret": "s"}}}));
+        let full = mesh(json!({
+            "name": "p",
+            "type": "provided",
+            "conf": {"cert": {"inline": "YWJj"}, "key": {"secret": "s"}},
+        }));
         assert!(errors("m", &full).is_empty());
     }
 }

@@ -1,6 +1,8 @@
-//! The `conf` of the CA backends `vault`, `acmpca` and `certmanager`, which is also the `config` of the MeshIdentity extensions of these names.
+//! The `conf` of the CA backends `vault`, `acmpca` and `certmanager`, which is also the `config` of
+//! the MeshIdentity extensions of these names.
 //!
-//! Every field with a credential is a data source, under a name that [`crate::hidden`] takes for secret. No message quotes a value.
+//! Every field with a credential is a data source, under a name that [`crate::hidden`] takes for
+//! secret. No message quotes a value.
 
 use super::{ca::source_error, parse_lifetime};
 use crate::{
@@ -40,7 +42,8 @@ pub struct Vault {
     pub intermediate: Option<Intermediate>,
 }
 
-/// The CA signs one intermediate for each zone, which issues the proxies' certificates. Kong Mesh lacks this field.
+/// The CA signs one intermediate for each zone, which issues the proxies' certificates. Kong Mesh
+/// lacks this field.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Intermediate {
@@ -78,7 +81,11 @@ pub struct VaultTls {
 
 /// `conf.fromCp.auth`. Each `path` is the mount path of the method, and defaults to Vault's.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase", rename_all_fields = "camelCase")]
+#[serde(
+    deny_unknown_fields,
+    rename_all = "camelCase",
+    rename_all_fields = "camelCase"
+)]
 pub enum VaultAuth {
     Token(DataSource),
     Tls {
@@ -178,16 +185,24 @@ pub struct IssuerRef {
 }
 
 impl ExternalConf {
-    /// Reads and validates the `conf` of one of the [`TYPES`]. It returns `None` if it has added a violation.
+    /// Reads and validates the `conf` of one of the [`TYPES`]. It returns `None` if it has added a
+    /// violation.
     pub fn read(kind: &str, conf: &Value, at: &Path, out: &mut Violations) -> Option<Self> {
         let mut found = Violations::new();
-        let conf = Self::decode(kind, conf, at, &mut found).inspect(|conf| conf.validate(at, &mut found)).filter(|_| found.is_empty());
+        let conf = Self::decode(kind, conf, at, &mut found)
+            .inspect(|conf| conf.validate(at, &mut found))
+            .filter(|_| found.is_empty());
         out.extend(found);
         conf
     }
 
     /// Reads a `conf` without validating its values.
-    pub(super) fn decode(kind: &str, conf: &Value, at: &Path, out: &mut Violations) -> Option<Self> {
+    pub(super) fn decode(
+        kind: &str,
+        conf: &Value,
+        at: &Path,
+        out: &mut Violations,
+    ) -> Option<Self> {
         match kind {
             "vault" => decode(conf, at, out).map(Self::Vault),
             "acmpca" => decode(conf, at, out).map(Self::AcmPca),
@@ -206,9 +221,13 @@ impl ExternalConf {
             Self::AcmPca(pca) => &pca.intermediate,
             Self::CertManager(manager) => &manager.intermediate,
         };
-        intermediate
-            .as_ref()
-            .map(|i| if i.expiration.is_empty() { DEFAULT_INTERMEDIATE_LIFETIME } else { parse_lifetime(&i.expiration).unwrap_or_default() })
+        intermediate.as_ref().map(|i| {
+            if i.expiration.is_empty() {
+                DEFAULT_INTERMEDIATE_LIFETIME
+            } else {
+                parse_lifetime(&i.expiration).unwrap_or_default()
+            }
+        })
     }
 
     /// Each data source with its field. The most secret one is last.
@@ -216,16 +235,39 @@ impl ExternalConf {
         let mut all = Vec::new();
         match self {
             Self::Vault(vault) => {
-                all.extend(vault.from_cp.tls.ca_cert.iter().map(|source| ("fromCp.tls.caCert", source)));
+                all.extend(
+                    vault
+                        .from_cp
+                        .tls
+                        .ca_cert
+                        .iter()
+                        .map(|source| ("fromCp.tls.caCert", source)),
+                );
                 match &vault.from_cp.auth {
                     Some(VaultAuth::Token(token)) => all.push(("fromCp.auth.token", token)),
-                    Some(VaultAuth::Tls { client_cert, client_key, .. }) => {
-                        all.extend([("fromCp.auth.tls.clientCert", client_cert), ("fromCp.auth.tls.clientKey", client_key)]);
+                    Some(VaultAuth::Tls {
+                        client_cert,
+                        client_key,
+                        ..
+                    }) => {
+                        all.extend([
+                            ("fromCp.auth.tls.clientCert", client_cert),
+                            ("fromCp.auth.tls.clientKey", client_key),
+                        ]);
                     }
-                    Some(VaultAuth::AppRole { role_id, secret_id, .. }) => {
-                        all.extend([("fromCp.auth.appRole.roleId", role_id), ("fromCp.auth.appRole.secretId", secret_id)]);
+                    Some(VaultAuth::AppRole {
+                        role_id, secret_id, ..
+                    }) => {
+                        all.extend([
+                            ("fromCp.auth.appRole.roleId", role_id),
+                            ("fromCp.auth.appRole.secretId", secret_id),
+                        ]);
                     }
-                    Some(VaultAuth::Kubernetes { token, .. }) => all.extend(token.iter().map(|source| ("fromCp.auth.kubernetes.token", source))),
+                    Some(VaultAuth::Kubernetes { token, .. }) => all.extend(
+                        token
+                            .iter()
+                            .map(|source| ("fromCp.auth.kubernetes.token", source)),
+                    ),
                     Some(VaultAuth::Aws { .. }) | None => {}
                 }
             }
@@ -234,23 +276,36 @@ impl ExternalConf {
                 if let Some(keys) = &pca.auth.aws_credentials {
                     all.extend([
                         ("auth.awsCredentials.accessKey", &keys.access_key),
-                        ("auth.awsCredentials.accessKeySecret", &keys.access_key_secret),
+                        (
+                            "auth.awsCredentials.accessKeySecret",
+                            &keys.access_key_secret,
+                        ),
                     ]);
                 }
             }
-            Self::CertManager(manager) => all.extend(manager.ca_cert.iter().map(|source| ("caCert", source))),
+            Self::CertManager(manager) => {
+                all.extend(manager.ca_cert.iter().map(|source| ("caCert", source)))
+            }
         }
         all
     }
 
-    /// Whether it logs in with what the control plane's machine has: a file, a service account, an AWS role or a Vault agent.
+    /// Whether it logs in with what the control plane's machine has: a file, a service account, an
+    /// AWS role or a Vault agent.
     pub fn uses_node_credentials(&self) -> bool {
         let is_ambient = match self {
-            Self::Vault(vault) => matches!(vault.from_cp.auth, None | Some(VaultAuth::Aws { .. } | VaultAuth::Kubernetes { token: None, .. })),
+            Self::Vault(vault) => matches!(
+                vault.from_cp.auth,
+                None | Some(VaultAuth::Aws { .. } | VaultAuth::Kubernetes { token: None, .. })
+            ),
             Self::AcmPca(pca) => pca.auth.aws_credentials.is_none(),
             Self::CertManager(_) => true,
         };
-        is_ambient || self.sources().iter().any(|(_, source)| source.file.is_some())
+        is_ambient
+            || self
+                .sources()
+                .iter()
+                .any(|(_, source)| source.file.is_some())
     }
 
     fn validate(&self, at: &Path, out: &mut Violations) {
@@ -262,8 +317,14 @@ impl ExternalConf {
             }
         }
         let is_direct = self.intermediate().is_none();
-        if self.intermediate().is_some_and(|lifetime| lifetime < Duration::from_secs(10)) {
-            out.add(at.field("intermediate.expiration"), "has to be a lifetime such as 7d, of at least 10s");
+        if self
+            .intermediate()
+            .is_some_and(|lifetime| lifetime < Duration::from_secs(10))
+        {
+            out.add(
+                at.field("intermediate.expiration"),
+                "has to be a lifetime such as 7d, of at least 10s",
+            );
         }
         let (template, at) = match self {
             Self::Vault(vault) => {
@@ -272,8 +333,21 @@ impl ExternalConf {
             }
             Self::AcmPca(pca) => {
                 let parts: Vec<&str> = pca.arn.splitn(6, ':').collect();
-                if !matches!(parts[..], ["arn", _, "acm-pca", region, _, id] if is_name(region) && id.starts_with("certificate-authority/")) {
-                    out.add(at.field("arn"), "has to be arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID");
+                if !matches!(
+                    parts[..],
+                    [
+                        "arn",
+                        _,
+                        "acm-pca",
+                        region,
+                        _,
+                        id
+                    ] if is_name(region) && id.starts_with("certificate-authority/")
+                ) {
+                    out.add(
+                        at.field("arn"),
+                        "has to be arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID",
+                    );
                 }
                 check_address(&pca.endpoint, &at.field("endpoint"), out);
                 (&pca.common_name, at.field("commonName"))
@@ -285,7 +359,10 @@ impl ExternalConf {
         };
         match Template::parse(template, FUNCTIONS) {
             Err(e) => out.add(at, format!("couldn't parse template: {e}")),
-            Ok(_) if !is_direct && !template.is_empty() => out.add(at, "cannot be used with an intermediate, whose certificates have no common name"),
+            Ok(_) if !is_direct && !template.is_empty() => out.add(
+                at,
+                "cannot be used with an intermediate, whose certificates have no common name",
+            ),
             Ok(_) => {}
         }
     }
@@ -314,9 +391,19 @@ impl VaultServer {
             Some(VaultAuth::Token(_)) | None => None,
         };
         // These become parts of a URL, and must not lead to another endpoint of Vault.
-        for (field, path) in [("namespace", &self.namespace), ("pki", &self.pki), ("role", &self.role)].into_iter().chain(login) {
+        for (field, path) in [
+            ("namespace", &self.namespace),
+            ("pki", &self.pki),
+            ("role", &self.role),
+        ]
+        .into_iter()
+        .chain(login)
+        {
             if !path.is_empty() && !path.trim_matches('/').split('/').all(is_name) {
-                out.add(at.field(field), "has to be a path of letters, digits, '-', '_' and '.'");
+                out.add(
+                    at.field(field),
+                    "has to be a path of letters, digits, '-', '_' and '.'",
+                );
             }
         }
     }
@@ -327,52 +414,95 @@ impl CertManager {
         if self.issuer_ref.name.is_empty() {
             out.add(at.field("issuerRef.name"), DEFINED);
         }
-        let is_dns_name = |name: &String| name.len() <= 253 && is_name(name.strip_prefix("*.").unwrap_or(name));
+        let is_dns_name =
+            |name: &String| name.len() <= 253 && is_name(name.strip_prefix("*.").unwrap_or(name));
         if self.dns_names.len() > MAX_DNS_NAMES || !self.dns_names.iter().all(is_dns_name) {
-            out.add(at.field("dnsNames"), format!("has to be at most {MAX_DNS_NAMES} DNS names"));
+            out.add(
+                at.field("dnsNames"),
+                format!("has to be at most {MAX_DNS_NAMES} DNS names"),
+            );
         } else if !is_direct && !self.dns_names.is_empty() {
-            out.add(at.field("dnsNames"), "cannot be used with an intermediate, whose certificates have no DNS names");
+            out.add(
+                at.field("dnsNames"),
+                "cannot be used with an intermediate, whose certificates have no DNS names",
+            );
         }
     }
 }
 
 fn is_name(text: &str) -> bool {
-    !text.trim_matches('.').is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+    !text.trim_matches('.').is_empty()
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
 /// A user or a query could hold a credential that nothing hides.
 fn check_address(address: &str, at: &Path, out: &mut Violations) {
-    let is_plain = |url: RequestUri<'_>| ["http", "https"].contains(&url.scheme) && !url.host.is_empty() && !address.contains(['@', '?', '#']);
+    let is_plain = |url: RequestUri<'_>| {
+        ["http", "https"].contains(&url.scheme)
+            && !url.host.is_empty()
+            && !address.contains(['@', '?', '#'])
+    };
     if !address.is_empty() && !RequestUri::parse(address).is_some_and(is_plain) {
-        out.add(at, "has to be an http or https URL without a user or a query");
+        out.add(
+            at,
+            "has to be an http or https URL without a user or a query",
+        );
     }
 }
 
 fn decode<T: DeserializeOwned>(conf: &Value, at: &Path, out: &mut Violations) -> Option<T> {
-    // Serde would take a list for the fields of a struct, and a credential in it would have no secret name.
+    // Serde would take a list for the fields of a struct, and a credential in it would have no
+    // secret name.
     fn has_list(value: &Value) -> bool {
-        value.is_array() || value.as_object().is_some_and(|fields| fields.iter().any(|(name, field)| name != "dnsNames" && has_list(field)))
+        value.is_array()
+            || value.as_object().is_some_and(|fields| {
+                fields
+                    .iter()
+                    .any(|(name, field)| name != "dnsNames" && has_list(field))
+            })
     }
     if !conf.is_object() || has_list(conf) {
-        out.add(at, if conf.is_null() { DEFINED } else { "has to be an object without lists" });
+        out.add(
+            at,
+            if conf.is_null() {
+                DEFINED
+            } else {
+                "has to be an object without lists"
+            },
+        );
         return None;
     }
     let report = |e: serde_path_to_error::Error<serde_json::Error>| {
         let (path, text) = (e.path().to_string(), e.inner().to_string());
         let message = match text.split_once("expected ") {
             _ if text.starts_with("missing field") => text.clone(),
-            Some((_, known)) if text.starts_with("unknown field") => format!("unknown field, expected {known}"),
-            _ if path == "fromCp.auth" => "has to have exactly one of token, tls, aws, appRole and kubernetes".to_owned(),
-            _ if text.ends_with("DataSource") => "has to be a data source, such as {secret: NAME}".to_owned(),
+            Some((_, known)) if text.starts_with("unknown field") => {
+                format!("unknown field, expected {known}")
+            }
+            _ if path == "fromCp.auth" => {
+                "has to have exactly one of token, tls, aws, appRole and kubernetes".to_owned()
+            }
+            _ if text.ends_with("DataSource") => {
+                "has to be a data source, such as {secret: NAME}".to_owned()
+            }
             _ => "has the wrong type or value".to_owned(),
         };
-        out.add(at.field(&path.chars().take(100).collect::<String>()), message);
+        out.add(
+            at.field(&path.chars().take(100).collect::<String>()),
+            message,
+        );
     };
     serde_path_to_error::deserialize(conf).map_err(report).ok()
 }
 
-/// Renders a `commonName` template for a proxy. `tag "NAME"` is the first value of a tag, and `replace OLD NEW` works in a pipe.
-pub fn common_name(template: &str, tags: &BTreeMap<String, BTreeSet<String>>) -> Result<String, String> {
+/// Renders a `commonName` template for a proxy. `tag "NAME"` is the first value of a tag, and
+/// `replace OLD NEW` works in a pipe.
+pub fn common_name(
+    template: &str,
+    tags: &BTreeMap<String, BTreeSet<String>>,
+) -> Result<String, String> {
     struct Tags<'a>(&'a BTreeMap<String, BTreeSet<String>>);
     impl Data for Tags<'_> {
         fn field(&self, _: &str) -> Option<String> {
@@ -380,7 +510,12 @@ pub fn common_name(template: &str, tags: &BTreeMap<String, BTreeSet<String>>) ->
         }
         fn call(&self, function: &str, arguments: &[String]) -> Result<String, String> {
             match (function, arguments) {
-                ("tag", [name]) => Ok(self.0.get(name).and_then(BTreeSet::first).cloned().unwrap_or_default()),
+                ("tag", [name]) => Ok(self
+                    .0
+                    .get(name)
+                    .and_then(BTreeSet::first)
+                    .cloned()
+                    .unwrap_or_default()),
                 ("replace", [old, new, text]) if new.len() <= 64 => Ok(text.replace(old, new)),
                 _ => Err(format!("wrong arguments for {function}")),
             }
@@ -396,37 +531,76 @@ mod tests {
 
     fn errors(kind: &str, conf: &Value) -> Vec<String> {
         let mut out = Violations::new();
-        assert_eq!(ExternalConf::read(kind, conf, &Path::of("conf"), &mut out).is_some(), out.is_empty());
+        assert_eq!(
+            ExternalConf::read(kind, conf, &Path::of("conf"), &mut out).is_some(),
+            out.is_empty()
+        );
         out.into_iter().map(|v| v.to_string()).collect()
     }
 
     fn vault(auth: Value) -> Value {
-        json!({"fromCp": {"address": "https://vault.test:8200", "pki": "mesh/pki", "role": "dp", "auth": auth}})
+        json!({
+            "fromCp": {
+                "address": "https://vault.test:8200",
+                "pki": "mesh/pki",
+                "role": "dp",
+                "auth": auth,
+            },
+        })
     }
 
     #[test]
     fn every_inline_credential_is_hidden() {
-        let (secret, public) = (json!({"inlineString": "hunter2"}), json!({"secret": "public"}));
+        let (secret, public) = (
+            json!({"inlineString": "hunter2"}),
+            json!({"secret": "public"}),
+        );
         let keys = json!({"awsCredentials": {"accessKey": secret, "accessKeySecret": secret}});
         for (kind, conf) in [
             ("vault", vault(json!({"token": secret}))),
-            ("vault", vault(json!({"tls": {"clientCert": public, "clientKey": secret}}))),
-            ("vault", vault(json!({"appRole": {"roleId": public, "secretId": secret}}))),
-            ("vault", vault(json!({"kubernetes": {"role": "cp", "token": secret}}))),
-            ("acmpca", json!({"arn": "arn:aws:acm-pca:eu-west-1:1:certificate-authority/a", "auth": keys})),
+            (
+                "vault",
+                vault(json!({"tls": {"clientCert": public, "clientKey": secret}})),
+            ),
+            (
+                "vault",
+                vault(json!({"appRole": {"roleId": public, "secretId": secret}})),
+            ),
+            (
+                "vault",
+                vault(json!({"kubernetes": {"role": "cp", "token": secret}})),
+            ),
+            (
+                "acmpca",
+                json!({"arn": "arn:aws:acm-pca:eu-west-1:1:certificate-authority/a", "auth": keys}),
+            ),
         ] {
             assert_eq!(errors(kind, &conf), [""; 0]);
-            assert!(!hidden::masked(&conf.to_string()).contains("hunter2"), "{conf}");
+            assert!(
+                !hidden::masked(&conf.to_string()).contains("hunter2"),
+                "{conf}"
+            );
         }
     }
 
     #[test]
     fn cert_manager_needs_an_issuer_and_plain_dns_names() {
-        let with = |name: &str, dns: &str| json!({"issuerRef": {"name": name, "kind": "ClusterIssuer"}, "dnsNames": [dns]});
-        assert_eq!(errors(CERT_MANAGER, &with("mesh", "*.example.org")), [""; 0]);
+        let with = |name: &str, dns: &str| {
+            json!({
+                "issuerRef": {"name": name, "kind": "ClusterIssuer"},
+                "dnsNames": [dns],
+            })
+        };
+        assert_eq!(
+            errors(CERT_MANAGER, &with("mesh", "*.example.org")),
+            [""; 0]
+        );
         assert_eq!(
             errors(CERT_MANAGER, &with("", "a b")),
-            ["conf.issuerRef.name: has to be defined", "conf.dnsNames: has to be at most 32 DNS names"]
+            [
+                "conf.issuerRef.name: has to be defined",
+                "conf.dnsNames: has to be at most 32 DNS names"
+            ]
         );
     }
 
@@ -444,22 +618,42 @@ mod tests {
             json!({"aws": {}, "token": {"inlineString": "hunter2"}}),
         ];
         for conf in auths.map(vault).into_iter().chain([in_address]) {
-            assert!(matches!(&errors("vault", &conf)[..], [only] if only.starts_with("conf") && !only.contains("hunter2")), "{conf}");
+            assert!(
+                matches!(
+                    &errors("vault", &conf)[..],
+                    [only] if only.starts_with("conf") && !only.contains("hunter2")
+                ),
+                "{conf}"
+            );
         }
     }
 
     #[test]
     fn only_the_direct_mode_needs_a_role_and_no_path_leaves_its_mount() {
-        let mut conf = json!({"fromCp": {"agentAddress": "http://127.0.0.1:8100", "pki": "pki/../sys"}});
+        let mut conf =
+            json!({"fromCp": {"agentAddress": "http://127.0.0.1:8100", "pki": "pki/../sys"}});
         let outside = "conf.fromCp.pki: has to be a path of letters, digits, '-', '_' and '.'";
-        assert_eq!(errors("vault", &conf), ["conf.fromCp.role: has to be defined", outside]);
+        assert_eq!(
+            errors("vault", &conf),
+            ["conf.fromCp.role: has to be defined", outside]
+        );
         conf["intermediate"] = json!({});
         assert_eq!(errors("vault", &conf), [outside]);
     }
 
     #[test]
     fn common_names_come_from_tags() {
-        let tags = BTreeMap::from([("kuma.io/service".to_owned(), BTreeSet::from(["web_shop".to_owned()]))]);
-        assert_eq!(common_name(r#"{{ tag "kuma.io/service" | replace "_" "-" }}.mesh"#, &tags).unwrap(), "web-shop.mesh");
+        let tags = BTreeMap::from([(
+            "kuma.io/service".to_owned(),
+            BTreeSet::from(["web_shop".to_owned()]),
+        )]);
+        assert_eq!(
+            common_name(
+                r#"{{ tag "kuma.io/service" | replace "_" "-" }}.mesh"#,
+                &tags
+            )
+            .unwrap(),
+            "web-shop.mesh"
+        );
     }
 }

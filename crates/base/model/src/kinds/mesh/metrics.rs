@@ -11,8 +11,14 @@ use std::collections::HashSet;
 /// The only type of metrics backends.
 pub const PROMETHEUS: &str = "prometheus";
 
-static TLS_MODE: Enum =
-    Enum { name: "kuma.mesh.v1alpha1.PrometheusTlsConfig.Mode", values: &[("activeMTLSBackend", 0), ("providedTLS", 1), ("disabled", 2)] };
+static TLS_MODE: Enum = Enum {
+    name: "kuma.mesh.v1alpha1.PrometheusTlsConfig.Mode",
+    values: &[
+        ("activeMTLSBackend", 0),
+        ("providedTLS", 1),
+        ("disabled", 2),
+    ],
+};
 static AGGREGATE: Message = Message {
     name: "kuma.mesh.v1alpha1.PrometheusAggregateMetricsConfig",
     fields: &[
@@ -36,18 +42,25 @@ static CONF: Message = Message {
             "envoy",
             Type::Message(&Message {
                 name: "kuma.mesh.v1alpha1.PrometheusEnvoyConfig",
-                fields: &[field(1, "filterRegex", Type::String), field(2, "usedOnly", Type::BoolValue)],
+                fields: &[
+                    field(1, "filterRegex", Type::String),
+                    field(2, "usedOnly", Type::BoolValue),
+                ],
             }),
         ),
         field(
             7,
             "tls",
-            Type::Message(&Message { name: "kuma.mesh.v1alpha1.PrometheusTlsConfig", fields: &[field(1, "mode", Type::Enum(&TLS_MODE))] }),
+            Type::Message(&Message {
+                name: "kuma.mesh.v1alpha1.PrometheusTlsConfig",
+                fields: &[field(1, "mode", Type::Enum(&TLS_MODE))],
+            }),
         ),
     ],
 };
 
-/// The canonical conf of a Prometheus backend, `{}` when there is none. Errors when it is no such conf.
+/// The canonical conf of a Prometheus backend, `{}` when there is none. Errors when it is no such
+/// conf.
 pub fn prometheus_conf(conf: Option<&Value>) -> Result<Value, String> {
     protobuf::canonicalize(&CONF, conf.unwrap_or(&Value::Null))
 }
@@ -65,27 +78,38 @@ pub fn validate_conf(at: &Path, conf: Option<&Value>, out: &mut Violations) {
             _ => false,
         };
         if !consistent {
-            out.add(at, "skipMTLS and tls configuration cannot be defined together");
+            out.add(
+                at,
+                "skipMTLS and tls configuration cannot be defined together",
+            );
         }
     }
     if let Some(envoy) = conf.get("envoy")
         && let Err(reason) = regular_expression(text(envoy, "filterRegex"))
     {
-        out.add(at.field("envoy").field("filterRegex"), format!("provided regexp isn't correct: {reason}"));
+        out.add(
+            at.field("envoy").field("filterRegex"),
+            format!("provided regexp isn't correct: {reason}"),
+        );
     }
     let mut used = HashSet::new();
     for (i, item) in list(&conf, "aggregate").iter().enumerate() {
         let name = text(item, "name");
         if !used.insert(name) {
-            out.add(at.field("aggregate").index(i).field("name"), format!("duplicate entry: {name}, values have to be unique"));
+            out.add(
+                at.field("aggregate").index(i).field("name"),
+                format!("duplicate entry: {name}, values have to be unique"),
+            );
         }
     }
 }
 
-/// The conf with the defaults that are stored with a Mesh: port, path, tags and the TLS mode that `skipMTLS` means.
-/// A conf that does not parse stays as it is (it is refused before).
+/// The conf with the defaults that are stored with a Mesh: port, path, tags and the TLS mode that
+/// `skipMTLS` means. A conf that does not parse stays as it is (it is refused before).
 pub fn default_conf(conf: Option<&Value>) -> Value {
-    let Ok(Value::Object(mut conf)) = prometheus_conf(conf) else { return conf.cloned().unwrap_or_else(|| json!({})) };
+    let Ok(Value::Object(mut conf)) = prometheus_conf(conf) else {
+        return conf.cloned().unwrap_or_else(|| json!({}));
+    };
     let mut absent = |key: &str, value: Value| {
         conf.entry(key).or_insert(value);
     };
@@ -95,7 +119,14 @@ pub fn default_conf(conf: Option<&Value>) -> Value {
     let skip = conf.get("skipMTLS").and_then(Value::as_bool);
     match conf.get("tls") {
         None => {
-            conf.insert("tls".into(), if skip == Some(true) { json!({"mode": "disabled"}) } else { json!({}) });
+            conf.insert(
+                "tls".into(),
+                if skip == Some(true) {
+                    json!({"mode": "disabled"})
+                } else {
+                    json!({})
+                },
+            );
         }
         Some(tls) if text(tls, "mode") == "providedTLS" => {
             conf.remove("skipMTLS");
@@ -112,17 +143,29 @@ mod tests {
     #[test]
     fn defaults() {
         let full = |rest: Value| {
-            let mut v = json!({"port": 5670, "path": "/metrics", "tags": {"kuma.io/service": "dataplane-metrics"}});
+            let mut v = json!({
+                "port": 5670,
+                "path": "/metrics",
+                "tags": {"kuma.io/service": "dataplane-metrics"},
+            });
             for (key, value) in rest.as_object().unwrap() {
                 v[key] = value.clone();
             }
             v
         };
         assert_eq!(default_conf(None), full(json!({"tls": {}})));
-        assert_eq!(default_conf(Some(&json!({"skipMTLS": true}))), full(json!({"skipMTLS": true, "tls": {"mode": "disabled"}})));
-        assert_eq!(default_conf(Some(&json!({"skip_mtls": 1, "skipMTLS": false}))), full(json!({"skipMTLS": false, "tls": {}})));
         assert_eq!(
-            default_conf(Some(&json!({"port": 1, "tls": {"mode": 1}, "skipMTLS": true}))),
+            default_conf(Some(&json!({"skipMTLS": true}))),
+            full(json!({"skipMTLS": true, "tls": {"mode": "disabled"}}))
+        );
+        assert_eq!(
+            default_conf(Some(&json!({"skip_mtls": 1, "skipMTLS": false}))),
+            full(json!({"skipMTLS": false, "tls": {}}))
+        );
+        assert_eq!(
+            default_conf(Some(
+                &json!({"port": 1, "tls": {"mode": 1}, "skipMTLS": true})
+            )),
             full(json!({"port": 1, "tls": {"mode": "providedTLS"}}))
         );
         let once = default_conf(None);
@@ -138,8 +181,20 @@ mod tests {
         };
         assert!(check(json!({"skipMTLS": false, "tls": {}})).is_empty());
         assert!(check(json!({"skipMTLS": true, "tls": {"mode": "disabled"}})).is_empty());
-        assert_eq!(check(json!({"skipMTLS": true, "tls": {}})), ["c: skipMTLS and tls configuration cannot be defined together"]);
-        assert!(check(json!({"envoy": {"filterRegex": "("}}))[0].starts_with("c.envoy.filterRegex: provided regexp isn't correct: "));
-        assert_eq!(check(json!({"port": "x"})), ["c: could not parse config: json: cannot unmarshal string into Go value of type uint32"]);
+        assert_eq!(
+            check(json!({"skipMTLS": true, "tls": {}})),
+            ["c: skipMTLS and tls configuration cannot be defined together"]
+        );
+        assert!(
+            check(json!({"envoy": {"filterRegex": "("}}))[0]
+                .starts_with("c.envoy.filterRegex: provided regexp isn't correct: ")
+        );
+        assert_eq!(
+            check(json!({"port": "x"})),
+            [
+                "c: could not parse config: json: cannot unmarshal string into Go value of type \
+                 uint32"
+            ]
+        );
     }
 }

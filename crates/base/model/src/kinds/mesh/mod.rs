@@ -342,7 +342,11 @@ pub struct TagRule {
 pub static KIND: KindSpec = KindSpec {
     validate: rules::validate,
     defaults: Some(rules::default_spec),
-    warnings: |ctx, _| ident::dns1035_warning(Kind::Mesh, ctx.display_name()).into_iter().collect(),
+    warnings: |ctx, _| {
+        ident::dns1035_warning(Kind::Mesh, ctx.display_name())
+            .into_iter()
+            .collect()
+    },
     ..KindSpec::message::<Mesh>(Kind::Mesh)
 };
 
@@ -365,7 +369,11 @@ impl Mesh {
     }
     /// Outbound passthrough, default true.
     pub fn passthrough(&self) -> bool {
-        self.networking.as_ref().and_then(|n| n.outbound.as_ref()).and_then(|o| o.passthrough).unwrap_or(true)
+        self.networking
+            .as_ref()
+            .and_then(|n| n.outbound.as_ref())
+            .and_then(|o| o.passthrough)
+            .unwrap_or(true)
     }
 }
 
@@ -376,7 +384,12 @@ impl CaBackend {
     }
     /// The `conf` of an external CA.
     pub fn external_conf(&self) -> Option<ExternalConf> {
-        ExternalConf::decode(&self.kind, self.conf.as_ref().filter(|_| self.is_external())?, &Path::of("conf"), &mut Violations::new())
+        ExternalConf::decode(
+            &self.kind,
+            self.conf.as_ref().filter(|_| self.is_external())?,
+            &Path::of("conf"),
+            &mut Violations::new(),
+        )
     }
     /// The lifetime of the intermediate, if an external CA signs one.
     pub fn intermediate(&self) -> Option<Duration> {
@@ -384,17 +397,41 @@ impl CaBackend {
     }
     /// How long an external CA may take for a certificate, if the backend sets that.
     pub fn request_timeout(&self) -> Option<Duration> {
-        self.dp_cert.as_ref()?.request_timeout?.to_std().filter(|timeout| !timeout.is_zero())
+        self.dp_cert
+            .as_ref()?
+            .request_timeout?
+            .to_std()
+            .filter(|timeout| !timeout.is_zero())
     }
-    /// Names of the Secrets that hold its CA or the credentials for it, that of the certificate first; none for what is elsewhere.
+    /// Names of the Secrets that hold its CA or the credentials for it, that of the certificate
+    /// first; none for what is elsewhere.
     pub fn secrets(&self, mesh: &str) -> Vec<String> {
         if let Some(conf) = self.external_conf() {
-            return conf.sources().into_iter().filter_map(|(_, source)| source.secret.clone()).collect();
+            return conf
+                .sources()
+                .into_iter()
+                .filter_map(|(_, source)| source.secret.clone())
+                .collect();
         }
         if self.kind == "builtin" {
-            return vec![builtin_ca_cert_secret(mesh, &self.name), builtin_ca_key_secret(mesh, &self.name)];
+            return vec![
+                builtin_ca_cert_secret(mesh, &self.name),
+                builtin_ca_key_secret(mesh, &self.name),
+            ];
         }
-        ["cert", "key"].iter().filter_map(|part| Some(self.conf.as_ref()?.get(part)?.get("secret")?.as_str()?.to_owned())).collect()
+        ["cert", "key"]
+            .iter()
+            .filter_map(|part| {
+                Some(
+                    self.conf
+                        .as_ref()?
+                        .get(part)?
+                        .get("secret")?
+                        .as_str()?
+                        .to_owned(),
+                )
+            })
+            .collect()
     }
 }
 
@@ -413,7 +450,8 @@ pub fn builtin_ca_key_secret(mesh: &str, backend: &str) -> String {
     format!("{mesh}.ca-builtin-key-{backend}")
 }
 
-/// A span with one unit, `^(\d+)(y|w|d|h|m|s|ms)$`, or `0`. A year has 365 days. `None` when it is not of that form or too long.
+/// A span with one unit, `^(\d+)(y|w|d|h|m|s|ms)$`, or `0`. A year has 365 days. `None` when it is
+/// not of that form or too long.
 pub fn parse_lifetime(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
@@ -429,7 +467,11 @@ pub fn parse_lifetime(text: &str) -> Option<Duration> {
         "y" => 365 * 86_400_000,
         _ => return None,
     };
-    digits.parse::<u64>().ok()?.checked_mul(millis).map(Duration::from_millis)
+    digits
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(millis)
+        .map(Duration::from_millis)
 }
 
 #[cfg(test)]
@@ -438,10 +480,30 @@ mod tests {
 
     #[test]
     fn lifetimes() {
-        for (text, secs) in [("0", 0), ("0s", 0), ("1d", 86_400), ("2y", 2 * 365 * 86_400), ("1w", 604_800), ("5000ms", 5)] {
-            assert_eq!(parse_lifetime(text), Some(Duration::from_secs(secs)), "{text}");
+        for (text, secs) in [
+            ("0", 0),
+            ("0s", 0),
+            ("1d", 86_400),
+            ("2y", 2 * 365 * 86_400),
+            ("1w", 604_800),
+            ("5000ms", 5),
+        ] {
+            assert_eq!(
+                parse_lifetime(text),
+                Some(Duration::from_secs(secs)),
+                "{text}"
+            );
         }
-        for bad in ["", "1", "d", "1d2h", "-1d", "1.5h", "99999999999999999999y", "9999999999999999y"] {
+        for bad in [
+            "",
+            "1",
+            "d",
+            "1d2h",
+            "-1d",
+            "1.5h",
+            "99999999999999999999y",
+            "9999999999999999y",
+        ] {
             assert_eq!(parse_lifetime(bad), None, "{bad}");
         }
     }

@@ -13,8 +13,14 @@ use crate::{
 use serde_json::Value;
 use std::collections::HashSet;
 
-static FILE_CONF: Message = Message { name: "kuma.mesh.v1alpha1.FileLoggingBackendConfig", fields: &[field(1, "path", Type::String)] };
-static TCP_CONF: Message = Message { name: "kuma.mesh.v1alpha1.TcpLoggingBackendConfig", fields: &[field(1, "address", Type::String)] };
+static FILE_CONF: Message = Message {
+    name: "kuma.mesh.v1alpha1.FileLoggingBackendConfig",
+    fields: &[field(1, "path", Type::String)],
+};
+static TCP_CONF: Message = Message {
+    name: "kuma.mesh.v1alpha1.TcpLoggingBackendConfig",
+    fields: &[field(1, "address", Type::String)],
+};
 pub(crate) static ZIPKIN_CONF: Message = Message {
     name: "kuma.mesh.v1alpha1.ZipkinTracingBackendConfig",
     fields: &[
@@ -26,32 +32,53 @@ pub(crate) static ZIPKIN_CONF: Message = Message {
 };
 pub(crate) static DATADOG_CONF: Message = Message {
     name: "kuma.mesh.v1alpha1.DatadogTracingBackendConfig",
-    fields: &[field(1, "address", Type::String), field(2, "port", Type::U32), field(3, "splitService", Type::Bool)],
+    fields: &[
+        field(1, "address", Type::String),
+        field(2, "port", Type::U32),
+        field(3, "splitService", Type::Bool),
+    ],
 };
 
 /// A Mesh may have one CA backend at a time.
 const MAX_CA_BACKENDS: usize = 1;
 
-/// Rules on a Mesh. With a name also those of the CA backends, which Kuma's manager checks before it stores the Mesh.
+/// Rules on a Mesh. With a name also those of the CA backends, which Kuma's manager checks before
+/// it stores the Mesh.
 pub fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let section = |name: &str| spec.get(name).unwrap_or(&Value::Null);
     mtls(&Path::of("mtls"), section("mtls"), out);
     logging(&Path::of("logging"), section("logging"), out);
     tracing(&Path::of("tracing"), section("tracing"), out);
-    backends(&Path::of("metrics"), section("metrics"), "enabledBackend", "backends in the mesh", out, |at, backend, out| {
-        match text(backend, "type") {
-            metrics::PROMETHEUS => metrics::validate_conf(&at.field("conf"), backend.get("conf"), out),
-            _ => out.add(at.field("type"), "unknown backend type. Available backends: \"prometheus\""),
-        }
-    });
-    let proxy = section("constraints").get("dataplaneProxy").unwrap_or(&Value::Null);
+    backends(
+        &Path::of("metrics"),
+        section("metrics"),
+        "enabledBackend",
+        "backends in the mesh",
+        out,
+        |at, backend, out| match text(backend, "type") {
+            metrics::PROMETHEUS => {
+                metrics::validate_conf(&at.field("conf"), backend.get("conf"), out)
+            }
+            _ => out.add(
+                at.field("type"),
+                "unknown backend type. Available backends: \"prometheus\"",
+            ),
+        },
+    );
+    let proxy = section("constraints")
+        .get("dataplaneProxy")
+        .unwrap_or(&Value::Null);
     for field in ["requirements", "restrictions"] {
         for (i, rules) in list(proxy, field).iter().enumerate() {
-            let at = Path::of("constraints.dataplaneProxy").field(field).index(i).field("tags");
+            let at = Path::of("constraints.dataplaneProxy")
+                .field(field)
+                .index(i)
+                .field("tags");
             selectors::tags(&at, &text_map(rules, "tags"), Needs::Tag, out);
         }
     }
-    if flag(section("routing"), "zoneEgress") && text(section("mtls"), "enabledBackend").is_empty() {
+    if flag(section("routing"), "zoneEgress") && text(section("mtls"), "enabledBackend").is_empty()
+    {
         out.add("mtls", "has to be set when zoneEgress enabled");
     }
     if !ctx.name.is_empty() && out.is_empty() {
@@ -63,76 +90,124 @@ fn mtls(at: &Path, mtls: &Value, out: &mut Violations) {
     let list = list(mtls, "backends");
     let at_backends = at.field("backends");
     if list.len() > MAX_CA_BACKENDS {
-        out.add(&at_backends, format!("cannot have more than {MAX_CA_BACKENDS} backends"));
+        out.add(
+            &at_backends,
+            format!("cannot have more than {MAX_CA_BACKENDS} backends"),
+        );
     }
     let mut used = HashSet::new();
     for (i, backend) in list.iter().enumerate() {
         unique_name(&at_backends.index(i), backend, &mut used, out);
         if let Some(dp_cert) = backend.get("dpCert") {
-            let expiration = dp_cert.get("rotation").map_or("", |r| text(r, "expiration"));
+            let expiration = dp_cert
+                .get("rotation")
+                .map_or("", |r| text(r, "expiration"));
             if parse_lifetime(expiration).is_none() {
                 // No index and lower case, as Kuma writes it.
-                out.add(at.field("dpcert.rotation.expiration"), "has to be a valid format");
+                out.add(
+                    at.field("dpcert.rotation.expiration"),
+                    "has to be a valid format",
+                );
             }
         }
     }
-    enabled(at, mtls, "enabledBackend", "backends in the mesh", &used, out);
+    enabled(
+        at,
+        mtls,
+        "enabledBackend",
+        "backends in the mesh",
+        &used,
+        out,
+    );
 }
 
 fn logging(at: &Path, logging: &Value, out: &mut Violations) {
-    backends(at, logging, "defaultBackend", "logging backend in mesh", out, |at, backend, out| {
-        if text(backend, "name").is_empty() {
-            out.add(at.field("name"), EMPTY);
-        }
-        let at_conf = at.field("config");
-        match text(backend, "type") {
-            "file" => {
-                with_conf(&at_conf, &FILE_CONF, backend, out, |conf, out| {
-                    if text(conf, "path").is_empty() {
-                        out.add(at_conf.field("path"), EMPTY);
-                    }
-                });
+    backends(
+        at,
+        logging,
+        "defaultBackend",
+        "logging backend in mesh",
+        out,
+        |at, backend, out| {
+            if text(backend, "name").is_empty() {
+                out.add(at.field("name"), EMPTY);
             }
-            "tcp" => with_conf(&at_conf, &TCP_CONF, backend, out, |conf, out| match text(conf, "address") {
-                "" => out.add(at_conf.field("address"), EMPTY),
-                address => {
-                    if !split_host_port(address).is_some_and(|(host, port)| !host.is_empty() && !port.is_empty()) {
-                        out.add(at_conf.field("address"), "has to be in format of HOST:PORT");
-                    }
+            let at_conf = at.field("config");
+            match text(backend, "type") {
+                "file" => {
+                    with_conf(&at_conf, &FILE_CONF, backend, out, |conf, out| {
+                        if text(conf, "path").is_empty() {
+                            out.add(at_conf.field("path"), EMPTY);
+                        }
+                    });
                 }
-            }),
-            _ => out.add(at.field("type"), "unknown backend type. Available backends: \"tcp\", \"file\""),
-        }
-    });
+                "tcp" => with_conf(&at_conf, &TCP_CONF, backend, out, |conf, out| {
+                    match text(conf, "address") {
+                        "" => out.add(at_conf.field("address"), EMPTY),
+                        address => {
+                            if !split_host_port(address)
+                                .is_some_and(|(host, port)| !host.is_empty() && !port.is_empty())
+                            {
+                                out.add(
+                                    at_conf.field("address"),
+                                    "has to be in format of HOST:PORT",
+                                );
+                            }
+                        }
+                    }
+                }),
+                _ => out.add(
+                    at.field("type"),
+                    "unknown backend type. Available backends: \"tcp\", \"file\"",
+                ),
+            }
+        },
+    );
 }
 
 fn tracing(at: &Path, tracing: &Value, out: &mut Violations) {
-    backends(at, tracing, "defaultBackend", "tracing backend in mesh", out, |at, backend, out| {
-        if text(backend, "name").is_empty() {
-            out.add(at.field("name"), EMPTY);
-        }
-        if let Some(sampling) = backend.get("sampling") {
-            checks::percentage(&at.field("sampling"), sampling, out);
-        }
-        let at_conf = at.field("config");
-        match text(backend, "type") {
-            "zipkin" => with_conf(&at_conf, &ZIPKIN_CONF, backend, out, |conf, out| {
-                if let Some(error) = collector_url_error(text(conf, "url")) {
-                    out.add(at_conf.field("url"), error);
-                }
-                if !matches!(text(conf, "apiVersion"), "" | "httpJsonV1" | "httpJson" | "httpProto") {
-                    out.add(at_conf.field("apiVersion"), "has invalid value. Allowed values: httpJsonV1, httpJson, httpProto");
-                }
-            }),
-            "datadog" => with_conf(&at_conf, &DATADOG_CONF, backend, out, |conf, out| {
-                if text(conf, "address").is_empty() {
-                    out.add(at_conf.field("address"), EMPTY);
-                }
-                checks::port(&at_conf.field("port"), checks::number(conf, "port"), out);
-            }),
-            _ => out.add(at.field("type"), "unknown backend type. Available backends: \"zipkin\", \"datadog\""),
-        }
-    });
+    backends(
+        at,
+        tracing,
+        "defaultBackend",
+        "tracing backend in mesh",
+        out,
+        |at, backend, out| {
+            if text(backend, "name").is_empty() {
+                out.add(at.field("name"), EMPTY);
+            }
+            if let Some(sampling) = backend.get("sampling") {
+                checks::percentage(&at.field("sampling"), sampling, out);
+            }
+            let at_conf = at.field("config");
+            match text(backend, "type") {
+                "zipkin" => with_conf(&at_conf, &ZIPKIN_CONF, backend, out, |conf, out| {
+                    if let Some(error) = collector_url_error(text(conf, "url")) {
+                        out.add(at_conf.field("url"), error);
+                    }
+                    if !matches!(
+                        text(conf, "apiVersion"),
+                        "" | "httpJsonV1" | "httpJson" | "httpProto"
+                    ) {
+                        out.add(
+                            at_conf.field("apiVersion"),
+                            "has invalid value. Allowed values: httpJsonV1, httpJson, httpProto",
+                        );
+                    }
+                }),
+                "datadog" => with_conf(&at_conf, &DATADOG_CONF, backend, out, |conf, out| {
+                    if text(conf, "address").is_empty() {
+                        out.add(at_conf.field("address"), EMPTY);
+                    }
+                    checks::port(&at_conf.field("port"), checks::number(conf, "port"), out);
+                }),
+                _ => out.add(
+                    at.field("type"),
+                    "unknown backend type. Available backends: \"zipkin\", \"datadog\"",
+                ),
+            }
+        },
+    );
 }
 
 /// A URL of a collector: scheme, host and an explicit port.
@@ -145,8 +220,16 @@ fn collector_url_error(url: &str) -> Option<&'static str> {
     }
 }
 
-/// The rules that the three sections with backends share: each backend's own, unique names, and the chosen one exists.
-fn backends(at: &Path, section: &Value, chosen: &str, what: &str, out: &mut Violations, rules: impl Fn(&Path, &Value, &mut Violations)) {
+/// The rules that the three sections with backends share: each backend's own, unique names, and the
+/// chosen one exists.
+fn backends(
+    at: &Path,
+    section: &Value,
+    chosen: &str,
+    what: &str,
+    out: &mut Violations,
+    rules: impl Fn(&Path, &Value, &mut Violations),
+) {
     let mut used = HashSet::new();
     for (i, backend) in list(section, "backends").iter().enumerate() {
         let at = at.field("backends").index(i);
@@ -156,22 +239,49 @@ fn backends(at: &Path, section: &Value, chosen: &str, what: &str, out: &mut Viol
     enabled(at, section, chosen, what, &used, out);
 }
 
-fn unique_name<'a>(at: &Path, backend: &'a Value, used: &mut HashSet<&'a str>, out: &mut Violations) {
+fn unique_name<'a>(
+    at: &Path,
+    backend: &'a Value,
+    used: &mut HashSet<&'a str>,
+    out: &mut Violations,
+) {
     let name = text(backend, "name");
     if !used.insert(name) {
-        out.add(at.field("name"), format!("{} name is already used for another backend", go::quote(name)));
+        out.add(
+            at.field("name"),
+            format!(
+                "{} name is already used for another backend",
+                go::quote(name)
+            ),
+        );
     }
 }
 
-fn enabled(at: &Path, section: &Value, chosen: &str, what: &str, used: &HashSet<&str>, out: &mut Violations) {
+fn enabled(
+    at: &Path,
+    section: &Value,
+    chosen: &str,
+    what: &str,
+    used: &HashSet<&str>,
+    out: &mut Violations,
+) {
     let name = text(section, chosen);
     if !name.is_empty() && !used.contains(name) {
-        out.add(at.field(chosen), format!("has to be set to one of the {what}"));
+        out.add(
+            at.field(chosen),
+            format!("has to be set to one of the {what}"),
+        );
     }
 }
 
 /// Reads the free conf of a backend as `message`.
-fn with_conf(at: &Path, message: &Message, backend: &Value, out: &mut Violations, rules: impl FnOnce(&Value, &mut Violations)) {
+fn with_conf(
+    at: &Path,
+    message: &Message,
+    backend: &Value,
+    out: &mut Violations,
+    rules: impl FnOnce(&Value, &mut Violations),
+) {
     match protobuf::canonicalize(message, backend.get("conf").unwrap_or(&Value::Null)) {
         Ok(conf) => rules(&conf, out),
         Err(e) => out.add(at, format!("could not parse config: {e}")),
@@ -180,8 +290,14 @@ fn with_conf(at: &Path, message: &Message, backend: &Value, out: &mut Violations
 
 /// Defaults that are stored with a Mesh: those of its Prometheus backends.
 pub fn default_spec(mut spec: Value) -> Value {
-    let backends = spec.pointer_mut("/metrics/backends").and_then(Value::as_array_mut);
-    for backend in backends.into_iter().flatten().filter(|b| text(b, "type") == metrics::PROMETHEUS) {
+    let backends = spec
+        .pointer_mut("/metrics/backends")
+        .and_then(Value::as_array_mut);
+    for backend in backends
+        .into_iter()
+        .flatten()
+        .filter(|b| text(b, "type") == metrics::PROMETHEUS)
+    {
         let conf = metrics::default_conf(backend.get("conf"));
         if let Some(map) = backend.as_object_mut() {
             map.insert("conf".to_owned(), conf);
@@ -197,23 +313,45 @@ mod tests {
 
     fn errors(spec: Value) -> Vec<String> {
         let mut out = Violations::new();
-        validate(&ValidateContext::default(), &protobuf::canonicalize(protobuf::message::<crate::Mesh>(), &spec).unwrap(), &mut out);
+        validate(
+            &ValidateContext::default(),
+            &protobuf::canonicalize(protobuf::message::<crate::Mesh>(), &spec).unwrap(),
+            &mut out,
+        );
         out.into_iter().map(|v| v.to_string()).collect()
     }
 
     #[test]
     fn expiration_and_constraints() {
-        let with = |dp_cert: Value| json!({"mtls": {"backends": [{"name": "b", "type": "builtin", "dpCert": dp_cert}]}});
+        let with = |dp_cert: Value| {
+            json!({
+                "mtls": {"backends": [{"name": "b", "type": "builtin", "dpCert": dp_cert}]},
+            })
+        };
         assert!(errors(with(json!({"rotation": {"expiration": "1d"}}))).is_empty());
-        for bad in [json!({}), json!({"rotation": {}}), json!({"rotation": {"expiration": "1d2h"}})] {
-            assert_eq!(errors(with(bad)), ["mtls.dpcert.rotation.expiration: has to be a valid format"]);
+        for bad in [
+            json!({}),
+            json!({"rotation": {}}),
+            json!({"rotation": {"expiration": "1d2h"}}),
+        ] {
+            assert_eq!(
+                errors(with(bad)),
+                ["mtls.dpcert.rotation.expiration: has to be a valid format"]
+            );
         }
         assert_eq!(
-            errors(json!({"constraints": {"dataplaneProxy": {"requirements": [{}], "restrictions": [{"tags": {"a": "b*"}}]}}})),
+            errors(json!({
+                "constraints": {
+                    "dataplaneProxy": {
+                        "requirements": [{}],
+                        "restrictions": [{"tags": {"a": "b*"}}],
+                    },
+                },
+            })),
             [
                 "constraints.dataplaneProxy.requirements[0].tags: must have at least one tag",
-                "constraints.dataplaneProxy.restrictions[0].tags[\"a\"]: tag value must consist of alphanumeric characters, dots, \
-                    dashes, slashes and underscores or be \"*\""
+                "constraints.dataplaneProxy.restrictions[0].tags[\"a\"]: tag value must consist \
+                 of alphanumeric characters, dots, dashes, slashes and underscores or be \"*\""
             ]
         );
     }
@@ -224,7 +362,10 @@ mod tests {
             ("http://zipkin:9411/api", None),
             ("http://[::1]:9411", None),
             ("http://u:p@host:1/x?y", None),
-            ("http://zipkin/api", Some("port has to be explicitly specified")),
+            (
+                "http://zipkin/api",
+                Some("port has to be explicitly specified"),
+            ),
             ("http://[::1]", Some("port has to be explicitly specified")),
             ("zipkin", Some("invalid URL")),
             ("http://a:b/", Some("invalid URL")),
@@ -236,11 +377,20 @@ mod tests {
 
     #[test]
     fn stored_defaults() {
-        let spec = json!({"metrics": {"backends": [{"name": "p", "type": "prometheus"}, {"name": "x", "type": "other"}]}});
+        let spec = json!({
+            "metrics": {
+                "backends": [{"name": "p", "type": "prometheus"}, {"name": "x", "type": "other"}],
+            },
+        });
         let once = default_spec(spec);
         assert_eq!(
             once["metrics"]["backends"][0]["conf"],
-            json!({"port": 5670, "path": "/metrics", "tags": {"kuma.io/service": "dataplane-metrics"}, "tls": {}})
+            json!({
+                "port": 5670,
+                "path": "/metrics",
+                "tags": {"kuma.io/service": "dataplane-metrics"},
+                "tls": {},
+            })
         );
         assert_eq!(once["metrics"]["backends"][1].get("conf"), None);
         assert_eq!(default_spec(once.clone()), once);

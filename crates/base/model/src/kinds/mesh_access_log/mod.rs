@@ -70,7 +70,8 @@ pub struct File {
     pub format: Option<Format>,
 }
 
-/// Form of an entry. Texts may hold placeholders of Envoy (`%START_TIME%`) and of Kuma (`%KUMA_MESH%`).
+/// Form of an entry. Texts may hold placeholders of Envoy (`%START_TIME%`) and of Kuma
+/// (`%KUMA_MESH%`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[serde(rename_all = "camelCase")]
 pub struct Format {
@@ -123,8 +124,16 @@ pub struct OpenTelemetry {
 }
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    ["to.default", "from.default", "rules.default"].into_iter().fold(common::lists::<Conf, Conf>(), |spec, conf| spec.at(conf, Property::required))
+    ["to.default", "from.default", "rules.default"]
+        .into_iter()
+        .fold(common::lists::<Conf, Conf>(), |spec, conf| {
+            spec.at(conf, Property::required)
+        })
 });
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, warnings: rules::warnings, ..KindSpec::spec(Kind::MeshAccessLog, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    warnings: rules::warnings,
+    ..KindSpec::spec(Kind::MeshAccessLog, || &SCHEMA)
+};

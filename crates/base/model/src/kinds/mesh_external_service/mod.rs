@@ -35,7 +35,8 @@ pub struct MeshExternalService {
     /// How the proxy originates TLS. The default is plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Makes each client's proxy connect to the service itself, without an egress. Only Ikada has this field.
+    /// Makes each client's proxy connect to the service itself, without an egress. Only Ikada has
+    /// this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub direct: Option<bool>,
 }
@@ -111,7 +112,9 @@ pub struct Tls {
 }
 
 /// A version of TLS.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Describe,
+)]
 #[allow(missing_docs)]
 pub enum TlsVersion {
     /// What Envoy thinks best.

@@ -94,13 +94,16 @@ pub struct Listener {
     /// The limits of the listener.
     #[proto(7)]
     pub resources: Option<Resources>,
-    /// Requires the PROXY protocol, version 1 or 2, and takes the client's address from it. Only Ikada has this field.
+    /// Requires the PROXY protocol, version 1 or 2, and takes the client's address from it. Only
+    /// Ikada has this field.
     #[proto(1000)]
     pub proxy_protocol: bool,
-    /// The number of proxies in front of the gateway whose `X-Forwarded-For` and `X-Forwarded-Proto` are trusted. Only Ikada has this field.
+    /// The number of proxies in front of the gateway whose `X-Forwarded-For` and
+    /// `X-Forwarded-Proto` are trusted. Only Ikada has this field.
     #[proto(1001)]
     pub num_trusted_hops: u32,
-    /// The networks whose clients may set retries and timeouts with `x-envoy-` headers. The default is none. Only Ikada has this field.
+    /// The networks whose clients may set retries and timeouts with `x-envoy-` headers. The default
+    /// is none. Only Ikada has this field.
     #[proto(1002)]
     pub internal_cidrs: Vec<String>,
     /// What happens to a path with `%2F` or `%5C`. Only Ikada has this field.
@@ -155,7 +158,8 @@ pub struct Hsts {
     /// Leaves the header to the backends.
     #[proto(1)]
     pub disabled: bool,
-    /// How long browsers use only HTTPS. The default is 365 days, and zero makes them forget the host.
+    /// How long browsers use only HTTPS. The default is 365 days, and zero makes them forget the
+    /// host.
     #[proto(2)]
     pub max_age: Option<GoDuration>,
     /// Whether that also holds for subdomains. The default is true.
@@ -226,7 +230,10 @@ pub struct Resources {
 pub struct TlsOptions {}
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, ..KindSpec::message::<MeshGateway>(Kind::MeshGateway) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    ..KindSpec::message::<MeshGateway>(Kind::MeshGateway)
+};
 
 impl View for MeshGateway {
     const KIND: Kind = Kind::MeshGateway;
@@ -250,16 +257,30 @@ impl Hsts {
 
     /// The value of the header, unless it is disabled.
     pub fn header(&self) -> Option<String> {
-        let subdomains = if self.include_sub_domains == Some(false) { "" } else { "; includeSubDomains" };
+        let subdomains = if self.include_sub_domains == Some(false) {
+            ""
+        } else {
+            "; includeSubDomains"
+        };
         let preload = if self.preload { "; preload" } else { "" };
-        (!self.disabled).then(|| format!("max-age={}{subdomains}{preload}", self.max_age.unwrap_or(Self::YEAR).secs()))
+        (!self.disabled).then(|| {
+            format!(
+                "max-age={}{subdomains}{preload}",
+                self.max_age.unwrap_or(Self::YEAR).secs()
+            )
+        })
     }
 }
 
 impl Listener {
     /// Whether it presents certificates of its own.
     pub fn terminates_tls(&self) -> bool {
-        self.protocol == Protocol::Https || self.protocol == Protocol::Tls && self.tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Terminate)
+        self.protocol == Protocol::Https
+            || self.protocol == Protocol::Tls
+                && self
+                    .tls
+                    .as_ref()
+                    .is_some_and(|tls| tls.mode == TlsMode::Terminate)
     }
 
     /// `tls.frontendValidation`

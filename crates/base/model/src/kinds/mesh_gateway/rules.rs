@@ -16,7 +16,9 @@ const MAX_HOSTNAME: usize = 253;
 const MAX_CERTIFICATES: usize = 2;
 
 pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(gateway) = common::read::<MeshGateway>(spec, out) else { return };
+    let Some(gateway) = common::read::<MeshGateway>(spec, out) else {
+        return;
+    };
     selectors::validate(&gateway.selectors, out);
     selectors::own_tags(&gateway.tags, &Path::of("tags"), out);
     let at = Path::of("conf");
@@ -30,10 +32,15 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
     // Proxies of other meshes know a gateway by the tags that select it.
     if listeners.iter().any(|l| l.cross_mesh) && gateway.selectors.len() > 1 {
-        out.add(Path::of("selectors").index(1), "there can be at most one selector");
+        out.add(
+            Path::of("selectors").index(1),
+            "there can be at most one selector",
+        );
     }
     let mut ports: HashMap<u32, Port<'_>> = HashMap::new();
-    listeners.iter().for_each(|l| ports.entry(l.port).or_default().add(l));
+    listeners
+        .iter()
+        .for_each(|l| ports.entry(l.port).or_default().add(l));
     for (i, l) in listeners.iter().enumerate() {
         let at = at.index(i);
         listener(l, &at, out);
@@ -52,10 +59,15 @@ fn listener(l: &Listener, at: &Path, out: &mut Violations) {
     let (at_protocol, at_tls) = (at.field("protocol"), at.field("tls"));
     match l.protocol {
         Protocol::None => out.add(at_protocol, EMPTY),
-        Protocol::Https if l.cross_mesh => out.add(at_protocol, "protocol is not supported with crossMesh"),
+        Protocol::Https if l.cross_mesh => {
+            out.add(at_protocol, "protocol is not supported with crossMesh")
+        }
         Protocol::Https => match &l.tls {
             None => out.add(&at_tls, EMPTY),
-            Some(tls) if tls.mode == TlsMode::Passthrough => out.add(at_tls.field("mode"), "mode is not supported on HTTPS listeners"),
+            Some(tls) if tls.mode == TlsMode::Passthrough => out.add(
+                at_tls.field("mode"),
+                "mode is not supported on HTTPS listeners",
+            ),
             Some(_) => {}
         },
         Protocol::Tcp | Protocol::Tls | Protocol::Http => {}
@@ -66,8 +78,14 @@ fn listener(l: &Listener, at: &Path, out: &mut Violations) {
     }
     match (tls.mode, tls.certificates.len()) {
         (TlsMode::None, _) => out.add(at_tls.field("mode"), EMPTY),
-        (TlsMode::Terminate, 0) => out.add(at_tls.field("certificates"), "cannot be empty in TLS termination mode"),
-        (TlsMode::Terminate, n) if n > MAX_CERTIFICATES => out.add(at_tls.field("certificates"), "cannot have more than 2 certificates"),
+        (TlsMode::Terminate, 0) => out.add(
+            at_tls.field("certificates"),
+            "cannot be empty in TLS termination mode",
+        ),
+        (TlsMode::Terminate, n) if n > MAX_CERTIFICATES => out.add(
+            at_tls.field("certificates"),
+            "cannot have more than 2 certificates",
+        ),
         _ => {}
     }
 }
@@ -110,11 +128,18 @@ impl<'a> Port<'a> {
         if self.protocols.len() > 1 {
             out.add(at, "protocol conflicts with other listeners on this port");
         }
-        if self.hostnames.get(l.hostname.as_str()).is_some_and(|n| *n > 1) {
+        if self
+            .hostnames
+            .get(l.hostname.as_str())
+            .is_some_and(|n| *n > 1)
+        {
             out.add(at, "multiple listeners for hostname on this port");
         }
         if limit(l).is_some() && self.limits.len() > 1 {
-            out.add(at.field("resources").field("connectionLimit"), "conflicting values for this port");
+            out.add(
+                at.field("resources").field("connectionLimit"),
+                "conflicting values for this port",
+            );
         }
         edge_rules::validate(l, self.first.unwrap_or(l), at, out);
     }
@@ -128,19 +153,34 @@ mod tests {
 
     fn found(spec: Value) -> Vec<String> {
         let mut out = Violations::new();
-        validate(&ValidateContext::default(), &KIND.canonical(&spec).unwrap(), &mut out);
+        validate(
+            &ValidateContext::default(),
+            &KIND.canonical(&spec).unwrap(),
+            &mut out,
+        );
         out.into_iter().map(|v| v.to_string()).collect()
     }
     fn with(listeners: Value) -> Vec<String> {
         let selector = json!({"match": {"kuma.io/service": "edge"}});
-        found(json!({"selectors": [selector], "conf": {"listeners": listeners}})).iter().map(|v| v.replace("conf.listeners", "")).collect()
+        found(json!({"selectors": [selector], "conf": {"listeners": listeners}}))
+            .iter()
+            .map(|v| v.replace("conf.listeners", ""))
+            .collect()
     }
 
     #[test]
     fn selectors_and_tags() {
-        let listener = json!({"port": 80, "protocol": "HTTP", "crossMesh": true, "tags": {"kuma.io/zone": "z"}});
+        let listener = json!({
+            "port": 80,
+            "protocol": "HTTP",
+            "crossMesh": true,
+            "tags": {"kuma.io/zone": "z"},
+        });
         assert_eq!(
-            found(json!({"selectors": [{}, {"match": {"kuma.io/service": "*"}}], "conf": {"listeners": [listener]}})),
+            found(json!({
+                "selectors": [{}, {"match": {"kuma.io/service": "*"}}],
+                "conf": {"listeners": [listener]},
+            })),
             [
                 "selectors[0].match: must have at least one tag",
                 "selectors[0].match: mandatory tag \"kuma.io/service\" is missing",
@@ -148,16 +188,27 @@ mod tests {
                 "conf.listeners[0].tags[\"kuma.io/zone\"]: tag name must not be \"kuma.io/zone\"",
             ]
         );
-        assert_eq!(found(json!({"conf": {}})), ["selectors: must have at least one element", "conf.listeners: cannot be empty"]);
+        assert_eq!(
+            found(json!({"conf": {}})),
+            [
+                "selectors: must have at least one element",
+                "conf.listeners: cannot be empty"
+            ]
+        );
     }
 
     #[test]
     fn hostnames() {
-        let with = |hostname: &str| with(json!([{"port": 80, "protocol": "HTTP", "hostname": hostname}]));
+        let with =
+            |hostname: &str| with(json!([{"port": 80, "protocol": "HTTP", "hostname": hostname}]));
         for good in ["", "*", "*.example.com", "a-1.example.com"] {
             assert_eq!(with(good), Vec::<String>::new(), "{good}");
         }
-        for (bad, error) in [("*.", "invalid wildcard domain"), ("*x.com", "invalid hostname"), ("Example.com", "invalid hostname")] {
+        for (bad, error) in [
+            ("*.", "invalid wildcard domain"),
+            ("*x.com", "invalid hostname"),
+            ("Example.com", "invalid hostname"),
+        ] {
             assert_eq!(with(bad), [format!("[0].hostname: {error}")]);
         }
     }
@@ -166,7 +217,10 @@ mod tests {
     fn tls() {
         let with = |listener: Value| {
             let mut whole = json!({"port": 443, "protocol": "HTTPS"});
-            whole.as_object_mut().unwrap().extend(listener.as_object().unwrap().clone());
+            whole
+                .as_object_mut()
+                .unwrap()
+                .extend(listener.as_object().unwrap().clone());
             with(json!([whole]))
         };
         let secret = json!({"secret": "s"});
@@ -176,35 +230,100 @@ mod tests {
             with(json!({"tls": {"mode": "TERMINATE", "certificates": [secret, secret, secret]}})),
             ["[0].tls.certificates: cannot have more than 2 certificates"]
         );
-        assert_eq!(with(json!({"protocol": "HTTP", "crossMesh": true, "tls": {"mode": "TERMINATE"}})), ["[0].tls: must be empty with crossMesh"]);
-        assert_eq!(with(json!({"protocol": "TLS", "tls": {"mode": "PASSTHROUGH"}})), Vec::<String>::new());
+        assert_eq!(
+            with(json!({"protocol": "HTTP", "crossMesh": true, "tls": {"mode": "TERMINATE"}})),
+            ["[0].tls: must be empty with crossMesh"]
+        );
+        assert_eq!(
+            with(json!({"protocol": "TLS", "tls": {"mode": "PASSTHROUGH"}})),
+            Vec::<String>::new()
+        );
     }
 
     #[test]
     fn fields_that_kuma_lacks() {
-        let tls = |mode: &str, cas: Value| json!({"mode": mode, "certificates": [{"secret": "s"}], "frontendValidation": {"caCertificateRefs": cas}});
+        let tls = |mode: &str, cas: Value| {
+            json!({
+                "mode": mode,
+                "certificates": [{"secret": "s"}],
+                "frontendValidation": {"caCertificateRefs": cas},
+            })
+        };
         let ca = json!([{"secret": "ca"}]);
         for (protocol, mut listener, field) in [
             ("HTTP", json!({"numTrustedHops": 17}), "numTrustedHops"),
-            ("HTTP", json!({"internalCidrs": ["10.0.0.0/8", "10.0.0.1"]}), "internalCidrs[1]"),
-            ("HTTP", json!({"crossMesh": true, "proxyProtocol": true}), "proxyProtocol"),
+            (
+                "HTTP",
+                json!({"internalCidrs": ["10.0.0.0/8", "10.0.0.1"]}),
+                "internalCidrs[1]",
+            ),
+            (
+                "HTTP",
+                json!({"crossMesh": true, "proxyProtocol": true}),
+                "proxyProtocol",
+            ),
             ("HTTP", json!({"hsts": {}}), "hsts"),
-            ("HTTP", json!({"tls": tls("TERMINATE", ca.clone())}), "tls.frontendValidation"),
-            ("TCP", json!({"grpcWeb": true, "proxyProtocol": true}), "grpcWeb"),
-            ("TLS", json!({"tls": tls("PASSTHROUGH", ca.clone())}), "tls.frontendValidation"),
-            ("TLS", json!({"tls": tls("TERMINATE", json!([]))}), "tls.frontendValidation.caCertificateRefs"),
-            ("HTTPS", json!({"tls": tls("TERMINATE", json!([{"file": "/ca"}]))}), "tls.frontendValidation.caCertificateRefs[0]"),
-            ("HTTPS", json!({"tls": tls("TERMINATE", ca.clone()), "hsts": {"preload": true, "maxAge": "24h"}}), "hsts.preload"),
-            ("HTTPS", json!({"tls": tls("TERMINATE", ca.clone()), "hsts": {"disabled": true, "maxAge": "0s"}}), "hsts.disabled"),
+            (
+                "HTTP",
+                json!({"tls": tls("TERMINATE", ca.clone())}),
+                "tls.frontendValidation",
+            ),
+            (
+                "TCP",
+                json!({"grpcWeb": true, "proxyProtocol": true}),
+                "grpcWeb",
+            ),
+            (
+                "TLS",
+                json!({"tls": tls("PASSTHROUGH", ca.clone())}),
+                "tls.frontendValidation",
+            ),
+            (
+                "TLS",
+                json!({"tls": tls("TERMINATE", json!([]))}),
+                "tls.frontendValidation.caCertificateRefs",
+            ),
+            (
+                "HTTPS",
+                json!({"tls": tls("TERMINATE", json!([{"file": "/ca"}]))}),
+                "tls.frontendValidation.caCertificateRefs[0]",
+            ),
+            (
+                "HTTPS",
+                json!({
+                    "tls": tls("TERMINATE", ca.clone()),
+                    "hsts": {"preload": true, "maxAge": "24h"},
+                }),
+                "hsts.preload",
+            ),
+            (
+                "HTTPS",
+                json!({
+                    "tls": tls("TERMINATE", ca.clone()),
+                    "hsts": {"disabled": true, "maxAge": "0s"},
+                }),
+                "hsts.disabled",
+            ),
         ] {
             (listener["port"], listener["protocol"]) = (json!(1), json!(protocol));
             let found = with(json!([listener]));
-            assert!(found.len() == 1 && found[0].starts_with(&format!("[0].{field}: ")), "{field}: {found:?}");
+            assert!(
+                found.len() == 1 && found[0].starts_with(&format!("[0].{field}: ")),
+                "{field}: {found:?}"
+            );
         }
         let pair = |protocol: &str| {
-            let plain = json!({"port": 1, "protocol": protocol, "tls": {"mode": "TERMINATE", "certificates": [{"secret": "s"}]}});
+            let plain = json!({
+                "port": 1,
+                "protocol": protocol,
+                "tls": {"mode": "TERMINATE", "certificates": [{"secret": "s"}]},
+            });
             let mut other = plain.clone();
-            (other["hostname"], other["proxyProtocol"], other["escapedSlashesAction"]) = (json!("a"), json!(true), json!("KEEP_UNCHANGED"));
+            (
+                other["hostname"],
+                other["proxyProtocol"],
+                other["escapedSlashesAction"],
+            ) = (json!("a"), json!(true), json!("KEEP_UNCHANGED"));
             with(json!([plain, other])).len()
         };
         assert_eq!((pair("HTTP"), pair("HTTPS")), (2, 1));
@@ -212,10 +331,28 @@ mod tests {
 
     #[test]
     fn listeners_of_a_port_agree() {
-        let listener = |port: u32, hostname: &str, limit: u32| json!({"port": port, "protocol": "HTTP", "hostname": hostname, "resources": {"connectionLimit": limit}});
-        assert_eq!(with(json!([listener(80, "a", 1), listener(80, "b", 0), listener(81, "a", 2)])), Vec::<String>::new());
+        let listener = |port: u32, hostname: &str, limit: u32| {
+            json!({
+                "port": port,
+                "protocol": "HTTP",
+                "hostname": hostname,
+                "resources": {"connectionLimit": limit},
+            })
+        };
         assert_eq!(
-            with(json!([listener(80, "a", 1), listener(80, "a", 2), listener(80, "b", 0)])),
+            with(json!([
+                listener(80, "a", 1),
+                listener(80, "b", 0),
+                listener(81, "a", 2)
+            ])),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            with(json!([
+                listener(80, "a", 1),
+                listener(80, "a", 2),
+                listener(80, "b", 0)
+            ])),
             [
                 "[0]: multiple listeners for hostname on this port",
                 "[0].resources.connectionLimit: conflicting values for this port",

@@ -33,7 +33,12 @@ pub fn service(tags: &Tags, at: &Path, out: &mut Violations) {
 /// Tags of a gateway or listener. Some say what it is, and cannot be said here.
 pub fn own_tags(tags: &Tags, at: &Path, out: &mut Violations) {
     checks::tags(at, &pairs(tags), TagValues::Selector, out);
-    for key in ["kuma.io/external-service-name", "kuma.io/protocol", "kuma.io/service", "kuma.io/zone"] {
+    for key in [
+        "kuma.io/external-service-name",
+        "kuma.io/protocol",
+        "kuma.io/service",
+        "kuma.io/zone",
+    ] {
         if tags.contains_key(key) {
             out.add(at.key(key), format!("tag name must not be \"{key}\""));
         }

@@ -6,7 +6,8 @@ use super::{KindSpec, dataplane::Tags, mesh_gateway::Selector};
 use crate::{kind::Kind, protobuf::Proto, resource::View};
 use serde::Deserialize;
 
-/// A MeshGatewayRoute routes the traffic of builtin gateways. MeshHTTPRoute and MeshTCPRoute replace it.
+/// A MeshGatewayRoute routes the traffic of builtin gateways. MeshHTTPRoute and MeshTCPRoute
+/// replace it.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default)]
 #[proto("kuma.mesh.v1alpha1.MeshGatewayRoute")]
@@ -323,7 +324,10 @@ pub enum HttpMethod {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, ..KindSpec::message::<MeshGatewayRoute>(Kind::MeshGatewayRoute) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    ..KindSpec::message::<MeshGatewayRoute>(Kind::MeshGatewayRoute)
+};
 
 impl View for MeshGatewayRoute {
     const KIND: Kind = Kind::MeshGatewayRoute;

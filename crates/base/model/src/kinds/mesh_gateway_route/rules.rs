@@ -1,6 +1,9 @@
 //! MeshGatewayRoute as it is written. Some paths have the names of the protobuf fields.
 
-use super::{Backend, Filter, Header, HeaderFilter, HeaderMatchType, HttpRule, Match, MeshGatewayRoute, Mirror, PathMatchType, Redirect};
+use super::{
+    Backend, Filter, Header, HeaderFilter, HeaderMatchType, HttpRule, Match, MeshGatewayRoute,
+    Mirror, PathMatchType, Redirect,
+};
 use crate::{
     checks::{self, EMPTY},
     kinds::mesh_gateway::selectors,
@@ -11,10 +14,14 @@ use crate::{
 use serde_json::Value;
 
 pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(route) = common::read::<MeshGatewayRoute>(spec, out) else { return };
+    let Some(route) = common::read::<MeshGatewayRoute>(spec, out) else {
+        return;
+    };
     selectors::validate(&route.selectors, out);
     let at = Path::of("conf");
-    let Some(conf) = route.conf.filter(|c| c.tcp.is_some() || c.http.is_some()) else { return out.add(at, EMPTY) };
+    let Some(conf) = route.conf.filter(|c| c.tcp.is_some() || c.http.is_some()) else {
+        return out.add(at, EMPTY);
+    };
     let Some(http) = conf.http else { return };
     let at = at.field("http").field("rules");
     if http.rules.is_empty() {
@@ -34,7 +41,11 @@ fn rule(rule: &HttpRule, at: &Path, out: &mut Violations) {
         self::matches(m, &at_matches.index(i), out);
     }
     let at_filters = at.field("filters");
-    let has_prefix = rule.matches.iter().any(|m| m.path.as_ref().is_some_and(|p| p.kind == PathMatchType::Prefix));
+    let has_prefix = rule.matches.iter().any(|m| {
+        m.path
+            .as_ref()
+            .is_some_and(|p| p.kind == PathMatchType::Prefix)
+    });
     for (i, f) in rule.filters.iter().enumerate() {
         filter(f, has_prefix, &at_filters.index(i), out);
     }
@@ -65,13 +76,19 @@ fn required(value: &str, at: &Path, name: &str, out: &mut Violations) {
 }
 
 fn matches(m: &Match, at: &Path, out: &mut Violations) {
-    if m.path.is_none() && m.method.is_empty() && m.headers.is_empty() && m.query_parameters.is_empty() {
+    if m.path.is_none()
+        && m.method.is_empty()
+        && m.headers.is_empty()
+        && m.query_parameters.is_empty()
+    {
         out.add(at, EMPTY);
     }
     if let Some(path) = &m.path {
         match path.kind {
             PathMatchType::Regex => required(&path.value, at, "value", out),
-            _ if !path.value.starts_with('/') => out.add(at.field("value"), "must be an absolute path"),
+            _ if !path.value.starts_with('/') => {
+                out.add(at.field("value"), "must be an absolute path")
+            }
             _ => {}
         }
     }
@@ -79,8 +96,12 @@ fn matches(m: &Match, at: &Path, out: &mut Violations) {
         let at = at.field("headers").index(i);
         required(&h.name, &at, "name", out);
         match h.kind {
-            HeaderMatchType::Exact | HeaderMatchType::Regex => required(&h.value, &at, "value", out),
-            HeaderMatchType::Absent | HeaderMatchType::Present if !h.value.is_empty() => out.add(at.field("value"), "cannot be set"),
+            HeaderMatchType::Exact | HeaderMatchType::Regex => {
+                required(&h.value, &at, "value", out)
+            }
+            HeaderMatchType::Absent | HeaderMatchType::Present if !h.value.is_empty() => {
+                out.add(at.field("value"), "cannot be set")
+            }
             HeaderMatchType::Absent | HeaderMatchType::Present => {}
         }
     }
@@ -101,9 +122,15 @@ fn filter(filter: &Filter, has_prefix: bool, at: &Path, out: &mut Violations) {
     if let Some(r) = &filter.redirect {
         redirect(r, &at.field("redirect"), out);
     }
-    let replaces = filter.rewrite.as_ref().is_some_and(|r| r.replace_prefix_match.is_some() && !r.host_to_backend_hostname);
+    let replaces = filter
+        .rewrite
+        .as_ref()
+        .is_some_and(|r| r.replace_prefix_match.is_some() && !r.host_to_backend_hostname);
     if replaces && !has_prefix {
-        out.add(at.field("rewrite").field("replacePrefixMatch"), "cannot be used without a match on path prefix");
+        out.add(
+            at.field("rewrite").field("replacePrefixMatch"),
+            "cannot be used without a match on path prefix",
+        );
     }
 }
 
@@ -128,7 +155,9 @@ fn headers(filter: &HeaderFilter, at: &Path, out: &mut Violations) {
 fn mirror(mirror: &Mirror, at: &Path, out: &mut Violations) {
     match mirror.percentage {
         None => out.add(at.field("percentage"), EMPTY),
-        Some(p) if !(0.0..=100.0).contains(&p) => out.add(at.field("percentage"), "has to be in [0.0 - 100.0] range"),
+        Some(p) if !(0.0..=100.0).contains(&p) => {
+            out.add(at.field("percentage"), "has to be in [0.0 - 100.0] range")
+        }
         Some(_) => {}
     }
     match &mirror.backend {
@@ -146,16 +175,36 @@ fn redirect(redirect: &Redirect, at: &Path, out: &mut Violations) {
     }
 }
 
-/// With `hostToBackendHostname` the host is not the route's to say. Kuma's paths count the filters of request headers alone.
+/// With `hostToBackendHostname` the host is not the route's to say. Kuma's paths count the filters
+/// of request headers alone.
 fn hosts(filters: &[Filter], at: &Path, out: &mut Violations) {
-    if !filters.iter().any(|f| f.rewrite.as_ref().is_some_and(|r| r.host_to_backend_hostname)) {
+    if !filters.iter().any(|f| {
+        f.rewrite
+            .as_ref()
+            .is_some_and(|r| r.host_to_backend_hostname)
+    }) {
         return;
     }
-    for (i, headers) in filters.iter().filter_map(|f| f.request_header.as_ref()).enumerate() {
+    for (i, headers) in filters
+        .iter()
+        .filter_map(|f| f.request_header.as_ref())
+        .enumerate()
+    {
         for (list, all) in [("set", &headers.set), ("add", &headers.add)] {
-            for (k, header) in all.iter().enumerate().filter(|(_, h)| matches!(h.name.as_str(), ":authority" | "Host" | "host")) {
+            for (k, header) in all
+                .iter()
+                .enumerate()
+                .filter(|(_, h)| matches!(h.name.as_str(), ":authority" | "Host" | "host"))
+            {
                 let at = at.index(i).field("request_header").field(list).index(k);
-                out.add(at, format!("cannot modify '{}' header, when route has set 'rewrite.host_to_backend_hostname' option", header.name));
+                out.add(
+                    at,
+                    format!(
+                        "cannot modify '{}' header, when route has set \
+                         'rewrite.host_to_backend_hostname' option",
+                        header.name
+                    ),
+                );
             }
         }
     }
@@ -170,12 +219,24 @@ mod tests {
     fn found(conf: Value) -> Vec<String> {
         let mut out = Violations::new();
         let spec = json!({"selectors": [{"match": {"kuma.io/service": "edge"}}], "conf": conf});
-        validate(&ValidateContext::default(), &KIND.canonical(&spec).unwrap(), &mut out);
-        out.into_iter().map(|v| v.to_string().replace("conf.http.rules[0].", "")).collect()
+        validate(
+            &ValidateContext::default(),
+            &KIND.canonical(&spec).unwrap(),
+            &mut out,
+        );
+        out.into_iter()
+            .map(|v| v.to_string().replace("conf.http.rules[0].", ""))
+            .collect()
     }
     fn with(rule: Value) -> Vec<String> {
-        let mut whole = json!({"matches": [{"path": {"match": "PREFIX", "value": "/a"}}], "backends": [{"destination": {"kuma.io/service": "web"}}]});
-        whole.as_object_mut().unwrap().extend(rule.as_object().unwrap().clone());
+        let mut whole = json!({
+            "matches": [{"path": {"match": "PREFIX", "value": "/a"}}],
+            "backends": [{"destination": {"kuma.io/service": "web"}}],
+        });
+        whole
+            .as_object_mut()
+            .unwrap()
+            .extend(rule.as_object().unwrap().clone());
         found(json!({"http": {"rules": [whole]}}))
     }
 
@@ -188,10 +249,23 @@ mod tests {
 
     #[test]
     fn conditions() {
-        assert_eq!(with(json!({"matches": [{}]})), ["matches[0]: cannot be empty"]);
-        assert_eq!(with(json!({"matches": [{"method": "GET"}, {"headers": [{"name": "a", "match": "ABSENT"}]}]})), Vec::<String>::new());
         assert_eq!(
-            with(json!({"matches": [{"headers": [{"match": "ABSENT", "value": "x"}], "queryParameters": [{}]}]})),
+            with(json!({"matches": [{}]})),
+            ["matches[0]: cannot be empty"]
+        );
+        assert_eq!(
+            with(json!({
+                "matches": [{"method": "GET"}, {"headers": [{"name": "a", "match": "ABSENT"}]}],
+            })),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            with(json!({
+                "matches": [{
+                    "headers": [{"match": "ABSENT", "value": "x"}],
+                    "queryParameters": [{}],
+                }],
+            })),
             [
                 "matches[0].headers[0].name: cannot be empty",
                 "matches[0].headers[0].value: cannot be set",
@@ -204,7 +278,10 @@ mod tests {
     #[test]
     fn redirects_stand_alone() {
         let redirect = json!({"redirect": {"statusCode": 301}});
-        assert_eq!(with(json!({"filters": [redirect], "backends": []})), Vec::<String>::new());
+        assert_eq!(
+            with(json!({"filters": [redirect], "backends": []})),
+            Vec::<String>::new()
+        );
         assert_eq!(
             with(json!({"filters": [redirect, {"rewrite": {"replaceFull": "/"}}], "backends": []})),
             ["filters: redirects cannot be used with other filters"]
@@ -214,11 +291,24 @@ mod tests {
 
     #[test]
     fn rewrites_and_mirrors() {
-        let rewrite = |host: bool| json!({"rewrite": {"replacePrefixMatch": "/b", "hostToBackendHostname": host}});
+        let rewrite = |host: bool| {
+            json!({
+                "rewrite": {"replacePrefixMatch": "/b", "hostToBackendHostname": host},
+            })
+        };
         let exact = json!([{"path": {"value": "/a"}}]);
-        assert_eq!(with(json!({"filters": [rewrite(false)]})), Vec::<String>::new());
-        assert_eq!(with(json!({"filters": [rewrite(true)], "matches": exact})), Vec::<String>::new());
-        assert_eq!(with(json!({"filters": [rewrite(false)], "matches": exact})).len(), 1);
+        assert_eq!(
+            with(json!({"filters": [rewrite(false)]})),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            with(json!({"filters": [rewrite(true)], "matches": exact})),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            with(json!({"filters": [rewrite(false)], "matches": exact})).len(),
+            1
+        );
         assert_eq!(
             with(json!({"filters": [{"mirror": {"backend": {}}}]})),
             [

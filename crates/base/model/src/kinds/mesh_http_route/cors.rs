@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Cors {
-    /// The origins that may read responses: `https://app.example.com`, `https://*.example.com`, or `*` for all.
+    /// The origins that may read responses: `https://app.example.com`, `https://*.example.com`, or
+    /// `*` for all.
     #[schema(required, at_least(1), at_most(64))]
     pub allow_origins: Vec<String>,
     /// Whether they may send cookies and other credentials.
@@ -43,7 +44,8 @@ pub enum Origin {
     Any,
     /// One origin, as browsers spell it.
     Exact(String),
-    /// The origins with any host between these two texts, such as `https://` and `.example.com:8443`.
+    /// The origins with any host between these two texts, such as `https://` and
+    /// `.example.com:8443`.
     Wildcard(String, String),
 }
 
@@ -55,17 +57,24 @@ impl Origin {
         }
         let text = text.to_ascii_lowercase();
         let (scheme, authority) = text.split_once("://")?;
-        let default_port = [("http", 80), ("https", 443)].into_iter().find(|(known, _)| *known == scheme)?.1;
+        let default_port = [("http", 80), ("https", 443)]
+            .into_iter()
+            .find(|(known, _)| *known == scheme)?
+            .1;
         let (host, port) = match authority.split_once(':') {
             Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port > 0)?),
             None => (authority, default_port),
         };
-        let port = if port == default_port { String::new() } else { format!(":{port}") };
+        let port = if port == default_port {
+            String::new()
+        } else {
+            format!(":{port}")
+        };
         let is_name = |name: &str| name.len() <= 253 && ident::is_rfc1123_subdomain(name);
         match host.strip_prefix('*') {
-            Some(rest) if rest.is_empty() || rest.strip_prefix('.').is_some_and(is_name) => {
-                Some(Origin::Wildcard(format!("{scheme}://"), format!("{rest}{port}")))
-            }
+            Some(rest) if rest.is_empty() || rest.strip_prefix('.').is_some_and(is_name) => Some(
+                Origin::Wildcard(format!("{scheme}://"), format!("{rest}{port}")),
+            ),
             _ => is_name(host).then(|| Origin::Exact(format!("{scheme}://{host}{port}"))),
         }
     }
@@ -73,27 +82,54 @@ impl Origin {
 
 impl Cors {
     pub(super) fn shares_credentials_with_all(&self) -> bool {
-        self.allow_credentials == Some(true) && self.allow_origins.iter().any(|origin| origin == "*" || origin.ends_with("://*"))
+        self.allow_credentials == Some(true)
+            && self
+                .allow_origins
+                .iter()
+                .any(|origin| origin == "*" || origin.ends_with("://*"))
     }
 
     pub(super) fn validate(&self, at: &Path, out: &mut Violations) {
-        let mut check = |field: &str, items: &[String], is_valid: &dyn Fn(&str) -> bool, message: &str| {
-            for (i, item) in items.iter().enumerate() {
-                if item == "*" && items.len() > 1 {
-                    out.add(at.field(field).index(i), "`*` must be the only item");
-                } else if item != "*" && !is_valid(item) {
-                    out.add(at.field(field).index(i), message);
+        let mut check =
+            |field: &str, items: &[String], is_valid: &dyn Fn(&str) -> bool, message: &str| {
+                for (i, item) in items.iter().enumerate() {
+                    if item == "*" && items.len() > 1 {
+                        out.add(at.field(field).index(i), "`*` must be the only item");
+                    } else if item != "*" && !is_valid(item) {
+                        out.add(at.field(field).index(i), message);
+                    }
                 }
-            }
-        };
+            };
         let origin = "must be an origin without a path, such as https://app.example.com or https://*.example.com";
-        check("allowOrigins", &self.allow_origins, &|item| Origin::parse(item).is_some(), origin);
+        check(
+            "allowOrigins",
+            &self.allow_origins,
+            &|item| Origin::parse(item).is_some(),
+            origin,
+        );
         let methods = self.allow_methods.as_deref().unwrap_or_default();
-        check("allowMethods", methods, &|item| METHODS.contains(&item), "must be an HTTP method in upper case");
-        let is_name =
-            |name: &str| (1..=256).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"!#$%&'+-.^_`|~".contains(&b));
-        for (field, names) in [("allowHeaders", &self.allow_headers), ("exposeHeaders", &self.expose_headers)] {
-            check(field, names.as_deref().unwrap_or_default(), &is_name, "must be the name of a header");
+        check(
+            "allowMethods",
+            methods,
+            &|item| METHODS.contains(&item),
+            "must be an HTTP method in upper case",
+        );
+        let is_name = |name: &str| {
+            (1..=256).contains(&name.len())
+                && name
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'+-.^_`|~".contains(&b))
+        };
+        for (field, names) in [
+            ("allowHeaders", &self.allow_headers),
+            ("exposeHeaders", &self.expose_headers),
+        ] {
+            check(
+                field,
+                names.as_deref().unwrap_or_default(),
+                &is_name,
+                "must be the name of a header",
+            );
         }
     }
 }
@@ -105,9 +141,27 @@ mod tests {
 
     #[test]
     fn origins_are_spelled_as_browsers_do() {
-        assert_eq!(Origin::parse("HTTPS://App.test:443"), Some(Origin::Exact("https://app.test".to_owned())));
-        assert_eq!(Origin::parse("http://*.test:443"), Some(Origin::Wildcard("http://".to_owned(), ".test:443".to_owned())));
-        for bad in ["app.test", "https://app.test/", "https://*app.test", "https://a.*.test", "ftp://a", "https://a:0", "https://", "null"] {
+        assert_eq!(
+            Origin::parse("HTTPS://App.test:443"),
+            Some(Origin::Exact("https://app.test".to_owned()))
+        );
+        assert_eq!(
+            Origin::parse("http://*.test:443"),
+            Some(Origin::Wildcard(
+                "http://".to_owned(),
+                ".test:443".to_owned()
+            ))
+        );
+        for bad in [
+            "app.test",
+            "https://app.test/",
+            "https://*app.test",
+            "https://a.*.test",
+            "ftp://a",
+            "https://a:0",
+            "https://",
+            "null",
+        ] {
             assert_eq!(Origin::parse(bad), None, "{bad}");
         }
     }

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::LazyLock;
 
-/// A MeshHTTPRoute changes, redirects or splits HTTP requests by their path, method, headers and query.
+/// A MeshHTTPRoute changes, redirects or splits HTTP requests by their path, method, headers and
+/// query.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, Describe)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MeshHTTPRoute {
@@ -82,8 +83,11 @@ pub struct RuleConf {
     pub backend_refs: Option<Vec<BackendRef>>,
 }
 
-/// A condition on a request; all parts must match. Field order is that of the JSON that hashes are made of.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+/// A condition on a request; all parts must match. Field order is that of the JSON that hashes are
+/// made of.
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe,
+)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Match {
     /// The condition on the path.
@@ -102,7 +106,9 @@ pub struct Match {
 }
 
 /// How a path is compared, in the order of precedence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe,
+)]
 #[allow(missing_docs)]
 pub enum PathMatchType {
     Exact,
@@ -122,7 +128,9 @@ pub struct PathMatch {
 }
 
 /// How a query parameter is compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Describe,
+)]
 #[allow(missing_docs)]
 pub enum QueryParamMatchType {
     Exact,
@@ -190,7 +198,8 @@ pub struct Filter {
 /// `webSocket`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 pub struct WebSocket {
-    /// Whether the gateway accepts an upgrade. Without the filter, the Mesh's `networking.webSockets` decides.
+    /// Whether the gateway accepts an upgrade. Without the filter, the Mesh's
+    /// `networking.webSockets` decides.
     pub enabled: bool,
 }
 
@@ -260,7 +269,8 @@ pub struct RequestRedirect {
     /// The path of the new location.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathRewrite>,
-    /// The port of the new location. On a gateway the default is that of `scheme`, or else the listener's.
+    /// The port of the new location. On a gateway the default is that of `scheme`, or else the
+    /// listener's.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(signed, at_least(1), at_most(65535))]
     pub port: Option<u32>,
@@ -268,7 +278,8 @@ pub struct RequestRedirect {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(signed, one_of(&[301, 302, 303, 307, 308]), or(302))]
     pub status_code: Option<u32>,
-    /// Makes a gateway keep the query of the request, as a sidecar always does. Only Ikada has this field.
+    /// Makes a gateway keep the query of the request, as a sidecar always does. Only Ikada has this
+    /// field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_query: Option<bool>,
 }
@@ -301,12 +312,18 @@ pub struct RequestMirror {
 }
 
 impl HeaderModifier {
-    /// Sets or appends the headers of a legacy policy. Each has a name, a value, and whether it is appended. `None` if there are none.
-    pub fn adding<'a>(headers: impl Iterator<Item = (&'a str, &'a str, bool)>) -> Option<HeaderModifier> {
+    /// Sets or appends the headers of a legacy policy. Each has a name, a value, and whether it is
+    /// appended. `None` if there are none.
+    pub fn adding<'a>(
+        headers: impl Iterator<Item = (&'a str, &'a str, bool)>,
+    ) -> Option<HeaderModifier> {
         let mut all = HeaderModifier::default();
         for (name, value, append) in headers {
             let list = if append { &mut all.add } else { &mut all.set };
-            list.get_or_insert_default().push(HeaderValue { name: name.to_ascii_lowercase(), value: value.to_owned() });
+            list.get_or_insert_default().push(HeaderValue {
+                name: name.to_ascii_lowercase(),
+                value: value.to_owned(),
+            });
         }
         (all.add.is_some() || all.set.is_some()).then_some(all)
     }
@@ -319,17 +336,41 @@ impl MeshHTTPRoute {
     }
 }
 
-pub(super) const METHODS: [&str; 9] = ["CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE"];
+pub(super) const METHODS: [&str; 9] = [
+    "CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE",
+];
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshHTTPRoute::schema);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: validate::validate, warnings, ..KindSpec::spec(Kind::MeshHTTPRoute, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate: validate::validate,
+    warnings,
+    ..KindSpec::spec(Kind::MeshHTTPRoute, || &SCHEMA)
+};
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<MeshHTTPRoute>(spec, &mut Violations::new()) else { return Vec::new() };
-    let mut filters = spec.to().iter().flat_map(|to| &to.rules).flat_map(|rule| rule.default.filters.iter().flatten());
-    let is_open = filters.any(|filter| filter.cors.as_ref().is_some_and(Cors::shares_credentials_with_all));
-    let open = is_open.then(|| "cors has allowCredentials and allows every origin, so any site can act as a user who is logged in".to_owned());
-    target_ref::top_level_warning(spec.target_ref.as_ref()).into_iter().chain(open).collect()
+    let Some(spec) = common::read::<MeshHTTPRoute>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
+    let mut filters = spec
+        .to()
+        .iter()
+        .flat_map(|to| &to.rules)
+        .flat_map(|rule| rule.default.filters.iter().flatten());
+    let is_open = filters.any(|filter| {
+        filter
+            .cors
+            .as_ref()
+            .is_some_and(Cors::shares_credentials_with_all)
+    });
+    let open = is_open.then(|| {
+        "cors has allowCredentials and allows every origin, so any site can act as a user who is \
+         logged in"
+            .to_owned()
+    });
+    target_ref::top_level_warning(spec.target_ref.as_ref())
+        .into_iter()
+        .chain(open)
+        .collect()
 }

@@ -52,7 +52,8 @@ pub struct SpiffeId {
     /// A Go template for the trust domain. The default is `{{ .Mesh }}.{{ .Zone }}.mesh.local`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_domain: Option<String>,
-    /// A Go template for the path. The default is `/workload/{{ .Workload }}`, and for a Pod `/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}`.
+    /// A Go template for the path. The default is `/workload/{{ .Workload }}`, and for a Pod
+    /// `/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
@@ -83,7 +84,8 @@ pub struct Provider {
     /// A SPIRE agent beside the proxy provides the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spire: Option<Spire>,
-    /// The extension `vault`, `acmpca` or `certmanager`, or one of another control plane, issues the certificates.
+    /// The extension `vault`, `acmpca` or `certmanager`, or one of another control plane, issues
+    /// the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub extension: Option<ProviderExtension>,
 }
@@ -259,7 +261,8 @@ pub struct ProviderExtension {
     pub config: Option<Value>,
 }
 
-/// What proxies have of an identity: whom it is for, what it calls them, and who vouches. When any of it changes, everybody is told first.
+/// What proxies have of an identity: whom it is for, what it calls them, and who vouches. When any
+/// of it changes, everybody is told first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, Describe)]
 #[serde(default)]
 pub struct Terms {
@@ -272,17 +275,34 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// What a spec gives. `domain`: its trust domain, unless the template is to stay; `ca`: certificates.
+    /// What a spec gives. `domain`: its trust domain, unless the template is to stay; `ca`:
+    /// certificates.
     pub fn new(spec: &MeshIdentity, domain: Option<&str>, ca: String) -> Terms {
         let mut names = spec.spiffe_id.clone().unwrap_or_default();
         names.trust_domain = domain.map(str::to_owned).or(names.trust_domain);
         // Its CA may be written beside it, with the key.
-        let provider = spec.provider.as_ref().map(|p| Provider { kind: p.kind, spire: p.spire.clone(), ..Provider::default() });
-        Terms { spec: MeshIdentity { selector: spec.selector.clone(), spiffe_id: Some(names), provider }, ca }
+        let provider = spec.provider.as_ref().map(|p| Provider {
+            kind: p.kind,
+            spire: p.spire.clone(),
+            ..Provider::default()
+        });
+        Terms {
+            spec: MeshIdentity {
+                selector: spec.selector.clone(),
+                spiffe_id: Some(names),
+                provider,
+            },
+            ca,
+        }
     }
     /// The trust domain that its CA vouches for.
     pub fn domain_of_ca(&self) -> Option<&str> {
-        self.spec.spiffe_id.as_ref()?.trust_domain.as_deref().filter(|_| !self.ca.is_empty())
+        self.spec
+            .spiffe_id
+            .as_ref()?
+            .trust_domain
+            .as_deref()
+            .filter(|_| !self.ca.is_empty())
     }
 }
 
@@ -308,7 +328,8 @@ pub struct MeshIdentityStatus {
 pub const SPIFFE_ID_PROVIDER: &str = "SpiffeIDProvider";
 /// The condition that says whether proxies have the identity.
 pub const READY: &str = "Ready";
-/// Reason of [`READY`] when something fails of an identity that proxies have: they keep it. Without this they do not have it yet.
+/// Reason of [`READY`] when something fails of an identity that proxies have: they keep it. Without
+/// this they do not have it yet.
 pub const FAILURE: &str = "Failure";
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshIdentity::schema);
@@ -326,42 +347,90 @@ impl View for MeshIdentity {
 }
 
 impl MeshIdentity {
-    /// Whether it is for a Dataplane with these labels. Of several the one with the most labels counts.
+    /// Whether it is for a Dataplane with these labels. Of several the one with the most labels
+    /// counts.
     pub fn selects(&self, labels: &Labels) -> bool {
-        self.selector.as_ref().and_then(|s| s.dataplane.as_ref()).is_some_and(|s| s.selects(labels))
+        self.selector
+            .as_ref()
+            .and_then(|s| s.dataplane.as_ref())
+            .is_some_and(|s| s.selects(labels))
     }
-    /// How narrow its selector is: of several identities of a proxy the one with the most labels counts.
+    /// How narrow its selector is: of several identities of a proxy the one with the most labels
+    /// counts.
     pub fn weight(&self) -> usize {
-        self.selector.as_ref().and_then(|s| s.dataplane.as_ref()).map_or(0, |s| s.match_labels.len())
+        self.selector
+            .as_ref()
+            .and_then(|s| s.dataplane.as_ref())
+            .map_or(0, |s| s.match_labels.len())
     }
-    /// Secrets of the mesh that hold its CA, certificate first; none where that is elsewhere. `name`: of the identity.
+    /// Secrets of the mesh that hold its CA, certificate first; none where that is elsewhere.
+    /// `name`: of the identity.
     pub fn ca_secrets(&self, name: &str) -> Vec<String> {
-        let Some(bundled) = self.bundled() else { return self.external().map(|backend| backend.secrets("")).unwrap_or_default() };
+        let Some(bundled) = self.bundled() else {
+            return self
+                .external()
+                .map(|backend| backend.secrets(""))
+                .unwrap_or_default();
+        };
         if bundled.makes_ca() {
             return vec![format!("{name}-root-ca"), format!("{name}-private-key")];
         }
-        let sources = bundled.ca.iter().flat_map(|ca| [&ca.certificate, &ca.private_key]).flatten();
-        sources.filter(|s| s.kind == SourceType::Secret).filter_map(|s| Some(s.secret_ref.as_ref()?.name.clone())).collect()
+        let sources = bundled
+            .ca
+            .iter()
+            .flat_map(|ca| [&ca.certificate, &ca.private_key])
+            .flatten();
+        sources
+            .filter(|s| s.kind == SourceType::Secret)
+            .filter_map(|s| Some(s.secret_ref.as_ref()?.name.clone()))
+            .collect()
     }
-    /// The extension of an external CA as a backend. Its `config` is the backend's `conf`, with the certificates' lifetime in `expiry`.
+    /// The extension of an external CA as a backend. Its `config` is the backend's `conf`, with the
+    /// certificates' lifetime in `expiry`.
     pub fn external(&self) -> Option<CaBackend> {
-        let ProviderExtension { name, config } = self.provider.as_ref().filter(|p| p.kind == ProviderType::Extension)?.extension.as_ref()?;
+        let ProviderExtension { name, config } = self
+            .provider
+            .as_ref()
+            .filter(|p| p.kind == ProviderType::Extension)?
+            .extension
+            .as_ref()?;
         let mut conf = config.clone();
-        let expiry = conf.as_mut().and_then(|conf| conf.as_object_mut()?.remove("expiry"));
-        let rotation = expiry.map(|expiry| Rotation { expiration: expiry.as_str().unwrap_or_default().to_owned() });
-        let dp_cert = Some(DpCert { rotation, request_timeout: None });
-        Some(CaBackend { name: name.clone(), kind: name.clone(), dp_cert, conf, ..CaBackend::default() }).filter(CaBackend::is_external)
+        let expiry = conf
+            .as_mut()
+            .and_then(|conf| conf.as_object_mut()?.remove("expiry"));
+        let rotation = expiry.map(|expiry| Rotation {
+            expiration: expiry.as_str().unwrap_or_default().to_owned(),
+        });
+        let dp_cert = Some(DpCert {
+            rotation,
+            request_timeout: None,
+        });
+        Some(CaBackend {
+            name: name.clone(),
+            kind: name.clone(),
+            dp_cert,
+            conf,
+            ..CaBackend::default()
+        })
+        .filter(CaBackend::is_external)
     }
     /// The part of the provider `Bundled`, when it is that.
     pub fn bundled(&self) -> Option<&Bundled> {
-        self.provider.as_ref().filter(|p| p.kind == ProviderType::Bundled)?.bundled.as_ref()
+        self.provider
+            .as_ref()
+            .filter(|p| p.kind == ProviderType::Bundled)?
+            .bundled
+            .as_ref()
     }
 }
 
 impl Bundled {
     /// The control plane makes the CA.
     pub fn makes_ca(&self) -> bool {
-        self.autogenerate.as_ref().and_then(|a| a.enabled).unwrap_or(false)
+        self.autogenerate
+            .as_ref()
+            .and_then(|a| a.enabled)
+            .unwrap_or(false)
     }
 }
 
@@ -372,7 +441,9 @@ impl MeshIdentityStatus {
     }
     /// All whose CA proxies accept.
     pub fn known(&self) -> impl Iterator<Item = &Terms> {
-        [&self.former, &self.in_use, &self.next].into_iter().flatten()
+        [&self.former, &self.in_use, &self.next]
+            .into_iter()
+            .flatten()
     }
 }
 

@@ -27,7 +27,11 @@ struct Facts<'a> {
 impl Facts<'_> {
     /// One part of a name: a slash in it would make two.
     fn label(&self, key: &str) -> String {
-        match self.labels.get(key).filter(|v| !v.is_empty() && !v.contains('/')) {
+        match self
+            .labels
+            .get(key)
+            .filter(|v| !v.is_empty() && !v.contains('/'))
+        {
             Some(value) => value.clone(),
             None => {
                 self.missing.borrow_mut().insert(key.to_owned());
@@ -57,27 +61,53 @@ impl Data for Facts<'_> {
     }
     /// A label is not missed where the template says what to do without it.
     fn optional_field(&self, name: &str) -> Option<String> {
-        let is_unset = label_of(name).is_some_and(|key| self.labels.get(key).is_none_or(String::is_empty));
-        if is_unset { Some(String::new()) } else { self.field(name) }
+        let is_unset =
+            label_of(name).is_some_and(|key| self.labels.get(key).is_none_or(String::is_empty));
+        if is_unset {
+            Some(String::new())
+        } else {
+            self.field(name)
+        }
     }
     fn call(&self, _: &str, arguments: &[String]) -> Result<String, String> {
         label_key(arguments).map(|key| self.label(key))
     }
 }
 
-/// Zones choose their names, and which domains are reserved is found by trying one other name: a domain for certain names would be overlooked.
+/// Zones choose their names, and which domains are reserved is found by trying one other name: a
+/// domain for certain names would be overlooked.
 pub(super) fn check_domain(template: &Template) -> Result<(), &'static str> {
     let singles_out = template.may_read("Zone") && template.inspects_values();
-    if singles_out { Err("a trust domain with .Zone must not use eq, ne, lt, le, gt, ge, len, slice, index or printf") } else { Ok(()) }
+    if singles_out {
+        Err(
+            "a trust domain with .Zone must not use eq, ne, lt, le, gt, ge, len, slice, index or \
+             printf",
+        )
+    } else {
+        Ok(())
+    }
 }
 
-fn render(template: &str, check: fn(&Template) -> Result<(), &'static str>, mesh: &str, zone: &str, labels: &Labels) -> Result<String, String> {
-    let facts = Facts { mesh, zone, labels, missing: RefCell::default() };
+fn render(
+    template: &str,
+    check: fn(&Template) -> Result<(), &'static str>,
+    mesh: &str,
+    zone: &str,
+    labels: &Labels,
+) -> Result<String, String> {
+    let facts = Facts {
+        mesh,
+        zone,
+        labels,
+        missing: RefCell::default(),
+    };
     let parsed = Template::parse(template, FUNCTIONS)?;
     check(&parsed)?;
     let text = parsed.render(&facts)?;
     match facts.missing.into_inner().first() {
-        Some(key) => Err(format!("missing required label {key:?} for the template {template:?}")),
+        Some(key) => Err(format!(
+            "missing required label {key:?} for the template {template:?}"
+        )),
         None => Ok(text),
     }
 }
@@ -92,34 +122,61 @@ impl MeshIdentity {
     }
 
     fn domain(&self) -> &str {
-        self.spiffe_id.as_ref().and_then(|s| s.trust_domain.as_deref()).unwrap_or(TRUST_DOMAIN)
+        self.spiffe_id
+            .as_ref()
+            .and_then(|s| s.trust_domain.as_deref())
+            .unwrap_or(TRUST_DOMAIN)
     }
     /// Its ids with the templates as they are.
     pub fn pattern(&self) -> String {
         format!("spiffe://{}{}", self.domain(), self.path())
     }
 
-    /// What comes after `spiffe://` in all its ids. `identity`: the resource that this is the view of.
+    /// What comes after `spiffe://` in all its ids. `identity`: the resource that this is the view
+    /// of.
     ///
     /// # Errors
     /// The template does not give one; a text for people.
     pub fn trust_domain(&self, identity: &Resource, zone: &str) -> Result<String, String> {
-        let domain = render(self.domain(), check_domain, identity.mesh(), zone, &identity.labels)?;
+        let domain = render(
+            self.domain(),
+            check_domain,
+            identity.mesh(),
+            zone,
+            &identity.labels,
+        )?;
         if domain.contains('/') {
             return Err(format!("{domain:?} is no trust domain"));
         }
-        spiffe_id(&format!("spiffe://{domain}")).map(|()| domain).map_err(str::to_owned)
+        spiffe_id(&format!("spiffe://{domain}"))
+            .map(|()| domain)
+            .map_err(str::to_owned)
     }
 
     /// What it calls a Dataplane.
     ///
     /// # Errors
-    /// The Dataplane lacks a label that a template needs, or the templates do not give a SPIFFE id; a text for people.
-    pub fn spiffe_id(&self, identity: &Resource, dataplane: &Resource, zone: &str) -> Result<String, String> {
+    /// The Dataplane lacks a label that a template needs, or the templates do not give a SPIFFE id;
+    /// a text for people.
+    pub fn spiffe_id(
+        &self,
+        identity: &Resource,
+        dataplane: &Resource,
+        zone: &str,
+    ) -> Result<String, String> {
         let domain = self.trust_domain(identity, zone)?;
-        let is_pod = dataplane.label(labels::ENV) == Some("kubernetes") && dataplane.label(labels::SERVICE_ACCOUNT).is_some();
-        let template = self.own_path().unwrap_or(if is_pod { POD_PATH } else { PATH });
-        let path = render(template, |_| Ok(()), identity.mesh(), zone, &dataplane.labels)?;
+        let is_pod = dataplane.label(labels::ENV) == Some("kubernetes")
+            && dataplane.label(labels::SERVICE_ACCOUNT).is_some();
+        let template = self
+            .own_path()
+            .unwrap_or(if is_pod { POD_PATH } else { PATH });
+        let path = render(
+            template,
+            |_| Ok(()),
+            identity.mesh(),
+            zone,
+            &dataplane.labels,
+        )?;
         if !path.starts_with('/') {
             return Err(format!("the path {path:?} does not begin with a slash"));
         }
@@ -128,9 +185,11 @@ impl MeshIdentity {
         Ok(id)
     }
 
-    /// Whether its ids say which workload a proxy is, as the label `kuma.io/workload` has it. They do if any branch may read that label.
+    /// Whether its ids say which workload a proxy is, as the label `kuma.io/workload` has it. They
+    /// do if any branch may read that label.
     pub fn names_workload(&self) -> bool {
-        Template::parse(self.path(), FUNCTIONS).is_ok_and(|t| t.may_read("Workload") || t.may_call("label", labels::WORKLOAD))
+        Template::parse(self.path(), FUNCTIONS)
+            .is_ok_and(|t| t.may_read("Workload") || t.may_call("label", labels::WORKLOAD))
     }
 }
 
@@ -143,30 +202,67 @@ mod tests {
     fn name(spec: Value, of: &[(&str, &str)]) -> Result<String, String> {
         let resource = |kind| Resource::new(Key::new(kind, "shop", "x"), Json::default());
         let mut dataplane = resource(Kind::Dataplane);
-        dataplane.labels = of.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect::<Labels>().into();
+        dataplane.labels = of
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect::<Labels>()
+            .into();
         let identity: MeshIdentity = serde_json::from_value(json!({"spiffeID": spec})).unwrap();
         identity.spiffe_id(&resource(Kind::MeshIdentity), &dataplane, "east")
     }
 
     #[test]
     fn templates() {
-        assert_eq!(name(json!(null), &[("kuma.io/workload", "cart")]).unwrap(), "spiffe://shop.east.mesh.local/workload/cart");
-        let pod = [(labels::ENV, "kubernetes"), (labels::NAMESPACE, "front"), (labels::SERVICE_ACCOUNT, "web"), (labels::WORKLOAD, "cart")];
-        assert_eq!(name(json!(null), &pod).unwrap(), "spiffe://shop.east.mesh.local/ns/front/sa/web");
-        let path = json!({"trustDomain": "{{ .Mesh }}.example", "path": "/app/{{ label \"app\" }}"});
-        assert_eq!(name(path.clone(), &[("app", "a-1")]).unwrap(), "spiffe://shop.example/app/a-1");
+        assert_eq!(
+            name(json!(null), &[("kuma.io/workload", "cart")]).unwrap(),
+            "spiffe://shop.east.mesh.local/workload/cart"
+        );
+        let pod = [
+            (labels::ENV, "kubernetes"),
+            (labels::NAMESPACE, "front"),
+            (labels::SERVICE_ACCOUNT, "web"),
+            (labels::WORKLOAD, "cart"),
+        ];
+        assert_eq!(
+            name(json!(null), &pod).unwrap(),
+            "spiffe://shop.east.mesh.local/ns/front/sa/web"
+        );
+        let path =
+            json!({"trustDomain": "{{ .Mesh }}.example", "path": "/app/{{ label \"app\" }}"});
+        assert_eq!(
+            name(path.clone(), &[("app", "a-1")]).unwrap(),
+            "spiffe://shop.example/app/a-1"
+        );
         // Nobody gets another one's name by a label.
-        for labels in [&[][..], &[("app", "")], &[("app", "a/b")], &[("app", "..")], &[("app", "a b")], &[("app", "a,spiffe:")]] {
+        for labels in [
+            &[][..],
+            &[("app", "")],
+            &[("app", "a/b")],
+            &[("app", "..")],
+            &[("app", "a b")],
+            &[("app", "a,spiffe:")],
+        ] {
             assert!(name(path.clone(), labels).is_err(), "{labels:?}");
         }
-        assert!(name(json!({"path": "x"}), &[]).unwrap_err().contains("slash"));
+        assert!(
+            name(json!({"path": "x"}), &[])
+                .unwrap_err()
+                .contains("slash")
+        );
         assert!(name(json!({"trustDomain": "a/b", "path": "/x"}), &[]).is_err());
     }
 
     #[test]
     fn whether_the_workload_counts() {
-        let of = |path: Value| serde_json::from_value::<MeshIdentity>(json!({"spiffeID": path})).unwrap().names_workload();
-        assert!(of(json!(null)) && of(json!({"path": "/{{ label \"a\" }}/{{ label \"kuma.io/workload\" }}"})));
+        let of = |path: Value| {
+            serde_json::from_value::<MeshIdentity>(json!({"spiffeID": path}))
+                .unwrap()
+                .names_workload()
+        };
+        assert!(
+            of(json!(null))
+                && of(json!({"path": "/{{ label \"a\" }}/{{ label \"kuma.io/workload\" }}"}))
+        );
         assert!(!of(json!({"path": "/app/{{ label \"app\" }}"})) && !of(json!({"path": "/same"})));
         for path in [
             r#"/{{ label (print "kuma.io/" "workload") }}"#,
@@ -182,22 +278,49 @@ mod tests {
 
     #[test]
     fn labels_that_may_be_absent() {
-        let of = |path: &str, labels: &[(&str, &str)]| name(json!({"trustDomain": "t", "path": path}), labels);
-        for path in [r#"/{{ or .Namespace "default" }}"#, "/{{ with .Namespace }}{{ . }}{{ else }}default{{ end }}"] {
+        let of = |path: &str, labels: &[(&str, &str)]| {
+            name(json!({"trustDomain": "t", "path": path}), labels)
+        };
+        for path in [
+            r#"/{{ or .Namespace "default" }}"#,
+            "/{{ with .Namespace }}{{ . }}{{ else }}default{{ end }}",
+        ] {
             assert_eq!(of(path, &[]).unwrap(), "spiffe://t/default");
-            assert_eq!(of(path, &[(labels::NAMESPACE, "n")]).unwrap(), "spiffe://t/n");
+            assert_eq!(
+                of(path, &[(labels::NAMESPACE, "n")]).unwrap(),
+                "spiffe://t/n"
+            );
             assert!(of(path, &[(labels::NAMESPACE, "a/b")]).is_err());
         }
-        for path in ["/a{{ or .Namespace .Workload }}", r#"/{{ with print "a" .Namespace }}{{ . }}{{ end }}"#] {
-            assert!(of(path, &[]).unwrap_err().starts_with("missing required label"), "{path}");
+        for path in [
+            "/a{{ or .Namespace .Workload }}",
+            r#"/{{ with print "a" .Namespace }}{{ . }}{{ end }}"#,
+        ] {
+            assert!(
+                of(path, &[])
+                    .unwrap_err()
+                    .starts_with("missing required label"),
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn no_domain_for_certain_zones() {
         let of = |domain: &str| name(json!({"trustDomain": domain, "path": "/x"}), &[]);
-        assert_eq!(of("{{ .Mesh }}{{ if .Zone }}.{{ .Zone }}{{ end }}").unwrap(), "spiffe://shop.east/x");
-        assert!(of(r#"{{ if eq .Zone "east" }}prod{{ else }}{{ .Zone }}{{ end }}"#).unwrap_err().contains("must not use"));
-        assert!(of(r#"{{ printf "%.4s" .Zone }}.corp"#).unwrap_err().contains("must not use"));
+        assert_eq!(
+            of("{{ .Mesh }}{{ if .Zone }}.{{ .Zone }}{{ end }}").unwrap(),
+            "spiffe://shop.east/x"
+        );
+        assert!(
+            of(r#"{{ if eq .Zone "east" }}prod{{ else }}{{ .Zone }}{{ end }}"#)
+                .unwrap_err()
+                .contains("must not use")
+        );
+        assert!(
+            of(r#"{{ printf "%.4s" .Zone }}.corp"#)
+                .unwrap_err()
+                .contains("must not use")
+        );
     }
 }

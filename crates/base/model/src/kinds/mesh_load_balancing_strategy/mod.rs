@@ -46,7 +46,8 @@ pub struct LocalityAwareness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LocalZone {
-    /// Prefers endpoints that have the same value of a tag as the client. The first tag counts most.
+    /// Prefers endpoints that have the same value of a tag as the client. The first tag counts
+    /// most.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity_tags: Option<Vec<AffinityTag>>,
 }
@@ -290,8 +291,15 @@ pub struct FilterState {
     pub key: String,
 }
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<Conf, Conf>().without("from").without("rules"));
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    common::lists::<Conf, Conf>()
+        .without("from")
+        .without("rules")
+});
 
 /// What is known of the kind.
-pub static KIND: KindSpec =
-    KindSpec { validate: rules::validate, warnings: rules::warnings, ..KindSpec::spec(Kind::MeshLoadBalancingStrategy, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    warnings: rules::warnings,
+    ..KindSpec::spec(Kind::MeshLoadBalancingStrategy, || &SCHEMA)
+};

@@ -1,6 +1,9 @@
 //! Rules of MeshLoadBalancingStrategy beyond its schema, and its warnings.
 
-use super::{Conf, CrossZone, HashPolicy, HashPolicyType, LoadBalancer, LoadBalancerType, LocalZone, ZonesType};
+use super::{
+    Conf, CrossZone, HashPolicy, HashPolicyType, LoadBalancer, LoadBalancerType, LocalZone,
+    ZonesType,
+};
 use crate::{
     meta::ValidateContext,
     policy::{
@@ -12,7 +15,14 @@ use crate::{
 use serde_json::Value;
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[K::Mesh, K::MeshSubset, K::MeshGateway, K::MeshService, K::MeshServiceSubset, K::Dataplane],
+    always: &[
+        K::Mesh,
+        K::MeshSubset,
+        K::MeshGateway,
+        K::MeshService,
+        K::MeshServiceSubset,
+        K::Dataplane,
+    ],
     system: &[],
     gateway_tags: true,
 };
@@ -22,19 +32,41 @@ const UNDEFINED: &str = "must be defined";
 
 /// The validator of the kind.
 pub(super) fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else { return };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
+        return;
+    };
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
-    let gateway = spec.target_ref.as_ref().is_some_and(|r| r.kind == K::MeshGateway);
+    let gateway = spec
+        .target_ref
+        .as_ref()
+        .is_some_and(|r| r.kind == K::MeshGateway);
     for (i, item) in spec.to().iter().enumerate() {
         let at = Path::of("spec.to").index(i);
         let target = at.field("targetRef");
         if gateway && item.default.load_balancer.is_some() && item.target_ref.kind != K::Mesh {
-            // A listener has one load balancer for all its destinations. Kuma names the kind of the policy's own targetRef here.
-            out.add(target.field("kind"), "value 'MeshGateway' is not supported, only Mesh is allowed if loadBalancer is set");
+            // A listener has one load balancer for all its destinations. Kuma names the kind of the
+            // policy's own targetRef here.
+            out.add(
+                target.field("kind"),
+                "value 'MeshGateway' is not supported, only Mesh is allowed if loadBalancer is set",
+            );
         } else {
-            let kinds: &[K] = &[K::Mesh, K::MeshService, K::MeshMultiZoneService, K::MeshHTTPRoute];
+            let kinds: &[K] = &[
+                K::Mesh,
+                K::MeshService,
+                K::MeshMultiZoneService,
+                K::MeshHTTPRoute,
+            ];
             let kinds = if gateway { &kinds[..3] } else { kinds };
-            target_ref::validate(&item.target_ref, &target, &Allowed { kinds, ..Allowed::default() }, out);
+            target_ref::validate(
+                &item.target_ref,
+                &target,
+                &Allowed {
+                    kinds,
+                    ..Allowed::default()
+                },
+                out,
+            );
         }
         validate_conf(item, &at.field("default"), out);
     }
@@ -44,16 +76,28 @@ fn validate_conf(item: &Item<Conf>, at: &Path, out: &mut Violations) {
     let conf = &item.default;
     let hash_policies = at.field("hashPolicies");
     if item.target_ref.kind == K::MeshHTTPRoute {
-        for (name, _) in [("loadBalancer", conf.load_balancer.is_some()), ("localityAwareness", conf.locality_awareness.is_some())]
-            .iter()
-            .filter(|(_, given)| *given)
+        for (name, _) in [
+            ("loadBalancer", conf.load_balancer.is_some()),
+            ("localityAwareness", conf.locality_awareness.is_some()),
+        ]
+        .iter()
+        .filter(|(_, given)| *given)
         {
-            out.add(at.field(name), "field is not allowed when targetRef.kind is MeshHTTPRoute, only hashPolicies is supported");
+            out.add(
+                at.field(name),
+                "field is not allowed when targetRef.kind is MeshHTTPRoute, only hashPolicies is \
+                 supported",
+            );
         }
         return validate_hash_policies(conf.hash_policies.as_deref(), &hash_policies, out);
     }
     if let Some(balancer) = &conf.load_balancer {
-        validate_balancer(balancer, conf.hash_policies.is_some(), &at.field("loadBalancer"), out);
+        validate_balancer(
+            balancer,
+            conf.hash_policies.is_some(),
+            &at.field("loadBalancer"),
+            out,
+        );
     }
     if let Some(awareness) = &conf.locality_awareness {
         let at = at.field("localityAwareness");
@@ -78,7 +122,10 @@ fn validate_balancer(balancer: &LoadBalancer, has_policies: bool, at: &Path, out
             out.add(&at, "hashPolicies already specified in the root level");
         }
     }
-    let bias = balancer.least_request.as_ref().and_then(|l| l.active_request_bias.as_ref());
+    let bias = balancer
+        .least_request
+        .as_ref()
+        .and_then(|l| l.active_request_bias.as_ref());
     if balancer.balancer_type == LoadBalancerType::LeastRequest {
         let at = at.field("leastRequest").field("activeRequestBias");
         match bias.map(IntOrString::as_f64) {
@@ -90,10 +137,26 @@ fn validate_balancer(balancer: &LoadBalancer, has_policies: bool, at: &Path, out
 }
 
 /// The deprecated places of hash policies.
-fn nested_policies(balancer: &LoadBalancer) -> [(LoadBalancerType, &'static str, Option<&[HashPolicy]>); 2] {
+fn nested_policies(
+    balancer: &LoadBalancer,
+) -> [(LoadBalancerType, &'static str, Option<&[HashPolicy]>); 2] {
     [
-        (LoadBalancerType::RingHash, "ringHash", balancer.ring_hash.as_ref().and_then(|r| r.hash_policies.as_deref())),
-        (LoadBalancerType::Maglev, "maglev", balancer.maglev.as_ref().and_then(|m| m.hash_policies.as_deref())),
+        (
+            LoadBalancerType::RingHash,
+            "ringHash",
+            balancer
+                .ring_hash
+                .as_ref()
+                .and_then(|r| r.hash_policies.as_deref()),
+        ),
+        (
+            LoadBalancerType::Maglev,
+            "maglev",
+            balancer
+                .maglev
+                .as_ref()
+                .and_then(|m| m.hash_policies.as_deref()),
+        ),
     ]
 }
 
@@ -103,7 +166,9 @@ fn validate_hash_policies(policies: Option<&[HashPolicy]>, at: &Path, out: &mut 
         let (name, defined) = match policy.policy_type {
             HashPolicyType::Header => ("header", policy.header.is_some()),
             HashPolicyType::Cookie => ("cookie", policy.cookie.is_some()),
-            HashPolicyType::Connection | HashPolicyType::SourceIP => ("connection", policy.connection.is_some()),
+            HashPolicyType::Connection | HashPolicyType::SourceIP => {
+                ("connection", policy.connection.is_some())
+            }
             HashPolicyType::QueryParameter => ("queryParameter", policy.query_parameter.is_some()),
             HashPolicyType::FilterState => ("filterState", policy.filter_state.is_some()),
         };
@@ -111,7 +176,8 @@ fn validate_hash_policies(policies: Option<&[HashPolicy]>, at: &Path, out: &mut 
             out.add(at.field(name), UNDEFINED);
         }
         let path = policy.cookie.as_ref().and_then(|c| c.path.as_deref());
-        if policy.policy_type == HashPolicyType::Cookie && path.is_some_and(|p| !p.starts_with('/')) {
+        if policy.policy_type == HashPolicyType::Cookie && path.is_some_and(|p| !p.starts_with('/'))
+        {
             out.add(at.field("cookie").field("path"), "must be an absolute path");
         }
     }
@@ -133,8 +199,11 @@ fn validate_local_zone(zone: &LocalZone, at: &Path, out: &mut Violations) {
 }
 
 fn validate_cross_zone(zones: &CrossZone, target: &TargetRef, at: &Path, out: &mut Violations) {
-    // Such a reference is to the MeshService of one zone. One by name alone may be a `kuma.io/service`, which is everywhere.
-    if target.kind == K::MeshService && (!target.section_name.is_empty() || !target.labels.is_empty()) {
+    // Such a reference is to the MeshService of one zone. One by name alone may be a
+    // `kuma.io/service`, which is everywhere.
+    if target.kind == K::MeshService
+        && (!target.section_name.is_empty() || !target.labels.is_empty())
+    {
         out.add(at, "must not be set: MeshService traffic is local");
     }
     for (i, failover) in zones.failover.iter().flatten().enumerate() {
@@ -144,7 +213,12 @@ fn validate_cross_zone(zones: &CrossZone, target: &TargetRef, at: &Path, out: &m
             if from.zones.is_empty() {
                 out.add(&at, EMPTY);
             }
-            for (j, _) in from.zones.iter().enumerate().filter(|(_, zone)| zone.is_empty()) {
+            for (j, _) in from
+                .zones
+                .iter()
+                .enumerate()
+                .filter(|(_, zone)| zone.is_empty())
+            {
                 out.add(at.index(j), EMPTY);
             }
         }
@@ -157,7 +231,10 @@ fn validate_cross_zone(zones: &CrossZone, target: &TargetRef, at: &Path, out: &m
         };
         if empty == listed {
             let not = if listed { "not " } else { "" };
-            out.add(at.field("to").field("zones"), format!("must {not}be empty when type is {name}"));
+            out.add(
+                at.field("to").field("zones"),
+                format!("must {not}be empty when type is {name}"),
+            );
         }
     }
     if let Some(threshold) = &zones.failover_threshold {
@@ -171,16 +248,34 @@ fn validate_cross_zone(zones: &CrossZone, target: &TargetRef, at: &Path, out: &m
 
 /// The warnings of the kind.
 pub(super) fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else { return Vec::new() };
+    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else {
+        return Vec::new();
+    };
     let mut all = Vec::new();
     for (i, item) in spec.to().iter().enumerate() {
         let conf = format!("spec.to[{i}].default");
-        for (_, name, policies) in item.default.load_balancer.as_ref().map(nested_policies).into_iter().flatten() {
+        for (_, name, policies) in item
+            .default
+            .load_balancer
+            .as_ref()
+            .map(nested_policies)
+            .into_iter()
+            .flatten()
+        {
             let Some(policies) = policies else { continue };
             let nested = format!("{conf}.loadBalancer.{name}.hashPolicies");
-            all.push(format!("configuration '{nested}' is deprecated, use '{conf}.hashPolicies' instead"));
-            let old = policies.iter().enumerate().filter(|(_, p)| p.policy_type == HashPolicyType::SourceIP);
-            all.extend(old.map(|(j, _)| format!("SourceIP type for '{nested}[{j}].type' is deprecated, use Connection instead")));
+            all.push(format!(
+                "configuration '{nested}' is deprecated, use '{conf}.hashPolicies' instead"
+            ));
+            let old = policies
+                .iter()
+                .enumerate()
+                .filter(|(_, p)| p.policy_type == HashPolicyType::SourceIP);
+            all.extend(old.map(|(j, _)| {
+                format!(
+                    "SourceIP type for '{nested}[{j}].type' is deprecated, use Connection instead"
+                )
+            }));
         }
     }
     all.extend(target_ref::top_level_warning(spec.target_ref.as_ref()));

@@ -4,7 +4,12 @@ use crate::yaml;
 use serde_json::Value;
 
 /// The decisions that Kong Mesh asks for by default.
-const USUAL_DECISIONS: [&str; 4] = ["implicitkmesh/allow", "data.implicitkmesh.allow", "envoy/authz/allow", "data.envoy.authz.allow"];
+const USUAL_DECISIONS: [&str; 4] = [
+    "implicitkmesh/allow",
+    "data.implicitkmesh.allow",
+    "envoy/authz/allow",
+    "data.envoy.authz.allow",
+];
 
 /// What an `agentConfig` says.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,24 +26,55 @@ impl AgentConfig {
     /// # Errors
     /// It cannot be read, or has a setting without which other requests would be allowed.
     pub fn parse(text: &str) -> Result<AgentConfig, String> {
-        let config =
-            yaml::parse_snippet(text).map_err(|e| format!("it is not YAML{}", e.line.map(|n| format!(" (line {n})")).unwrap_or_default()))?;
+        let config = yaml::parse_snippet(text).map_err(|e| {
+            format!(
+                "it is not YAML{}",
+                e.line.map(|n| format!(" (line {n})")).unwrap_or_default()
+            )
+        })?;
         if !config.is_object() && !config.is_null() {
             return Err("it is not a YAML map".to_owned());
         }
-        if let Some(key) = ["bundles", "bundle", "discovery"].into_iter().find(|key| !config[key].is_null()) {
+        if let Some(key) = ["bundles", "bundle", "discovery"]
+            .into_iter()
+            .find(|key| !config[key].is_null())
+        {
             return Err(format!(
-                "Ikada does not fetch modules or data from a server, so {key} is not supported. Put them into the policy or a Secret"
+                "Ikada does not fetch modules or data from a server, so {key} is not supported. \
+                 Put them into the policy or a Secret"
             ));
         }
-        let plugins = ["envoy_ext_authz_grpc", "envoy.ext_authz.grpc"].map(|name| &config["plugins"][name]);
-        let mut decisions = plugins.into_iter().flat_map(|plugin| [&plugin["path"], &plugin["query"]]).filter_map(Value::as_str);
+        let plugins =
+            ["envoy_ext_authz_grpc", "envoy.ext_authz.grpc"].map(|name| &config["plugins"][name]);
+        let mut decisions = plugins
+            .into_iter()
+            .flat_map(|plugin| [&plugin["path"], &plugin["query"]])
+            .filter_map(Value::as_str);
         if decisions.any(|decision| !USUAL_DECISIONS.contains(&decision)) {
-            return Err("the path and the query of envoy_ext_authz_grpc are not supported. Name the deciding rule allow".to_owned());
+            return Err(
+                "the path and the query of envoy_ext_authz_grpc are not supported. Name the \
+                 deciding rule allow"
+                    .to_owned(),
+            );
         }
-        let keys = |map: &Value| map.as_object().into_iter().flat_map(|fields| fields.keys().cloned()).collect::<Vec<_>>();
-        let of_logs = keys(&config["decision_logs"]).into_iter().filter(|key| key != "console").map(|key| format!("decision_logs.{key}"));
-        let ignored = keys(&config).into_iter().filter(|key| key != "decision_logs").chain(of_logs).collect();
-        Ok(AgentConfig { logs_decisions: config["decision_logs"]["console"] == true, ignored })
+        let keys = |map: &Value| {
+            map.as_object()
+                .into_iter()
+                .flat_map(|fields| fields.keys().cloned())
+                .collect::<Vec<_>>()
+        };
+        let of_logs = keys(&config["decision_logs"])
+            .into_iter()
+            .filter(|key| key != "console")
+            .map(|key| format!("decision_logs.{key}"));
+        let ignored = keys(&config)
+            .into_iter()
+            .filter(|key| key != "decision_logs")
+            .chain(of_logs)
+            .collect();
+        Ok(AgentConfig {
+            logs_decisions: config["decision_logs"]["console"] == true,
+            ignored,
+        })
     }
 }

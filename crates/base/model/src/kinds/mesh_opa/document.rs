@@ -1,4 +1,5 @@
-//! What the control plane sends to the evaluator in `ikada-dp`. Both may be of different releases, so fields may only be added.
+//! What the control plane sends to the evaluator in `ikada-dp`. Both may be of different releases,
+//! so fields may only be added.
 
 use super::{AgentConfig, Conf, MAX_MODULES, MAX_TOTAL_BYTES, package_of};
 use crate::{kind::Kind, kinds::opa_policy::PACKAGE, resource::Resource};
@@ -35,7 +36,8 @@ pub struct Document {
 pub struct Module {
     /// Its text, unless that is in `secret`.
     pub text: String,
-    /// Its text if it comes from a Secret. [`crate::hidden`] recognizes this form, so that no response shows it.
+    /// Its text if it comes from a Secret. [`crate::hidden`] recognizes this form, so that no
+    /// response shows it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<Text>,
     /// Its package is asked about requests.
@@ -59,34 +61,61 @@ pub struct Text {
 impl Module {
     /// Its text.
     pub fn source(&self) -> &str {
-        self.secret.as_ref().map_or(&self.text, |secret| &secret.inline_string)
+        self.secret
+            .as_ref()
+            .map_or(&self.text, |secret| &secret.inline_string)
     }
 }
 
 impl Document {
-    /// The document of a conf, which a policy of this kind has given. `find` looks up a Secret of the mesh.
+    /// The document of a conf, which a policy of this kind has given. `find` looks up a Secret of
+    /// the mesh.
     ///
-    /// A policy may name any Secret, such as the key of a CA. Only a text that is a module leaves the control plane.
-    pub fn of<'w>(kind: Kind, conf: &Conf, find: impl Fn(&str) -> Option<&'w Resource>) -> Document {
-        let mut document = Document { only_observes: !conf.enforces(), ..Document::default() };
-        match conf.agent_config.as_ref().map(|source| AgentConfig::parse(&source.read(&find)?)).transpose() {
+    /// A policy may name any Secret, such as the key of a CA. Only a text that is a module leaves
+    /// the control plane.
+    pub fn of<'w>(
+        kind: Kind,
+        conf: &Conf,
+        find: impl Fn(&str) -> Option<&'w Resource>,
+    ) -> Document {
+        let mut document = Document {
+            only_observes: !conf.enforces(),
+            ..Document::default()
+        };
+        match conf
+            .agent_config
+            .as_ref()
+            .map(|source| AgentConfig::parse(&source.read(&find)?))
+            .transpose()
+        {
             Ok(agent) => document.logs_decisions = agent.is_some_and(|agent| agent.logs_decisions),
             Err(why) => document.error = Some(format!("agentConfig: {why}")),
         }
         let mut bytes = 0;
         // A module in shadow mode must not take the room of one that is enforced.
-        for item in [false, true].into_iter().flat_map(|shadow| conf.items().iter().filter(move |item| item.is_shadow() == shadow)) {
+        for item in [false, true].into_iter().flat_map(|shadow| {
+            conf.items()
+                .iter()
+                .filter(move |item| item.is_shadow() == shadow)
+        }) {
             let (shadow, name) = (item.is_shadow(), item.rego.secret());
             let read = || {
                 if document.modules.len() >= MAX_MODULES || bytes > MAX_TOTAL_BYTES {
                     return Err(too_many());
                 }
                 let text = item.rego.read(&find)?;
-                let not_a_module =
-                    name.filter(|_| package_of(&text).is_none()).map(|name| format!("the Secret {name:?} does not begin with a package"));
-                not_a_module.or_else(|| (bytes + text.len() > MAX_TOTAL_BYTES).then(too_many)).map_or(Ok(text), Err)
+                let not_a_module = name
+                    .filter(|_| package_of(&text).is_none())
+                    .map(|name| format!("the Secret {name:?} does not begin with a package"));
+                not_a_module
+                    .or_else(|| (bytes + text.len() > MAX_TOTAL_BYTES).then(too_many))
+                    .map_or(Ok(text), Err)
             };
-            let error = if shadow { &mut document.shadow_error } else { &mut document.error };
+            let error = if shadow {
+                &mut document.shadow_error
+            } else {
+                &mut document.error
+            };
             if error.is_some() {
                 continue;
             }
@@ -101,10 +130,24 @@ impl Document {
             let decides = item.decides() && (!is_legacy || package_of(&text) == Some(PACKAGE));
             let ignores_deny = is_legacy && decides && names_deny(&text);
             let module = match name {
-                Some(name) => Module { secret: Some(Text { name: name.to_owned(), inline_string: text }), ..Module::default() },
-                None => Module { text, ..Module::default() },
+                Some(name) => Module {
+                    secret: Some(Text {
+                        name: name.to_owned(),
+                        inline_string: text,
+                    }),
+                    ..Module::default()
+                },
+                None => Module {
+                    text,
+                    ..Module::default()
+                },
             };
-            let module = Module { decides, shadow, ignores_deny, ..module };
+            let module = Module {
+                decides,
+                shadow,
+                ignores_deny,
+                ..module
+            };
             if !document.modules.contains(&module) {
                 bytes += length;
                 document.modules.push(module);
@@ -120,6 +163,9 @@ fn too_many() -> String {
 
 /// Whether a module may have a rule `deny`.
 fn names_deny(text: &str) -> bool {
-    let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    code.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '"'))).any(|word| word == "deny")
+    let code = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
+    code.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '"')))
+        .any(|word| word == "deny")
 }

@@ -43,9 +43,13 @@ pub struct Modification {
     pub virtual_host: Option<Change<Operation, VirtualHostMatch>>,
 }
 
-/// What is done to which resources. `O`: the operations that there are; `M`: what tells the resources from others.
+/// What is done to which resources. `O`: the operations that there are; `M`: what tells the
+/// resources from others.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
-#[serde(rename_all = "camelCase", bound(deserialize = "O: Deserialize<'de>, M: Deserialize<'de>"))]
+#[serde(
+    rename_all = "camelCase",
+    bound(deserialize = "O: Deserialize<'de>, M: Deserialize<'de>")
+)]
 pub struct Change<O, M> {
     /// What to do.
     pub operation: O,
@@ -152,7 +156,11 @@ pub struct JsonPatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
     /// The value to write, which may be null.
-    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub value: Option<Value>,
 }
 
@@ -175,4 +183,8 @@ pub enum PatchOperation {
 static SCHEMA: LazyLock<Schema> = LazyLock::new(common::single::<Conf>);
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, warnings: rules::warnings, ..KindSpec::spec(Kind::MeshProxyPatch, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    warnings: rules::warnings,
+    ..KindSpec::spec(Kind::MeshProxyPatch, || &SCHEMA)
+};

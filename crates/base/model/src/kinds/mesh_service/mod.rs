@@ -52,16 +52,25 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// The inbounds of a Dataplane that it takes: by name or by labels, all of them. `None`: it does not select the Dataplane.
+    /// The inbounds of a Dataplane that it takes: by name or by labels, all of them. `None`: it
+    /// does not select the Dataplane.
     pub fn inbounds<'a>(&self, dataplane: &'a Resource) -> Option<Vec<&'a Inbound>> {
         let all = dataplane.view::<Dataplane>()?.networking.inbound.iter();
-        let takes = match (&self.dataplane_tags, &self.dataplane_ref, &self.dataplane_labels) {
+        let takes = match (
+            &self.dataplane_tags,
+            &self.dataplane_ref,
+            &self.dataplane_labels,
+        ) {
             (Some(tags), ..) => {
-                let tagged: Vec<_> = all.filter(|i| tags.iter().all(|(k, v)| i.tags.get(k) == Some(v))).collect();
+                let tagged: Vec<_> = all
+                    .filter(|i| tags.iter().all(|(k, v)| i.tags.get(k) == Some(v)))
+                    .collect();
                 return (!tagged.is_empty()).then_some(tagged);
             }
             (None, Some(by_name), _) => by_name.name == dataplane.name(),
-            (None, None, labels) => labels.as_ref().is_some_and(|l| l.selects(&dataplane.labels)),
+            (None, None, labels) => labels
+                .as_ref()
+                .is_some_and(|l| l.selects(&dataplane.labels)),
         };
         takes.then(|| all.collect())
     }
@@ -170,10 +179,18 @@ impl View for MeshService {
 impl Port {
     /// Section: the port's name, else its number.
     pub fn section(&self) -> String {
-        if self.name.is_empty() { self.port.to_string() } else { self.name.clone() }
+        if self.name.is_empty() {
+            self.port.to_string()
+        } else {
+            self.name.clone()
+        }
     }
     /// Protocol under its own name, default tcp.
     pub fn protocol(&self) -> &str {
-        if self.app_protocol.is_empty() { "tcp" } else { protocol::canonical(&self.app_protocol) }
+        if self.app_protocol.is_empty() {
+            "tcp"
+        } else {
+            protocol::canonical(&self.app_protocol)
+        }
     }
 }

@@ -17,7 +17,8 @@ use crate::{
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Routes and splits the traffic to a service. In a mesh that has one, an outbound needs one. MeshHTTPRoute and MeshTCPRoute are its successors.
+/// Routes and splits the traffic to a service. In a mesh that has one, an outbound needs one.
+/// MeshHTTPRoute and MeshTCPRoute are its successors.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.TrafficRoute")]
@@ -287,12 +288,21 @@ pub struct Maglev {}
 /// The destinations that have a weight above 0, each with its weight.
 fn shares<'a>(split: &'a [Split], destination: &'a Tags) -> impl Iterator<Item = (&'a Tags, u32)> {
     let whole = (!destination.is_empty()).then_some((destination, 1));
-    split.iter().map(|share| (&share.destination, share.weight.unwrap_or(0))).chain(whole).filter(|(_, weight)| *weight > 0)
+    split
+        .iter()
+        .map(|share| (&share.destination, share.weight.unwrap_or(0)))
+        .chain(whole)
+        .filter(|(_, weight)| *weight > 0)
 }
 
-/// The tags of a destination for one outbound: a wildcard or missing tag takes the outbound's value.
+/// The tags of a destination for one outbound: a wildcard or missing tag takes the outbound's
+/// value.
 pub fn resolve(destination: &Tags, outbound: &Tags) -> Tags {
-    outbound.iter().chain(destination.iter().filter(|(_, value)| *value != "*")).map(|(key, value)| (key.clone(), value.clone())).collect()
+    outbound
+        .iter()
+        .chain(destination.iter().filter(|(_, value)| *value != "*"))
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 impl Conf {
@@ -303,15 +313,35 @@ impl Conf {
 }
 
 impl Http {
-    /// False if Envoy would reject the listener for this rule. Only a policy that was stored without that check has such a one.
+    /// False if Envoy would reject the listener for this rule. Only a policy that was stored
+    /// without that check has such a one.
     pub fn is_usable(&self) -> bool {
-        let (matching, path, host) = (&self.matching, self.modify.path.as_ref(), self.modify.host.as_ref());
-        let matchers = matching.path.iter().chain(&matching.method).chain(matching.headers.values());
-        let replacements = path.and_then(|path| path.regex.as_ref()).into_iter().chain(host.and_then(|host| host.from_path.as_ref()));
-        let mut patterns = matchers.filter_map(|matcher| matcher.regex.as_ref()).chain(replacements.clone().map(|r| &r.pattern));
-        let rewrites = path.and_then(|path| path.rewrite_prefix.as_ref()).into_iter().chain(host.and_then(|host| host.value.as_ref()));
-        let mut lines = rewrites.chain(replacements.map(|r| &r.substitution)).chain(matching.headers.keys());
-        patterns.all(|pattern| envoy_rules::regex_syntax(pattern).is_ok()) && lines.all(|line| !line.contains(['\0', '\r', '\n']))
+        let (matching, path, host) = (
+            &self.matching,
+            self.modify.path.as_ref(),
+            self.modify.host.as_ref(),
+        );
+        let matchers = matching
+            .path
+            .iter()
+            .chain(&matching.method)
+            .chain(matching.headers.values());
+        let replacements = path
+            .and_then(|path| path.regex.as_ref())
+            .into_iter()
+            .chain(host.and_then(|host| host.from_path.as_ref()));
+        let mut patterns = matchers
+            .filter_map(|matcher| matcher.regex.as_ref())
+            .chain(replacements.clone().map(|r| &r.pattern));
+        let rewrites = path
+            .and_then(|path| path.rewrite_prefix.as_ref())
+            .into_iter()
+            .chain(host.and_then(|host| host.value.as_ref()));
+        let mut lines = rewrites
+            .chain(replacements.map(|r| &r.substitution))
+            .chain(matching.headers.keys());
+        patterns.all(|pattern| envoy_rules::regex_syntax(pattern).is_ok())
+            && lines.all(|line| !line.contains(['\0', '\r', '\n']))
     }
 
     /// The destinations with a weight above 0.
@@ -323,32 +353,64 @@ impl Http {
 impl Headers {
     /// The name and value of each header in `add`, and whether it is appended.
     pub fn added(&self) -> impl Iterator<Item = (&str, &str, bool)> {
-        self.add.iter().map(|header| (header.name.as_str(), header.value.as_str(), header.append))
+        self.add
+            .iter()
+            .map(|header| (header.name.as_str(), header.value.as_str(), header.append))
     }
 }
 
 impl LoadBalancer {
     /// The same in a MeshLoadBalancingStrategy. A ring size that is not set gets Envoy's default.
     pub fn successor(&self) -> strategy::LoadBalancer {
-        let size = |text: &str| text.parse::<u64>().ok().filter(|size| *size > 0).map(|size| u32::try_from(size).unwrap_or(u32::MAX));
+        let size = |text: &str| {
+            text.parse::<u64>()
+                .ok()
+                .filter(|size| *size > 0)
+                .map(|size| u32::try_from(size).unwrap_or(u32::MAX))
+        };
         let balancer_type = match self {
-            LoadBalancer { least_request: Some(_), .. } => LoadBalancerType::LeastRequest,
-            LoadBalancer { ring_hash: Some(_), .. } => LoadBalancerType::RingHash,
-            LoadBalancer { random: Some(_), .. } => LoadBalancerType::Random,
-            LoadBalancer { maglev: Some(_), .. } => LoadBalancerType::Maglev,
+            LoadBalancer {
+                least_request: Some(_),
+                ..
+            } => LoadBalancerType::LeastRequest,
+            LoadBalancer {
+                ring_hash: Some(_), ..
+            } => LoadBalancerType::RingHash,
+            LoadBalancer {
+                random: Some(_), ..
+            } => LoadBalancerType::Random,
+            LoadBalancer {
+                maglev: Some(_), ..
+            } => LoadBalancerType::Maglev,
             _ => LoadBalancerType::RoundRobin,
         };
-        let least_request =
-            self.least_request.as_ref().map(|c| strategy::LeastRequest { choice_count: Some(c.choice_count.max(2)), active_request_bias: None });
+        let least_request = self.least_request.as_ref().map(|c| strategy::LeastRequest {
+            choice_count: Some(c.choice_count.max(2)),
+            active_request_bias: None,
+        });
         let ring_hash = self.ring_hash.as_ref().map(|c| strategy::RingHash {
-            hash_function: Some(if c.hash_function == "MURMUR_HASH_2" { HashFunction::MurmurHash2 } else { HashFunction::XXHash }),
+            hash_function: Some(if c.hash_function == "MURMUR_HASH_2" {
+                HashFunction::MurmurHash2
+            } else {
+                HashFunction::XXHash
+            }),
             min_ring_size: size(&c.min_ring_size),
             max_ring_size: size(&c.max_ring_size),
             hash_policies: None,
         });
-        strategy::LoadBalancer { balancer_type, least_request, ring_hash, round_robin: None, random: None, maglev: None }
+        strategy::LoadBalancer {
+            balancer_type,
+            least_request,
+            ring_hash,
+            round_robin: None,
+            random: None,
+            maglev: None,
+        }
     }
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, ..KindSpec::message::<TrafficRoute>(Kind::TrafficRoute) };
+pub static KIND: KindSpec = KindSpec {
+    validate: rules::validate,
+    ..KindSpec::message::<TrafficRoute>(Kind::TrafficRoute)
+};

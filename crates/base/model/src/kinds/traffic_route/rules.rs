@@ -11,7 +11,9 @@ use serde_json::Value;
 pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     selectors::outbound(spec, out);
     let at = Path::of("conf");
-    let Some(conf) = spec.get("conf") else { return out.add(at, EMPTY) };
+    let Some(conf) = spec.get("conf") else {
+        return out.add(at, EMPTY);
+    };
     targets(&at, conf, out);
     for (i, rule) in list(conf, "http").iter().enumerate() {
         http(&at.field("http").index(i), rule, out);
@@ -27,7 +29,10 @@ fn targets(at: &Path, route: &Value, out: &mut Violations) {
     let destination = route.get("destination");
     match (split, destination) {
         ([], None) => out.add(at, "requires either \"destination\" or \"split\""),
-        ([_, ..], Some(_)) => out.add(at, "\"split\" cannot be defined at the same time as \"destination\""),
+        ([_, ..], Some(_)) => out.add(
+            at,
+            "\"split\" cannot be defined at the same time as \"destination\"",
+        ),
         _ => {}
     }
     let at_split = at.field("split");
@@ -36,20 +41,39 @@ fn targets(at: &Path, route: &Value, out: &mut Violations) {
         if part.get("weight").is_none() {
             out.add(at.field("weight"), "needs to be defined");
         }
-        selectors::tags(&at.field("destination"), &text_map(part, "destination"), Needs::Service, out);
+        selectors::tags(
+            &at.field("destination"),
+            &text_map(part, "destination"),
+            Needs::Service,
+            out,
+        );
     }
     if !split.is_empty() && split.iter().all(|part| number(part, "weight") == 0) {
-        out.add(at_split, "there must be at least one split entry with weight above 0");
+        out.add(
+            at_split,
+            "there must be at least one split entry with weight above 0",
+        );
     }
     if destination.is_some() {
-        selectors::tags(&at.field("destination"), &text_map(route, "destination"), Needs::Service, out);
+        selectors::tags(
+            &at.field("destination"),
+            &text_map(route, "destination"),
+            Needs::Service,
+            out,
+        );
     }
 }
 
 fn http(at: &Path, rule: &Value, out: &mut Violations) {
-    matches(&at.field("match"), rule.get("match").unwrap_or(&Value::Null), out);
+    matches(
+        &at.field("match"),
+        rule.get("match").unwrap_or(&Value::Null),
+        out,
+    );
     if let Some(modify) = rule.get("modify") {
-        let has_prefix = rule.pointer("/match/path").is_some_and(|path| !text(path, "prefix").is_empty());
+        let has_prefix = rule
+            .pointer("/match/path")
+            .is_some_and(|path| !text(path, "prefix").is_empty());
         self::modify(&at.field("modify"), modify, has_prefix, out);
     }
     targets(at, rule, out);
@@ -58,7 +82,11 @@ fn http(at: &Path, rule: &Value, out: &mut Violations) {
 fn matches(at: &Path, matches: &Value, out: &mut Violations) {
     let headers = matches.get("headers").and_then(Value::as_object);
     if matches.get("method").is_none() && matches.get("path").is_none() && headers.is_none() {
-        return out.add(at, "must be present and contain at least one of the elements: \"method\", \"path\" or \"headers\"");
+        return out.add(
+            at,
+            "must be present and contain at least one of the elements: \"method\", \"path\" or \
+             \"headers\"",
+        );
     }
     for part in ["method", "path"] {
         if let Some(matcher) = matches.get(part) {
@@ -79,9 +107,17 @@ fn matches(at: &Path, matches: &Value, out: &mut Violations) {
 
 /// An empty text can be matched exactly, but is no prefix and no expression.
 fn string_matcher(at: &Path, matcher: &Value, out: &mut Violations) {
-    match ["exact", "prefix", "regex"].into_iter().find(|kind| matcher.get(kind).is_some()) {
-        None => out.add(at, "cannot be empty. Available options: \"exact\", \"split\" or \"regex\""),
-        Some(kind) if kind != "exact" && text(matcher, kind).is_empty() => out.add(at.field(kind), EMPTY),
+    match ["exact", "prefix", "regex"]
+        .into_iter()
+        .find(|kind| matcher.get(kind).is_some())
+    {
+        None => out.add(
+            at,
+            "cannot be empty. Available options: \"exact\", \"split\" or \"regex\"",
+        ),
+        Some(kind) if kind != "exact" && text(matcher, kind).is_empty() => {
+            out.add(at.field(kind), EMPTY)
+        }
         Some(_) => {}
     }
 }
@@ -91,14 +127,19 @@ fn modify(at: &Path, modify: &Value, has_prefix: bool, out: &mut Violations) {
         let at = at.field("path");
         replacement(&at, path, ["rewritePrefix", "regex"], out);
         if !text(path, "rewritePrefix").is_empty() && !has_prefix {
-            out.add(at.field("rewritePrefix"), "can only be set when .http.match.path.prefix is not empty");
+            out.add(
+                at.field("rewritePrefix"),
+                "can only be set when .http.match.path.prefix is not empty",
+            );
         }
     }
     if let Some(host) = modify.get("host") {
         replacement(&at.field("host"), host, ["value", "fromPath"], out);
     }
     for side in ["requestHeaders", "responseHeaders"] {
-        let Some(headers) = modify.get(side) else { continue };
+        let Some(headers) = modify.get(side) else {
+            continue;
+        };
         let at = at.field(side);
         for (i, header) in list(headers, "add").iter().enumerate() {
             let at = at.field("add").index(i);
@@ -108,19 +149,34 @@ fn modify(at: &Path, modify: &Value, has_prefix: bool, out: &mut Violations) {
             }
         }
         for (i, header) in list(headers, "remove").iter().enumerate() {
-            header_name(&at.field("remove").index(i).field("name"), text(header, "name"), out);
+            header_name(
+                &at.field("remove").index(i).field("name"),
+                text(header, "name"),
+                out,
+            );
         }
     }
 }
 
 /// What a path or host is replaced by: a text, or what an expression makes of the path.
-fn replacement(at: &Path, replacement: &Value, [literal, expression]: [&str; 2], out: &mut Violations) {
+fn replacement(
+    at: &Path,
+    replacement: &Value,
+    [literal, expression]: [&str; 2],
+    out: &mut Violations,
+) {
     if let Some(regex) = replacement.get(expression) {
-        for part in ["pattern", "substitution"].into_iter().filter(|part| text(regex, part).is_empty()) {
+        for part in ["pattern", "substitution"]
+            .into_iter()
+            .filter(|part| text(regex, part).is_empty())
+        {
             out.add(at.field(expression).field(part), EMPTY);
         }
     } else if replacement.get(literal).is_none() {
-        out.add(at, format!("either \"{literal}\" or \"{expression}\" has to be set"));
+        out.add(
+            at,
+            format!("either \"{literal}\" or \"{expression}\" has to be set"),
+        );
     } else if text(replacement, literal).is_empty() {
         out.add(at.field(literal), EMPTY);
     }
@@ -130,16 +186,31 @@ fn header_name(at: &Path, name: &str, out: &mut Violations) {
     if name.is_empty() {
         out.add(at, EMPTY);
     } else if name.starts_with(':') || matches!(name, "host" | "Host") {
-        out.add(at, "host header and HTTP/2 pseudo-headers are not allowed to be modified");
+        out.add(
+            at,
+            "host header and HTTP/2 pseudo-headers are not allowed to be modified",
+        );
     }
 }
 
 fn load_balancer(at: &Path, balancer: &Value, out: &mut Violations) {
-    if balancer.get("leastRequest").is_some_and(|conf| number(conf, "choiceCount") == 1) {
-        out.add(at.field("leastRequest").field("choiceCount"), "value must be greater than or equal to 2");
+    if balancer
+        .get("leastRequest")
+        .is_some_and(|conf| number(conf, "choiceCount") == 1)
+    {
+        out.add(
+            at.field("leastRequest").field("choiceCount"),
+            "value must be greater than or equal to 2",
+        );
     }
-    if balancer.get("ringHash").is_some_and(|conf| !matches!(text(conf, "hashFunction"), "XX_HASH" | "MURMUR_HASH_2")) {
-        out.add(at.field("ringHash").field("hashFunction"), "must have a valid hash function");
+    if balancer
+        .get("ringHash")
+        .is_some_and(|conf| !matches!(text(conf, "hashFunction"), "XX_HASH" | "MURMUR_HASH_2"))
+    {
+        out.add(
+            at.field("ringHash").field("hashFunction"),
+            "must have a valid hash function",
+        );
     }
 }
 
@@ -159,7 +230,10 @@ mod tests {
         let mut rule = json!({"match": {"path": {"prefix": "/"}}, "destination": destination});
         rule[part] = value;
         let found = errors(json!({"destination": destination, "http": [rule]}));
-        found.into_iter().map(|e| e.strip_prefix("conf.http[0].").unwrap().to_owned()).collect()
+        found
+            .into_iter()
+            .map(|e| e.strip_prefix("conf.http[0].").unwrap().to_owned())
+            .collect()
     }
 
     #[test]
@@ -168,7 +242,10 @@ mod tests {
         assert_eq!(errors(json!({"split": []})), [either]);
         assert_eq!(errors(json!({"destination": null})), [either]);
         let missing = "conf.destination: mandatory tag \"kuma.io/service\" is missing";
-        assert_eq!(errors(json!({"destination": {}})), ["conf.destination: must have at least one tag", missing]);
+        assert_eq!(
+            errors(json!({"destination": {}})),
+            ["conf.destination: must have at least one tag", missing]
+        );
         let split = json!([{"weight": 0, "destination": {"kuma.io/service": "a"}}]);
         assert_eq!(
             errors(json!({"split": split, "destination": {"a": "*"}})),
@@ -182,43 +259,84 @@ mod tests {
 
     #[test]
     fn http_matches() {
-        let absent = "match: must be present and contain at least one of the elements: \"method\", \"path\" or \"headers\"";
+        let absent = "match: must be present and contain at least one of the elements: \
+                      \"method\", \"path\" or \"headers\"";
         assert_eq!(http_errors("match", json!({})), [absent]);
-        assert_eq!(http_errors("match", json!({"headers": {}})), ["match.headers: must contain at least one element"]);
-        assert!(http_errors("match", json!({"method": {"exact": ""}, "headers": {"a": {"exact": ""}}})).is_empty());
+        assert_eq!(
+            http_errors("match", json!({"headers": {}})),
+            ["match.headers: must contain at least one element"]
+        );
+        assert!(
+            http_errors(
+                "match",
+                json!({"method": {"exact": ""}, "headers": {"a": {"exact": ""}}})
+            )
+            .is_empty()
+        );
     }
 
     #[test]
     fn http_modifications() {
-        assert!(http_errors("modify", json!({"path": {"rewritePrefix": "/x"}, "host": {"value": "h"}})).is_empty());
+        assert!(
+            http_errors(
+                "modify",
+                json!({"path": {"rewritePrefix": "/x"}, "host": {"value": "h"}})
+            )
+            .is_empty()
+        );
         assert_eq!(
-            http_errors("modify", json!({"path": {}, "host": {}, "requestHeaders": {"add": [{}], "remove": [{"name": ":path"}, {}]}})),
+            http_errors(
+                "modify",
+                json!({
+                    "path": {},
+                    "host": {},
+                    "requestHeaders": {"add": [{}], "remove": [{"name": ":path"}, {}]},
+                })
+            ),
             [
                 "modify.path: either \"rewritePrefix\" or \"regex\" has to be set",
                 "modify.host: either \"value\" or \"fromPath\" has to be set",
                 "modify.requestHeaders.add[0].name: cannot be empty",
                 "modify.requestHeaders.add[0].value: cannot be empty",
-                "modify.requestHeaders.remove[0].name: host header and HTTP/2 pseudo-headers are not allowed to be modified",
+                "modify.requestHeaders.remove[0].name: host header and HTTP/2 pseudo-headers are \
+                 not allowed to be modified",
                 "modify.requestHeaders.remove[1].name: cannot be empty",
             ]
         );
         assert_eq!(
-            http_errors("modify", json!({"path": {"rewritePrefix": ""}, "host": {"fromPath": {"pattern": "a"}}})),
-            ["modify.path.rewritePrefix: cannot be empty", "modify.host.fromPath.substitution: cannot be empty"]
+            http_errors(
+                "modify",
+                json!({"path": {"rewritePrefix": ""}, "host": {"fromPath": {"pattern": "a"}}})
+            ),
+            [
+                "modify.path.rewritePrefix: cannot be empty",
+                "modify.host.fromPath.substitution: cannot be empty"
+            ]
         );
     }
 
     #[test]
     fn load_balancers() {
-        let with = |balancer: Value| errors(json!({"destination": {"kuma.io/service": "*"}, "loadBalancer": balancer}));
-        for fine in [json!({}), json!({"leastRequest": {"choiceCount": 2}}), json!({"ringHash": {"hashFunction": "MURMUR_HASH_2", "minRingSize": 1}})]
-        {
+        let with = |balancer: Value| {
+            errors(json!({"destination": {"kuma.io/service": "*"}, "loadBalancer": balancer}))
+        };
+        for fine in [
+            json!({}),
+            json!({"leastRequest": {"choiceCount": 2}}),
+            json!({"ringHash": {"hashFunction": "MURMUR_HASH_2", "minRingSize": 1}}),
+        ] {
             assert!(with(fine).is_empty());
         }
         assert_eq!(
             with(json!({"leastRequest": {"choiceCount": 1}})),
-            ["conf.loadBalancer.leastRequest.choiceCount: value must be greater than or equal to 2"]
+            [
+                "conf.loadBalancer.leastRequest.choiceCount: value must be greater than or equal \
+                 to 2"
+            ]
         );
-        assert_eq!(with(json!({"ringHash": {}})), ["conf.loadBalancer.ringHash.hashFunction: must have a valid hash function"]);
+        assert_eq!(
+            with(json!({"ringHash": {}})),
+            ["conf.loadBalancer.ringHash.hashFunction: must have a valid hash function"]
+        );
     }
 }

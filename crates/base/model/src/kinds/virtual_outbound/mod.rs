@@ -20,7 +20,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-/// Gives services more host names and ports for transparent proxies. HostnameGenerator is its successor.
+/// Gives services more host names and ports for transparent proxies. HostnameGenerator is its
+/// successor.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.VirtualOutbound")]
@@ -75,28 +76,58 @@ pub struct Templates<'a> {
 
 impl Parameter {
     fn key(&self) -> &str {
-        if self.tag_key.is_empty() { &self.name } else { &self.tag_key }
+        if self.tag_key.is_empty() {
+            &self.name
+        } else {
+            &self.tag_key
+        }
     }
 }
 
 impl Conf {
     /// `None` if a template cannot be parsed.
     pub fn templates(&self) -> Option<Templates<'_>> {
-        Some(Templates { host: Template::parse(&self.host, &[]).ok()?, port: Template::parse(&self.port, &[]).ok()?, parameters: &self.parameters })
+        Some(Templates {
+            host: Template::parse(&self.host, &[]).ok()?,
+            port: Template::parse(&self.port, &[]).ok()?,
+            parameters: &self.parameters,
+        })
     }
 
     /// The tags that are parameters. They select the instances behind the host name.
     pub fn subset(&self, tags: &Tags) -> Tags {
-        self.parameters.iter().filter_map(|p| tags.get_key_value(p.key())).map(|(key, value)| (key.clone(), value.clone())).collect()
+        self.parameters
+            .iter()
+            .filter_map(|p| tags.get_key_value(p.key()))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
     }
 }
 
 impl Templates<'_> {
-    /// The host name and port of an instance. `None` if its tags give no valid ones, as when it lacks a tag.
+    /// The host name and port of an instance. `None` if its tags give no valid ones, as when it
+    /// lacks a tag.
     pub fn render(&self, tags: &Tags) -> Option<(String, u32)> {
-        let values = Parameters(self.parameters.iter().filter_map(|p| Some((p.name.as_str(), tags.get(p.key())?.as_str()))).collect());
-        let host = self.host.render(&values).ok().filter(|host| host_error(host).is_none())?;
-        Some((host, self.port.render(&values).ok().filter(|port| port_error(port).is_none())?.parse().ok()?))
+        let values = Parameters(
+            self.parameters
+                .iter()
+                .filter_map(|p| Some((p.name.as_str(), tags.get(p.key())?.as_str())))
+                .collect(),
+        );
+        let host = self
+            .host
+            .render(&values)
+            .ok()
+            .filter(|host| host_error(host).is_none())?;
+        Some((
+            host,
+            self.port
+                .render(&values)
+                .ok()
+                .filter(|port| port_error(port).is_none())?
+                .parse()
+                .ok()?,
+        ))
     }
 }
 
@@ -116,8 +147,20 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
     let names = parameters(&at.field("parameters"), list(conf, "parameters"), out);
     // Values that any tag might have.
     let all = |value: &'static str| Parameters(names.iter().map(|name| (*name, value)).collect());
-    try_template(&at.field("host"), text(conf, "host"), &all("dummy"), host_error, out);
-    try_template(&at.field("port"), text(conf, "port"), &all("1"), port_error, out);
+    try_template(
+        &at.field("host"),
+        text(conf, "host"),
+        &all("dummy"),
+        host_error,
+        out,
+    );
+    try_template(
+        &at.field("port"),
+        text(conf, "port"),
+        &all("1"),
+        port_error,
+        out,
+    );
 }
 
 /// The values of the parameters, by name.
@@ -137,17 +180,35 @@ impl Data for Parameters<'_> {
 }
 
 /// Renders a template and looks at the result.
-fn try_template(at: &Path, template: &str, parameters: &Parameters<'_>, error_in: impl Fn(&str) -> Option<String>, out: &mut Violations) {
+fn try_template(
+    at: &Path,
+    template: &str,
+    parameters: &Parameters<'_>,
+    error_in: impl Fn(&str) -> Option<String>,
+    out: &mut Violations,
+) {
     if template.is_empty() {
         return out.add(at, UNDEFINED);
     }
     let error = match Template::parse(template, &[]).map(|t| t.render(parameters)) {
         Ok(Ok(result)) => error_in(&result),
-        Ok(Err(error)) => Some(format!("pre evaluation of template with parameters failed with error={}", go::quote(&error))),
-        Err(error) => Some(format!("failed compiling gotemplate error={}", go::quote(&error))),
+        Ok(Err(error)) => Some(format!(
+            "pre evaluation of template with parameters failed with error={}",
+            go::quote(&error)
+        )),
+        Err(error) => Some(format!(
+            "failed compiling gotemplate error={}",
+            go::quote(&error)
+        )),
     };
     if let Some(error) = error {
-        out.add(at, format!("template pre evaluation failed with error={}", go::quote(&error)));
+        out.add(
+            at,
+            format!(
+                "template pre evaluation failed with error={}",
+                go::quote(&error)
+            ),
+        );
     }
 }
 
@@ -163,27 +224,46 @@ fn parameters<'a>(at: &Path, parameters: &'a [Value], out: &mut Violations) -> H
         if !checks::is_tag_name(tag) {
             out.add(at.field("tagKey"), "must be a valid tag name");
         } else if tag.is_empty() && !checks::is_tag_name(name) {
-            out.add(at.field("name"), "must be a valid tag name if you are not setting tagKey");
+            out.add(
+                at.field("name"),
+                "must be a valid tag name if you are not setting tagKey",
+            );
         }
         if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric()) {
-            out.add(at.field("name"), "must consist of alphanumeric characters to be used as a gotemplate key");
+            out.add(
+                at.field("name"),
+                "must consist of alphanumeric characters to be used as a gotemplate key",
+            );
         }
     }
     if !parameters.iter().any(|p| text(p, "tagKey") == TAG_SERVICE) {
-        out.add(at, format!("must contain a parameter with {TAG_SERVICE} as a tagKey"));
+        out.add(
+            at,
+            format!("must contain a parameter with {TAG_SERVICE} as a tagKey"),
+        );
     }
     names
 }
 
 fn host_error(host: &str) -> Option<String> {
-    (!checks::is_dns_name(host)).then(|| format!("evaluation of template with parameters didn't return a valid dns name result={}", go::quote(host)))
+    (!checks::is_dns_name(host)).then(|| {
+        format!(
+            "evaluation of template with parameters didn't return a valid dns name result={}",
+            go::quote(host)
+        )
+    })
 }
 
 fn port_error(port: &str) -> Option<String> {
     match port.parse::<i64>() {
         Ok(1..=65535) => None,
-        Ok(port) => Some(format!("evaluation of template returned a port outside of the range [1..65535] result={port}")),
-        Err(_) => Some(format!("evaluation of template with parameters didn't evaluate to a parsable number result={}", go::quote(port))),
+        Ok(port) => Some(format!(
+            "evaluation of template returned a port outside of the range [1..65535] result={port}"
+        )),
+        Err(_) => Some(format!(
+            "evaluation of template with parameters didn't evaluate to a parsable number result={}",
+            go::quote(port)
+        )),
     }
 }
 
@@ -198,15 +278,30 @@ mod tests {
         let errors = |host: &str, port: &str, more: Value| {
             let mut parameters = vec![json!({"name": "service", "tagKey": "kuma.io/service"})];
             parameters.extend(more.as_array().unwrap().iter().cloned());
-            conf_errors(&KIND, json!({"host": host, "port": port, "parameters": parameters}))
+            conf_errors(
+                &KIND,
+                json!({"host": host, "port": port, "parameters": parameters}),
+            )
         };
-        assert!(errors("{{.service}}.{{ .v }}.mesh", "80{{.v}}", json!([{"name": "v"}])).is_empty());
+        assert!(
+            errors(
+                "{{.service}}.{{ .v }}.mesh",
+                "80{{.v}}",
+                json!([{"name": "v"}])
+            )
+            .is_empty()
+        );
         assert_eq!(
-            errors("{{.service}}.mesh", "80", json!([{"name": "service", "tagKey": "a"}, {"name": "a*"}])),
+            errors(
+                "{{.service}}.mesh",
+                "80",
+                json!([{"name": "service", "tagKey": "a"}, {"name": "a*"}])
+            ),
             [
                 "conf.parameters[1].name: name is already used",
                 "conf.parameters[2].name: must be a valid tag name if you are not setting tagKey",
-                "conf.parameters[2].name: must consist of alphanumeric characters to be used as a gotemplate key",
+                "conf.parameters[2].name: must consist of alphanumeric characters to be used as a \
+                 gotemplate key",
             ]
         );
         assert_eq!(

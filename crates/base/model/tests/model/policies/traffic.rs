@@ -11,23 +11,46 @@ fn tls() {
     check(Kind::MeshTLS, json!({}), &[]);
     check(Kind::MeshTLS, rules(mesh(), range("TLS12", "TLS12")), &[]);
     check(Kind::MeshTLS, rules(mesh(), range("TLS13", "TLSAuto")), &[]);
-    check(Kind::MeshTLS, rules(mesh(), range("TLS13", "TLS12")), &["spec.rules[0].default.tlsVersion.min: min version must be lower than max"]);
-    let all = json!({"mode": "Strict", "tlsVersion": {}, "tlsCiphers": ["ECDHE-RSA-AES128-GCM-SHA256"]});
+    check(
+        Kind::MeshTLS,
+        rules(mesh(), range("TLS13", "TLS12")),
+        &["spec.rules[0].default.tlsVersion.min: min version must be lower than max"],
+    );
+    let all =
+        json!({"mode": "Strict", "tlsVersion": {}, "tlsCiphers": ["ECDHE-RSA-AES128-GCM-SHA256"]});
     check(
         Kind::MeshTLS,
         rules(json!({"kind": "Dataplane", "sectionName": "http"}), all),
         &[
-            "spec.rules[0].default.tlsCiphers: tlsCiphers can only be defined with top level targetRef kind: Mesh",
-            "spec.rules[0].default.tlsVersion: tlsVersion can only be defined with top level targetRef kind: Mesh",
+            "spec.rules[0].default.tlsCiphers: tlsCiphers can only be defined with top level \
+             targetRef kind: Mesh",
+            "spec.rules[0].default.tlsVersion: tlsVersion can only be defined with top level \
+             targetRef kind: Mesh",
         ],
     );
     check(
         Kind::MeshTLS,
-        json!({"targetRef": {"kind": "MeshService", "name": "a"}, "from": [{"targetRef": mesh()}], "rules": [{}]}),
-        &["spec: field 'from' must be empty when 'rules' is defined", "spec.targetRef.kind: value 'MeshService' is not supported"],
+        json!({
+            "targetRef": {"kind": "MeshService", "name": "a"},
+            "from": [{"targetRef": mesh()}],
+            "rules": [{}],
+        }),
+        &[
+            "spec: field 'from' must be empty when 'rules' is defined",
+            "spec.targetRef.kind: value 'MeshService' is not supported",
+        ],
     );
-    assert_eq!(stored(Kind::MeshTLS, rules(mesh(), json!({"tlsVersion": {"min": "TLS12"}})))["rules"][0]["default"], range("TLS12", "TLSAuto"));
-    assert_eq!(warnings(Kind::MeshTLS, json!({"from": [{"targetRef": mesh()}]})), ["'from' field is deprecated, use 'rules' instead"]);
+    assert_eq!(
+        stored(
+            Kind::MeshTLS,
+            rules(mesh(), json!({"tlsVersion": {"min": "TLS12"}}))
+        )["rules"][0]["default"],
+        range("TLS12", "TLSAuto")
+    );
+    assert_eq!(
+        warnings(Kind::MeshTLS, json!({"from": [{"targetRef": mesh()}]})),
+        ["'from' field is deprecated, use 'rules' instead"]
+    );
 }
 
 #[test]
@@ -60,8 +83,13 @@ fn passthrough() {
             &format!("{at}[0].port: port must be a valid (1-65535)"),
             &format!("{at}[0].protocol: protocol tcp is not supported for a domain"),
             &format!("{at}[0].value: provided DNS has incorrect value"),
-            &format!("{at}[1].port: wildcard domains doesn't work for all ports and layer 7 protocol"),
-            &format!("{at}[1].value: provided DNS has incorrect value, partial wildcard is currently not supported"),
+            &format!(
+                "{at}[1].port: wildcard domains doesn't work for all ports and layer 7 protocol"
+            ),
+            &format!(
+                "{at}[1].value: provided DNS has incorrect value, partial wildcard is currently \
+                 not supported"
+            ),
             &format!("{at}[2].port: port must be defined for Mysql protocol"),
             &format!("{at}[2].value: provided IP has incorrect value"),
             &format!("{at}[3].port: port must be a valid (1-65535)"),
@@ -79,21 +107,39 @@ fn passthrough() {
         ])),
         &[
             &format!(
-                "{at}[1].port: using the same port in multiple matches requires the same protocol for the following protocols: \
-                 [grpc http http2]"
+                "{at}[1].port: using the same port in multiple matches requires the same protocol \
+                 for the following protocols: [grpc http http2]"
             ),
             &format!("{at}[3].value: value a.b is already defiend for this port and protocol"),
         ],
     );
     check(
         Kind::MeshPassthrough,
-        json!({"targetRef": {"kind": "Dataplane", "sectionName": "http"}, "default": {"passthroughMode": "Some", "appendMatch": [{"type": "IP"}]}}),
-        &[&format!("{at}[0].value: in body is required"), "spec.default.passthroughMode: in body should be one of [All Matched None]"],
+        json!({
+            "targetRef": {"kind": "Dataplane", "sectionName": "http"},
+            "default": {"passthroughMode": "Some", "appendMatch": [{"type": "IP"}]},
+        }),
+        &[
+            &format!("{at}[0].value: in body is required"),
+            "spec.default.passthroughMode: in body should be one of [All Matched None]",
+        ],
     );
     let match_ = json!({"type": "IP", "value": "10.0.0.1"});
-    assert_eq!(stored(Kind::MeshPassthrough, matches(json!([match_]))), matches(json!([{"type": "IP", "value": "10.0.0.1", "protocol": "tcp"}])));
-    assert_eq!(stored(Kind::MeshPassthrough, json!({})), json!({"default": {}}));
-    assert!(warnings(Kind::MeshPassthrough, json!({"targetRef": {"kind": "MeshSubset"}})).is_empty());
+    assert_eq!(
+        stored(Kind::MeshPassthrough, matches(json!([match_]))),
+        matches(json!([{"type": "IP", "value": "10.0.0.1", "protocol": "tcp"}]))
+    );
+    assert_eq!(
+        stored(Kind::MeshPassthrough, json!({})),
+        json!({"default": {}})
+    );
+    assert!(
+        warnings(
+            Kind::MeshPassthrough,
+            json!({"targetRef": {"kind": "MeshSubset"}})
+        )
+        .is_empty()
+    );
 }
 
 #[test]
@@ -115,49 +161,128 @@ fn load_balancing() {
         Kind::MeshLoadBalancingStrategy,
         to(service(), json!({"localityAwareness": locality})),
         &[
-            &format!("{at}.localityAwareness.crossZone.failoverThreshold.percentage: must be in inclusive range [0.0, 100.0]"),
-            &format!("{at}.localityAwareness.crossZone.failover[0].from.zones[1]: must not be empty"),
-            &format!("{at}.localityAwareness.crossZone.failover[0].to.zones: must be empty when type is Any"),
-            &format!("{at}.localityAwareness.crossZone.failover[1].to.zones: must not be empty when type is Only"),
-            &format!("{at}.localityAwareness.crossZone.failover[2].to.zones: must not be empty when type is AnyExcept"),
-            &format!("{at}.localityAwareness.localZone.affinityTags: all or none affinity tags should have weight"),
+            &format!(
+                "{at}.localityAwareness.crossZone.failoverThreshold.percentage: must be in \
+                 inclusive range [0.0, 100.0]"
+            ),
+            &format!(
+                "{at}.localityAwareness.crossZone.failover[0].from.zones[1]: must not be empty"
+            ),
+            &format!(
+                "{at}.localityAwareness.crossZone.failover[0].to.zones: must be empty when type \
+                 is Any"
+            ),
+            &format!(
+                "{at}.localityAwareness.crossZone.failover[1].to.zones: must not be empty when \
+                 type is Only"
+            ),
+            &format!(
+                "{at}.localityAwareness.crossZone.failover[2].to.zones: must not be empty when \
+                 type is AnyExcept"
+            ),
+            &format!(
+                "{at}.localityAwareness.localZone.affinityTags: all or none affinity tags should \
+                 have weight"
+            ),
         ],
     );
     // Only the settings of the chosen algorithm are looked at.
     let policy = json!({"hashPolicies": [{"type": "Header"}]});
-    check(Kind::MeshLoadBalancingStrategy, to(mesh(), json!({"loadBalancer": {"type": "Random", "ringHash": policy}})), &[]);
     check(
         Kind::MeshLoadBalancingStrategy,
-        to(mesh(), json!({"loadBalancer": {"type": "RingHash", "ringHash": policy}})),
-        &[&format!("{at}.loadBalancer.ringHash.hashPolicies[0].header: must be defined")],
+        to(
+            mesh(),
+            json!({"loadBalancer": {"type": "Random", "ringHash": policy}}),
+        ),
+        &[],
     );
     check(
         Kind::MeshLoadBalancingStrategy,
-        to(mesh(), json!({"loadBalancer": {"type": "LeastRequest", "leastRequest": {"activeRequestBias": "x"}}})),
-        &[&format!("{at}.loadBalancer.leastRequest.activeRequestBias: string must be a valid number")],
+        to(
+            mesh(),
+            json!({"loadBalancer": {"type": "RingHash", "ringHash": policy}}),
+        ),
+        &[&format!(
+            "{at}.loadBalancer.ringHash.hashPolicies[0].header: must be defined"
+        )],
     );
     check(
         Kind::MeshLoadBalancingStrategy,
-        to(mesh(), json!({"loadBalancer": {"type": "LeastRequest", "leastRequest": {"choiceCount": 1}, "maglev": {"tableSize": 5000012}}})),
+        to(
+            mesh(),
+            json!({
+                "loadBalancer": {
+                    "type": "LeastRequest",
+                    "leastRequest": {"activeRequestBias": "x"},
+                },
+            }),
+        ),
+        &[&format!(
+            "{at}.loadBalancer.leastRequest.activeRequestBias: string must be a valid number"
+        )],
+    );
+    check(
+        Kind::MeshLoadBalancingStrategy,
+        to(
+            mesh(),
+            json!({
+                "loadBalancer": {
+                    "type": "LeastRequest",
+                    "leastRequest": {"choiceCount": 1},
+                    "maglev": {"tableSize": 5000012},
+                },
+            }),
+        ),
         &[
-            &format!("{at}.loadBalancer.leastRequest.choiceCount: in body should be greater than or equal to 2"),
-            &format!("{at}.loadBalancer.maglev.tableSize: in body should be less than or equal to 5000011"),
+            &format!(
+                "{at}.loadBalancer.leastRequest.choiceCount: in body should be greater than or \
+                 equal to 2"
+            ),
+            &format!(
+                "{at}.loadBalancer.maglev.tableSize: in body should be less than or equal to \
+                 5000011"
+            ),
         ],
     );
-    let gateway =
-        |target: Value, conf: Value| json!({"targetRef": {"kind": "MeshGateway", "name": "g"}, "to": [{"targetRef": target, "default": conf}]});
-    check(Kind::MeshLoadBalancingStrategy, gateway(mesh(), json!({"loadBalancer": {"type": "Random"}})), &[]);
+    let gateway = |target: Value, conf: Value| {
+        json!({
+            "targetRef": {"kind": "MeshGateway", "name": "g"},
+            "to": [{"targetRef": target, "default": conf}],
+        })
+    };
+    check(
+        Kind::MeshLoadBalancingStrategy,
+        gateway(mesh(), json!({"loadBalancer": {"type": "Random"}})),
+        &[],
+    );
     check(
         Kind::MeshLoadBalancingStrategy,
         gateway(json!({"kind": "MeshHTTPRoute", "name": "r"}), json!({})),
         &["spec.to[0].targetRef.kind: value 'MeshHTTPRoute' is not supported"],
     );
-    let policies = json!({"hashPolicies": [{"type": "Header", "header": {"name": "a"}}, {"type": "SourceIP", "connection": {}}]});
+    let policies = json!({
+        "hashPolicies": [
+            {"type": "Header", "header": {"name": "a"}},
+            {"type": "SourceIP", "connection": {}},
+        ],
+    });
     assert_eq!(
-        warnings(Kind::MeshLoadBalancingStrategy, to(mesh(), json!({"loadBalancer": {"type": "RingHash", "ringHash": policies}}))),
+        warnings(
+            Kind::MeshLoadBalancingStrategy,
+            to(
+                mesh(),
+                json!({"loadBalancer": {"type": "RingHash", "ringHash": policies}})
+            )
+        ),
         [
-            format!("configuration '{at}.loadBalancer.ringHash.hashPolicies' is deprecated, use '{at}.hashPolicies' instead"),
-            format!("SourceIP type for '{at}.loadBalancer.ringHash.hashPolicies[1].type' is deprecated, use Connection instead"),
+            format!(
+                "configuration '{at}.loadBalancer.ringHash.hashPolicies' is deprecated, use \
+                 '{at}.hashPolicies' instead"
+            ),
+            format!(
+                "SourceIP type for '{at}.loadBalancer.ringHash.hashPolicies[1].type' is \
+                 deprecated, use Connection instead"
+            ),
         ]
     );
 }
@@ -165,27 +290,60 @@ fn load_balancing() {
 #[test]
 fn fault_injection() {
     let sidecars = || json!({"kind": "Mesh", "proxyTypes": ["Sidecar"]});
-    let limit = |limit: &str| json!({"http": [{}, {"responseBandwidth": {"limit": limit, "percentage": "x"}}]});
+    let limit = |limit: &str| {
+        json!({
+            "http": [{}, {"responseBandwidth": {"limit": limit, "percentage": "x"}}],
+        })
+    };
     let at = "spec.from[0].default.http.responseBandwidth[1]";
-    let from = |conf: Value| json!({"targetRef": sidecars(), "from": [{"targetRef": {"kind": "MeshSubset"}, "default": conf}]});
+    let from = |conf: Value| {
+        json!({
+            "targetRef": sidecars(),
+            "from": [{"targetRef": {"kind": "MeshSubset"}, "default": conf}],
+        })
+    };
     let number = format!("{at}.percentage: string must be a valid number");
     check(Kind::MeshFaultInjection, from(limit("10 Mbps")), &[&number]);
-    check(Kind::MeshFaultInjection, from(limit("")), &[&format!("{at}.limit: must be defined"), &number]);
+    check(
+        Kind::MeshFaultInjection,
+        from(limit("")),
+        &[&format!("{at}.limit: must be defined"), &number],
+    );
     for bad in ["10", "10bps", "0.5kbps", "10  kbps", "10kbps."] {
-        check(Kind::MeshFaultInjection, from(limit(bad)), &[&format!("{at}.limit: must be in kbps/Mbps/Gbps units"), &number]);
+        check(
+            Kind::MeshFaultInjection,
+            from(limit(bad)),
+            &[
+                &format!("{at}.limit: must be in kbps/Mbps/Gbps units"),
+                &number,
+            ],
+        );
     }
     check(
         Kind::MeshFaultInjection,
-        json!({"targetRef": sidecars(), "from": [{"targetRef": mesh()}], "to": [{"targetRef": mesh()}], "rules": [{"default": {}}]}),
-        &["spec: field 'from' must be empty when 'rules' is defined", "spec.to: must not be defined"],
+        json!({
+            "targetRef": sidecars(),
+            "from": [{"targetRef": mesh()}],
+            "to": [{"targetRef": mesh()}],
+            "rules": [{"default": {}}],
+        }),
+        &[
+            "spec: field 'from' must be empty when 'rules' is defined",
+            "spec.to: must not be defined",
+        ],
     );
-    check(Kind::MeshFaultInjection, json!({"rules": [{}]}), &["spec.rules[0].default: in body is required"]);
+    check(
+        Kind::MeshFaultInjection,
+        json!({"rules": [{}]}),
+        &["spec.rules[0].default: in body is required"],
+    );
     let from = json!({"targetRef": {"kind": "MeshSubset"}, "from": [{"targetRef": mesh()}]});
     assert_eq!(
         warnings(Kind::MeshFaultInjection, from),
         [
             "'from' field is deprecated, use 'rules' with SPIFFE-based 'matches' instead",
-            "MeshSubset value for 'targetRef.kind' is deprecated, use Dataplane with labels instead",
+            "MeshSubset value for 'targetRef.kind' is deprecated, use Dataplane with labels \
+             instead",
         ]
     );
 }

@@ -14,7 +14,12 @@ struct One {
 
 impl One {
     fn new() -> One {
-        let one = One { commits: Commits::default(), changes: Changes::default(), state: State::default(), metrics: Metrics::default() };
+        let one = One {
+            commits: Commits::default(),
+            changes: Changes::default(),
+            state: State::default(),
+            metrics: Metrics::default(),
+        };
         one.commits.begin(10);
         one
     }
@@ -23,15 +28,23 @@ impl One {
     }
     /// Plans a change that affects this proxy or another one.
     fn change(&mut self, index: u64, affected: bool) {
-        let changes = ChangeSet { index, published: Some(Instant::now()), ..ChangeSet::default() };
-        let record = self.changes.push(Record::new(&changes, usize::from(affected)));
+        let changes = ChangeSet {
+            index,
+            published: Some(Instant::now()),
+            ..ChangeSet::default()
+        };
+        let record = self
+            .changes
+            .push(Record::new(&changes, usize::from(affected)));
         if affected {
             self.state.add_pending(&record);
         }
         self.commits.taken(&changes);
     }
     fn generated(&mut self, index: u64, digest: u64) -> bool {
-        let changed = self.state.generated(index, Some(digest), self.commits.settled());
+        let changed = self
+            .state
+            .generated(index, Some(digest), self.commits.settled());
         self.state.update(&Self::id(), &self.metrics);
         changed
     }
@@ -46,11 +59,20 @@ impl One {
         self.state.at(revision, &self.commits).is_some()
     }
     fn outcome(&self, revision: u64) -> (usize, usize, usize, usize) {
-        let o = self.changes.latest(usize::MAX).iter().find(|r| r.revision == revision).map(|r| r.outcome()).unwrap();
+        let o = self
+            .changes
+            .latest(usize::MAX)
+            .iter()
+            .find(|r| r.revision == revision)
+            .map(|r| r.outcome())
+            .unwrap();
         (o.acknowledged, o.unchanged, o.left, o.pending())
     }
     fn waits(&self) -> Vec<(u64, Waiting)> {
-        self.state.waits().map(|(revision, waiting, _)| (revision, waiting)).collect()
+        self.state
+            .waits()
+            .map(|(revision, waiting, _)| (revision, waiting))
+            .collect()
     }
 }
 
@@ -74,12 +96,21 @@ fn a_change_goes_through_its_stages() {
     assert_eq!(p.waits(), [(11, Waiting::Ack)]);
     assert_eq!(p.outcome(11), (0, 0, 0, 1));
     p.synced(2);
-    assert_eq!((p.has(11), p.waits(), p.outcome(11)), (true, vec![], (1, 0, 0, 0)));
+    assert_eq!(
+        (p.has(11), p.waits(), p.outcome(11)),
+        (true, vec![], (1, 0, 0, 0))
+    );
     let record = &p.changes.latest(1)[0];
     let counts = Stage::ALL.map(|s| record.histogram(s).count());
     assert_eq!(counts, [1; 5]);
-    let total: Duration = [Stage::Plan, Stage::Generate, Stage::Send, Stage::Ack].iter().map(|s| record.histogram(*s).max()).sum();
-    assert!(record.histogram(Stage::Total).max() >= total, "the stages are parts of the whole");
+    let total: Duration = [Stage::Plan, Stage::Generate, Stage::Send, Stage::Ack]
+        .iter()
+        .map(|s| record.histogram(*s).max())
+        .sum();
+    assert!(
+        record.histogram(Stage::Total).max() >= total,
+        "the stages are parts of the whole"
+    );
 }
 
 #[test]
@@ -130,13 +161,19 @@ fn an_acknowledgement_of_before_does_not_count_for_what_is_due() {
     p.change(11, true);
     p.change(12, false);
     p.synced(1);
-    assert!(p.has(10) && !p.has(11) && !p.has(12), "11 affects it and was not generated");
+    assert!(
+        p.has(10) && !p.has(11) && !p.has(12),
+        "11 affects it and was not generated"
+    );
     // The world was ahead of the planned changes.
     p.generated(14, 2);
     p.synced(2);
     assert!(p.has(11) && p.has(12) && p.has(14) && !p.has(15));
     p.change(13, true);
-    assert!(p.has(13) && !p.has(15), "generated from it before it was told");
+    assert!(
+        p.has(13) && !p.has(15),
+        "generated from it before it was told"
+    );
     assert!(!p.generated(14, 2));
     assert_eq!((p.outcome(13), p.outcome(11)), ((1, 0, 0, 0), (1, 0, 0, 0)));
     p.change(15, true);
@@ -154,13 +191,25 @@ fn failures_and_rejections_wait_for_another_change() {
     p.synced(1);
     p.change(11, true);
     p.state.failed(p.commits.settled());
-    assert_eq!((p.waits(), p.has(10), p.has(11)), (vec![(11, Waiting::Failed)], true, false));
+    assert_eq!(
+        (p.waits(), p.has(10), p.has(11)),
+        (vec![(11, Waiting::Failed)], true, false)
+    );
     p.change(12, true);
     p.generated(12, 2);
     p.sent(2);
-    p.state.rejected("no such thing: ".repeat(1000).as_str(), &p.metrics);
-    assert_eq!(p.waits(), [(11, Waiting::Rejected), (12, Waiting::Rejected)]);
-    assert!(p.state.waits().all(|(_, _, why)| why.is_some_and(|w| w.starts_with("no such") && w.len() <= MAX_REASON)));
+    p.state
+        .rejected("no such thing: ".repeat(1000).as_str(), &p.metrics);
+    assert_eq!(
+        p.waits(),
+        [(11, Waiting::Rejected), (12, Waiting::Rejected)]
+    );
+    assert!(
+        p.state
+            .waits()
+            .all(|(_, _, why)| why
+                .is_some_and(|w| w.starts_with("no such") && w.len() <= MAX_REASON))
+    );
     p.change(13, true);
     p.generated(13, 3);
     p.sent(3);
@@ -186,12 +235,22 @@ fn what_is_kept_is_bounded() {
     for index in 1000..1000 + 5 * HISTORY as u64 {
         p.change(index, true);
     }
-    assert_eq!((p.state.pending.len(), p.state.periods.len()), (HISTORY, MAX_PERIODS));
+    assert_eq!(
+        (p.state.pending.len(), p.state.periods.len()),
+        (HISTORY, MAX_PERIODS)
+    );
     assert_eq!(p.changes.latest(usize::MAX).len(), HISTORY);
     assert_eq!(p.commits.0.lock().len(), MAX_COMMITS);
     p.state.leave();
     p.change(5000, true);
-    assert_eq!((p.waits(), p.outcome(5000), p.outcome(1000 + 5 * HISTORY as u64 - 1)), (vec![], (0, 0, 1, 0), (0, 0, 1, 0)));
+    assert_eq!(
+        (
+            p.waits(),
+            p.outcome(5000),
+            p.outcome(1000 + 5 * HISTORY as u64 - 1)
+        ),
+        (vec![], (0, 0, 1, 0), (0, 0, 1, 0))
+    );
 }
 
 #[test]
@@ -204,7 +263,10 @@ fn missed_changes_affect_all_proxies() {
     p.change(21, false);
     assert!(p.has(10) && !p.has(11) && !p.has(21));
     p.generated(15, 1);
-    assert!(p.has(15) && !p.has(16) && !p.has(21), "what it was generated from is not all yet");
+    assert!(
+        p.has(15) && !p.has(16) && !p.has(21),
+        "what it was generated from is not all yet"
+    );
     p.generated(22, 1);
     assert!(p.has(21));
 }

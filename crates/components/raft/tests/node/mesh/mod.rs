@@ -53,7 +53,8 @@ pub struct Mesh {
 /// The same stream, of which so many bytes a second can be read.
 fn narrowed(mesh: Arc<Mesh>, io: DuplexStream, per_second: u32) -> DuplexStream {
     let (outer, inner) = tokio::io::duplex(1 << 16);
-    let ((mut from, mut back), (mut answers, mut to)) = (tokio::io::split(io), tokio::io::split(inner));
+    let ((mut from, mut back), (mut answers, mut to)) =
+        (tokio::io::split(io), tokio::io::split(inner));
     tokio::spawn(async move {
         let forth = async {
             let mut part = vec![0; 1 << 15];
@@ -79,19 +80,36 @@ fn pair(a: u64, b: u64) -> (u64, u64) {
 }
 
 impl Mesh {
-    /// Nothing gets through between `node` and the others any more; connections do not break, they fall silent.
+    /// Nothing gets through between `node` and the others any more; connections do not break, they
+    /// fall silent.
     pub fn isolate(&self, node: u64) {
-        let others: Vec<u64> = self.nodes.lock().keys().copied().filter(|n| *n != node).collect();
+        let others: Vec<u64> = self
+            .nodes
+            .lock()
+            .keys()
+            .copied()
+            .filter(|n| *n != node)
+            .collect();
         for other in others {
             self.cut.lock().insert(pair(node, other));
-            self.links.lock().iter().filter(|l| l.ends == pair(node, other)).for_each(|l| l.dead.store(true, Ordering::Relaxed));
+            self.links
+                .lock()
+                .iter()
+                .filter(|l| l.ends == pair(node, other))
+                .for_each(|l| l.dead.store(true, Ordering::Relaxed));
         }
     }
     pub fn heal(&self) {
         self.cut.lock().clear();
     }
     fn join(&self, id: u64, routes: Routes) {
-        self.nodes.lock().insert(id, Node { routes, stop: CancellationToken::new() });
+        self.nodes.lock().insert(
+            id,
+            Node {
+                routes,
+                stop: CancellationToken::new(),
+            },
+        );
     }
     fn leave(&self, id: u64) {
         if let Some(node) = self.nodes.lock().remove(&id) {
@@ -118,7 +136,12 @@ impl Net for NetOf {
             tokio::time::sleep(handshake).await;
         }
         let (ours, mut theirs) = tokio::io::duplex(1 << 20);
-        if let Some((_, per_second)) = self.mesh.narrow.lock().filter(|(narrow, _)| *narrow == node) {
+        if let Some((_, per_second)) = self
+            .mesh
+            .narrow
+            .lock()
+            .filter(|(narrow, _)| *narrow == node)
+        {
             theirs = narrowed(self.mesh.clone(), theirs, per_second);
         }
         let dead = Arc::new(AtomicBool::new(false));
@@ -126,9 +149,20 @@ impl Net for NetOf {
             Some(n) => (n.routes.clone(), n.stop.clone()),
             None => return Err(io::ErrorKind::ConnectionRefused.into()),
         };
-        self.mesh.links.lock().push(Link { ends: pair(me, node), dead: dead.clone() });
-        let theirs = Box::new(Cuttable { io: theirs, dead: dead.clone() });
-        tokio::spawn(serve_connection(theirs, Some(PeerIdentity { node: me }), routes, stop));
+        self.mesh.links.lock().push(Link {
+            ends: pair(me, node),
+            dead: dead.clone(),
+        });
+        let theirs = Box::new(Cuttable {
+            io: theirs,
+            dead: dead.clone(),
+        });
+        tokio::spawn(serve_connection(
+            theirs,
+            Some(PeerIdentity { node: me }),
+            routes,
+            stop,
+        ));
         Ok(Box::new(Cuttable { io: ours, dead }))
     }
 }
@@ -146,7 +180,11 @@ impl Cuttable {
 }
 
 impl AsyncRead for Cuttable {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let filled = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
         if self.is_dead() {
@@ -158,14 +196,22 @@ impl AsyncRead for Cuttable {
 }
 
 impl AsyncWrite for Cuttable {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.is_dead() {
             return Poll::Ready(Ok(data.len()));
         }
         Pin::new(&mut self.io).poll_write(cx, data)
     }
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.is_dead() { Poll::Ready(Ok(())) } else { Pin::new(&mut self.io).poll_flush(cx) }
+        if self.is_dead() {
+            Poll::Ready(Ok(()))
+        } else {
+            Pin::new(&mut self.io).poll_flush(cx)
+        }
     }
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
@@ -188,10 +234,29 @@ impl Cluster {
 
     /// Three voters, of which the first says that it reads this format before it writes anything.
     pub async fn of_three_with_format(settings: Settings, format: u16) -> Cluster {
-        let mut cluster = Cluster { mesh: Arc::default(), settings, dir: tempfile::tempdir().unwrap(), stores: BTreeMap::new() };
-        cluster.open(1, Start::Create { address: "node-1:5690".to_owned(), name: "one".to_owned() }).await;
+        let mut cluster = Cluster {
+            mesh: Arc::default(),
+            settings,
+            dir: tempfile::tempdir().unwrap(),
+            stores: BTreeMap::new(),
+        };
+        cluster
+            .open(
+                1,
+                Start::Create {
+                    address: "node-1:5690".to_owned(),
+                    name: "one".to_owned(),
+                },
+            )
+            .await;
         if format != ikada_store::FORMAT_VERSION {
-            let founder = Member { id: 1, address: "node-1:5690".to_owned(), name: "one".to_owned(), wants_vote: true, format };
+            let founder = Member {
+                id: 1,
+                address: "node-1:5690".to_owned(),
+                name: "one".to_owned(),
+                wants_vote: true,
+                format,
+            };
             cluster.leader().await.update_member(founder).await.unwrap();
         }
         let second = cluster.add().await;
@@ -204,8 +269,21 @@ impl Cluster {
     pub async fn add(&mut self) -> u64 {
         let leader = self.leader().await;
         let id = leader.allocate_node_id().await.unwrap();
-        self.open(id, Start::Join { cluster: leader.cluster_id(), node: id }).await;
-        let member = Member { id, address: format!("node-{id}:5690"), name: String::new(), wants_vote: true, format: 1 };
+        self.open(
+            id,
+            Start::Join {
+                cluster: leader.cluster_id(),
+                node: id,
+            },
+        )
+        .await;
+        let member = Member {
+            id,
+            address: format!("node-{id}:5690"),
+            name: String::new(),
+            wants_vote: true,
+            format: 1,
+        };
         leader.add_learner(member).await.unwrap();
         id
     }
@@ -229,9 +307,19 @@ impl Cluster {
     }
 
     async fn open(&mut self, id: u64, start: Start) {
-        let net = Arc::new(NetOf { mesh: self.mesh.clone(), node: Arc::new(Mutex::new(id)) });
+        let net = Arc::new(NetOf {
+            mesh: self.mesh.clone(),
+            node: Arc::new(Mutex::new(id)),
+        });
         let profile = Profile::Custom(self.settings.clone());
-        let store = RaftStore::open(Options { start, net, profile, ..Options::new(self.path(id)) }).await.unwrap();
+        let store = RaftStore::open(Options {
+            start,
+            net,
+            profile,
+            ..Options::new(self.path(id))
+        })
+        .await
+        .unwrap();
         assert_eq!(store.node_id(), id);
         self.mesh.join(id, store.peer_routes());
         self.stores.insert(id, store);
@@ -253,7 +341,14 @@ impl Cluster {
     }
 
     pub async fn restart(&mut self, id: u64) {
-        self.open(id, Start::Create { address: String::new(), name: String::new() }).await;
+        self.open(
+            id,
+            Start::Create {
+                address: String::new(),
+                name: String::new(),
+            },
+        )
+        .await;
     }
 
     /// The node that a majority follows.
@@ -262,8 +357,14 @@ impl Cluster {
             loop {
                 for store in self.stores.values() {
                     let status = store.status();
-                    let followers = self.stores.values().filter(|s| s.status().leader == Some(status.node)).count();
-                    if *store.leadership().borrow() && followers * 2 > status.members.iter().filter(|m| m.voter).count() {
+                    let followers = self
+                        .stores
+                        .values()
+                        .filter(|s| s.status().leader == Some(status.node))
+                        .count();
+                    if *store.leadership().borrow()
+                        && followers * 2 > status.members.iter().filter(|m| m.voter).count()
+                    {
                         return store.clone();
                     }
                 }
@@ -276,7 +377,11 @@ impl Cluster {
     /// A node that does not lead.
     pub async fn follower(&self) -> Arc<RaftStore> {
         let leader = self.leader().await.node_id();
-        self.stores.values().find(|s| s.node_id() != leader).unwrap().clone()
+        self.stores
+            .values()
+            .find(|s| s.node_id() != leader)
+            .unwrap()
+            .clone()
     }
 
     /// Waits until a node has applied an entry.
@@ -289,7 +394,13 @@ impl Cluster {
         };
         tokio::time::timeout(LONG, applied)
             .await
-            .unwrap_or_else(|_| panic!("node {id} is at {}, not {index}: {:?}", store.world().index(), store.status()));
+            .unwrap_or_else(|_| {
+                panic!(
+                    "node {id} is at {}, not {index}: {:?}",
+                    store.world().index(),
+                    store.status()
+                )
+            });
     }
 
     pub async fn shutdown(mut self) {

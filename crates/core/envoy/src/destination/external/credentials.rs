@@ -1,4 +1,5 @@
-//! Certificates and keys for servers outside of the mesh. They are checked here: for one that it cannot load, Envoy rejects the whole update.
+//! Certificates and keys for servers outside of the mesh. They are checked here: for one that it
+//! cannot load, Envoy rejects the whole update.
 
 use super::tls::of_legacy;
 use crate::{memo::reach::Read, view::MeshView};
@@ -26,7 +27,10 @@ impl Credentials {
     pub fn of(mesh_view: &MeshView<'_>, tls: &Tls) -> Option<Credentials> {
         let secret = |name: &str| {
             mesh_view.world.reader.read(Read::Secret(name.into()));
-            mesh_view.world.find(Kind::Secret, mesh_view.mesh_name, name).map(|r| r.spec.clone())
+            mesh_view
+                .world
+                .find(Kind::Secret, mesh_view.mesh_name, name)
+                .map(|r| r.spec.clone())
         };
         Credentials::load(tls, &secret).ok()
     }
@@ -34,21 +38,31 @@ impl Credentials {
     /// Errors of parsers are not passed on: they may quote a Secret.
     fn load(tls: &Tls, secret: &impl Fn(&str) -> Option<Json>) -> Result<Credentials, String> {
         let mut all = Credentials::default();
-        let Some(wanted) = &tls.verification else { return Ok(all) };
-        let read = |field: &str, source: &DataSource| text(source, secret).map_err(|why| format!("{field}: {why}"));
+        let Some(wanted) = &tls.verification else {
+            return Ok(all);
+        };
+        let read = |field: &str, source: &DataSource| {
+            text(source, secret).map_err(|why| format!("{field}: {why}"))
+        };
         if let (Some(certificate), Some(key)) = (&wanted.client_cert, &wanted.client_key) {
             let (cert_pem, key_pem) = (read("clientCert", certificate)?, read("clientKey", key)?);
-            parse_chain(&cert_pem).map_err(|_| "clientCert: cannot be read as certificates in PEM")?;
-            let unusable = "clientKey: must be an unencrypted key in PEM: RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519";
+            parse_chain(&cert_pem)
+                .map_err(|_| "clientCert: cannot be read as certificates in PEM")?;
+            let unusable = "clientKey: must be an unencrypted key in PEM: RSA of 2048 bits or \
+                            more, P-256, P-384, P-521 or Ed25519";
             if !key_matches(&cert_pem, &key_pem).map_err(|_| unusable)? {
-                return Err("clientKey: is not the key of the first certificate in clientCert".to_owned());
+                return Err(
+                    "clientKey: is not the key of the first certificate in clientCert".to_owned(),
+                );
             }
             if forbids_handshakes(&cert_pem) {
                 return Err("clientCert: its key usage lacks digitalSignature".to_owned());
             }
             all.client = Some(PemPair { cert_pem, key_pem });
         }
-        if let (Some(source), VerificationMode::Secured | VerificationMode::SkipSan) = (&wanted.ca_cert, wanted.mode) {
+        if let (Some(source), VerificationMode::Secured | VerificationMode::SkipSan) =
+            (&wanted.ca_cert, wanted.mode)
+        {
             let bundle = read("caCert", source)?;
             check_bundle(&bundle).map_err(|_| "caCert: cannot be read as certificates in PEM")?;
             all.ca = Some(bundle);
@@ -59,14 +73,26 @@ impl Credentials {
 
 /// Files of the control plane are not read.
 fn text(source: &DataSource, secret: &impl Fn(&str) -> Option<Json>) -> Result<String, String> {
-    let decoded = |text: &str| STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| "is no text".to_owned());
+    let decoded = |text: &str| {
+        STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .ok_or_else(|| "is no text".to_owned())
+    };
     match source {
-        DataSource { secret: Some(name), .. } => {
+        DataSource {
+            secret: Some(name), ..
+        } => {
             let spec = secret(name).ok_or_else(|| format!("there is no Secret {name:?}"))?;
             decoded(spec.value()["data"].as_str().unwrap_or_default())
         }
-        DataSource { inline: Some(text), .. } => decoded(text),
-        DataSource { inline_string, .. } => inline_string.clone().ok_or_else(|| "needs secret, inline or inlineString".to_owned()),
+        DataSource {
+            inline: Some(text), ..
+        } => decoded(text),
+        DataSource { inline_string, .. } => inline_string
+            .clone()
+            .ok_or_else(|| "needs secret, inline or inlineString".to_owned()),
     }
 }
 
@@ -90,6 +116,12 @@ pub fn credentials_flaw(world: &World, service: &Resource) -> Option<Credentials
         lacks_secret.set(found.is_none());
         found.map(|r| r.spec.clone())
     };
-    let why = tls.enabled.then(|| Credentials::load(&tls, &secret))?.err()?;
-    Some(CredentialsFlaw { why, lacks_secret: lacks_secret.get() })
+    let why = tls
+        .enabled
+        .then(|| Credentials::load(&tls, &secret))?
+        .err()?;
+    Some(CredentialsFlaw {
+        why,
+        lacks_secret: lacks_secret.get(),
+    })
 }

@@ -1,4 +1,5 @@
-//! Clusters of servers outside of the mesh. An egress calls them, and in a mesh without one each proxy calls the ExternalServices itself.
+//! Clusters of servers outside of the mesh. An egress calls them, and in a mesh without one each
+//! proxy calls the ExternalServices itself.
 
 pub(crate) mod credentials;
 mod tls;
@@ -49,8 +50,15 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn of(proxy: &ProxyView<'_>) -> Caller {
-        let (has_ipv6_address, context) = (proxy.dataplane.networking.address.contains(':'), proxy.context);
-        Caller { has_ipv6_address, system_ca: context.metadata.system_ca.clone(), redacted: context.secrets.redacted }
+        let (has_ipv6_address, context) = (
+            proxy.dataplane.networking.address.contains(':'),
+            proxy.context,
+        );
+        Caller {
+            has_ipv6_address,
+            system_ca: context.metadata.system_ca.clone(),
+            redacted: context.secrets.redacted,
+        }
     }
 }
 
@@ -68,26 +76,48 @@ pub(crate) struct Server<'a> {
 impl<'a> Server<'a> {
     /// The servers of a MeshExternalService.
     pub(crate) fn of_service(resource: &'a Resource) -> impl Iterator<Item = Server<'a>> {
-        let spec = resource.view::<MeshExternalService>().filter(|spec| spec.extension.is_none());
-        let tls = spec.and_then(|spec| spec.tls.as_ref()).filter(|tls| tls.enabled);
-        spec.into_iter().flat_map(|spec| spec.endpoints.iter().flatten()).map(move |endpoint| {
-            let priority = endpoint.priority.unwrap_or(0).min(MAX_PRIORITY);
-            Server {
-                host: &endpoint.address,
-                port: endpoint.port,
-                tags: resource.labels.clone(),
-                place: (resource.zone().to_owned(), format!("priority-{priority}"), priority),
-                tls: tls.map(|tls| (endpoint.address.as_str(), tls.clone())),
-            }
-        })
+        let spec = resource
+            .view::<MeshExternalService>()
+            .filter(|spec| spec.extension.is_none());
+        let tls = spec
+            .and_then(|spec| spec.tls.as_ref())
+            .filter(|tls| tls.enabled);
+        spec.into_iter()
+            .flat_map(|spec| spec.endpoints.iter().flatten())
+            .map(move |endpoint| {
+                let priority = endpoint.priority.unwrap_or(0).min(MAX_PRIORITY);
+                Server {
+                    host: &endpoint.address,
+                    port: endpoint.port,
+                    tags: resource.labels.clone(),
+                    place: (
+                        resource.zone().to_owned(),
+                        format!("priority-{priority}"),
+                        priority,
+                    ),
+                    tls: tls.map(|tls| (endpoint.address.as_str(), tls.clone())),
+                }
+            })
     }
 
     /// The server of an ExternalService, at priority 0.
     pub(crate) fn of_legacy(resource: &'a Resource) -> Option<Server<'a>> {
         let spec = resource.view::<ExternalService>()?;
         let ((host, port), settings) = (spec.host_and_port()?, &spec.networking.tls);
-        let place = (spec.tags.get(labels::ZONE).cloned().unwrap_or_default(), String::new(), 0);
-        Some(Server { host, port, tags: spec.tags.clone(), place, tls: settings.enabled.then(|| (resource.name(), tls::of_legacy(settings))) })
+        let place = (
+            spec.tags.get(labels::ZONE).cloned().unwrap_or_default(),
+            String::new(),
+            0,
+        );
+        Some(Server {
+            host,
+            port,
+            tags: spec.tags.clone(),
+            place,
+            tls: settings
+                .enabled
+                .then(|| (resource.name(), tls::of_legacy(settings))),
+        })
     }
 }
 
@@ -103,9 +133,12 @@ impl Remembered for UsableKey {
     const LIMIT: usize = MANY;
 }
 
-/// The ExternalServices with this `kuma.io/service` that proxies call themselves, in whatever zone they are. One whose certificates cannot be
-/// loaded is left out.
-pub(crate) fn direct_services<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<&'a Arc<Resource>> {
+/// The ExternalServices with this `kuma.io/service` that proxies call themselves, in whatever zone
+/// they are. One whose certificates cannot be loaded is left out.
+pub(crate) fn direct_services<'a>(
+    mesh_view: &MeshView<'a>,
+    service: &str,
+) -> Vec<&'a Arc<Resource>> {
     if gates::by_egress(mesh_view) {
         return Vec::new();
     }
@@ -115,33 +148,81 @@ pub(crate) fn direct_services<'a>(mesh_view: &MeshView<'a>, service: &str) -> Ve
         mesh_view.world.note(offered());
         return Vec::new();
     }
-    let usable = mesh_view.remembered(UsableKey { mesh: mesh.to_owned(), service: service.to_owned() }, |mesh_view| {
-        mesh_view.world.note(offered());
-        let all = world.list_in(Kind::ExternalService, mesh).inspect(|_| budget::steps(1));
-        let named = all.filter(|r| r.view::<ExternalService>().is_some_and(|spec| spec.service() == service));
-        let can_be_called = |server: Server<'_>| server.tls.is_none_or(|(_, settings)| Credentials::of(mesh_view, &settings).is_some());
-        Ok(named.filter(|r| Server::of_legacy(r).is_some_and(can_be_called)).cloned().collect())
-    });
-    usable.unwrap_or_default().iter().filter_map(|resource| world.get(&resource.key)).collect()
+    let usable = mesh_view.remembered(
+        UsableKey {
+            mesh: mesh.to_owned(),
+            service: service.to_owned(),
+        },
+        |mesh_view| {
+            mesh_view.world.note(offered());
+            let all = world
+                .list_in(Kind::ExternalService, mesh)
+                .inspect(|_| budget::steps(1));
+            let named = all.filter(|r| {
+                r.view::<ExternalService>()
+                    .is_some_and(|spec| spec.service() == service)
+            });
+            let can_be_called = |server: Server<'_>| {
+                server
+                    .tls
+                    .is_none_or(|(_, settings)| Credentials::of(mesh_view, &settings).is_some())
+            };
+            Ok(named
+                .filter(|r| Server::of_legacy(r).is_some_and(can_be_called))
+                .cloned()
+                .collect())
+        },
+    );
+    usable
+        .unwrap_or_default()
+        .iter()
+        .filter_map(|resource| world.get(&resource.key))
+        .collect()
 }
 
 impl Destination {
-    /// The MeshExternalService, if it sets `direct`. A service that is bound to another zone is still called through that zone's egress.
-    pub(crate) fn direct_service(&self, mesh_view: &MeshView<'_>) -> Option<(&Resource, &MeshExternalService)> {
-        let Target::Resource { resource, .. } = &self.target else { return None };
-        let spec = resource.view::<MeshExternalService>().filter(|spec| spec.direct == Some(true) && is_called_here(mesh_view, resource))?;
+    /// The MeshExternalService, if it sets `direct`. A service that is bound to another zone is
+    /// still called through that zone's egress.
+    pub(crate) fn direct_service(
+        &self,
+        mesh_view: &MeshView<'_>,
+    ) -> Option<(&Resource, &MeshExternalService)> {
+        let Target::Resource { resource, .. } = &self.target else {
+            return None;
+        };
+        let spec = resource
+            .view::<MeshExternalService>()
+            .filter(|spec| spec.direct == Some(true) && is_called_here(mesh_view, resource))?;
         Some((resource, spec))
     }
 
     /// The cluster of [`Destination::direct_service`].
-    pub(crate) fn direct_service_cluster(&self, mesh_view: &MeshView<'_>, caller: &Caller) -> Option<ClusterItem> {
+    pub(crate) fn direct_service_cluster(
+        &self,
+        mesh_view: &MeshView<'_>,
+        caller: &Caller,
+    ) -> Option<ClusterItem> {
         let (resource, spec) = self.direct_service(mesh_view)?;
         // No egress enforces this setting, so clients get neither the endpoints nor the keys.
-        let is_forbidden = mesh_view.mesh.routing.default_forbid_mesh_external_service_access;
+        let is_forbidden = mesh_view
+            .mesh
+            .routing
+            .default_forbid_mesh_external_service_access;
         let servers = Server::of_service(resource).filter(|_| !is_forbidden);
-        let mut item = cluster(mesh_view, (caller, tls::Style::Egress), &self.cluster, servers, &Tags::new());
+        let mut item = cluster(
+            mesh_view,
+            (caller, tls::Style::Egress),
+            &self.cluster,
+            servers,
+            &Tags::new(),
+        );
         item.speak_as(self.protocol);
-        if spec.endpoints.iter().flatten().any(|endpoint| endpoint.priority.is_some_and(|priority| priority > 0)) {
+        if spec
+            .endpoints
+            .iter()
+            .flatten()
+            .any(|endpoint| endpoint.priority.is_some_and(|priority| priority > 0))
+        {
             failover::watch(&mut item);
         }
         Some(item)
@@ -149,27 +230,59 @@ impl Destination {
 
     /// Those of [`direct_services`] that have its tags. It is empty for any other destination.
     pub(crate) fn direct_servers<'a>(&self, mesh_view: &MeshView<'a>) -> Vec<&'a Arc<Resource>> {
-        let Target::Legacy { tags } = &self.target else { return Vec::new() };
+        let Target::Legacy { tags } = &self.target else {
+            return Vec::new();
+        };
         let mut all = direct_services(mesh_view, self.label());
-        all.retain(|server| server.view::<ExternalService>().is_some_and(|spec| tags_match(tags, &spec.tags)));
+        all.retain(|server| {
+            server
+                .view::<ExternalService>()
+                .is_some_and(|spec| tags_match(tags, &spec.tags))
+        });
         all
     }
 }
 
 /// The cluster by which a sidecar or gateway calls ExternalServices.
-pub(crate) fn direct_cluster(mesh_view: &MeshView<'_>, caller: &Caller, name: &str, protocol: Protocol, services: &[&Arc<Resource>]) -> ClusterItem {
-    let servers = services.iter().filter_map(|resource| Server::of_legacy(resource)).map(|mut server| {
-        server.place.2 = place(mesh_view, &server.place.0).1;
-        server
-    });
-    let mut item = cluster(mesh_view, (caller, tls::Style::Direct), name, servers, &Tags::new());
+pub(crate) fn direct_cluster(
+    mesh_view: &MeshView<'_>,
+    caller: &Caller,
+    name: &str,
+    protocol: Protocol,
+    services: &[&Arc<Resource>],
+) -> ClusterItem {
+    let servers = services
+        .iter()
+        .filter_map(|resource| Server::of_legacy(resource))
+        .map(|mut server| {
+            server.place.2 = place(mesh_view, &server.place.0).1;
+            server
+        });
+    let mut item = cluster(
+        mesh_view,
+        (caller, tls::Style::Direct),
+        name,
+        servers,
+        &Tags::new(),
+    );
     item.speak_as(protocol);
     item
 }
 
 /// The cluster by which an egress calls servers. `more` has tags that every endpoint gets.
-pub(crate) fn egress_cluster<'a>(proxy: &ProxyView<'_>, name: &str, servers: impl Iterator<Item = Server<'a>>, more: &Tags) -> ClusterItem {
-    cluster(proxy, (&Caller::of(proxy), tls::Style::Egress), name, servers, more)
+pub(crate) fn egress_cluster<'a>(
+    proxy: &ProxyView<'_>,
+    name: &str,
+    servers: impl Iterator<Item = Server<'a>>,
+    more: &Tags,
+) -> ClusterItem {
+    cluster(
+        proxy,
+        (&Caller::of(proxy), tls::Style::Egress),
+        name,
+        servers,
+        more,
+    )
 }
 
 // Proxies of all supported versions read the family from the cluster itself.
@@ -183,9 +296,17 @@ fn cluster<'a>(
 ) -> ClusterItem {
     let mut places: BTreeMap<_, Vec<LbEndpoint>> = BTreeMap::new();
     let (mut sockets, mut by_name) = (BTreeMap::new(), false);
-    // The servers of a MeshExternalService have the same, and the check of an RSA key takes a while.
+    // The servers of a MeshExternalService have the same, and the check of an RSA key takes a
+    // while.
     let mut loaded: Option<(Tls, Option<Credentials>)> = None;
-    for Server { host, port, mut tags, place, tls } in servers {
+    for Server {
+        host,
+        port,
+        mut tags,
+        place,
+        tls,
+    } in servers
+    {
         tags.remove(TAG_SERVICE);
         tags.extend(more.clone());
         if let Some((id, settings)) = tls {
@@ -193,24 +314,59 @@ fn cluster<'a>(
                 loaded = Some((settings.clone(), Credentials::of(mesh_view, &settings)));
             }
             // Without its certificates it is not called at all.
-            let Some((_, Some(credentials))) = &loaded else { continue };
+            let Some((_, Some(credentials))) = &loaded else {
+                continue;
+            };
             let socket = tls::upstream(caller, style, host, &settings, credentials);
             tags.insert(TLS_TAG.to_owned(), id.to_owned());
-            sockets.insert(id, TransportSocketMatch { name: host.to_owned(), r#match: Some(string_struct(&tags)), transport_socket: Some(socket) });
+            sockets.insert(
+                id,
+                TransportSocketMatch {
+                    name: host.to_owned(),
+                    r#match: Some(string_struct(&tags)),
+                    transport_socket: Some(socket),
+                },
+            );
         }
         by_name |= host.parse::<IpAddr>().is_err();
-        places.entry(place).or_default().push(lb_endpoint((host, port), &tags, &Tags::new(), 1));
+        places
+            .entry(place)
+            .or_default()
+            .push(lb_endpoint((host, port), &tags, &Tags::new(), 1));
     }
-    let endpoints = places.into_iter().map(|((zone, sub_zone, priority), lb_endpoints)| {
-        let locality = Some(Locality { zone, sub_zone, ..Default::default() }).filter(|l| *l != Locality::default());
-        LocalityLbEndpoints { locality, lb_endpoints, priority, ..Default::default() }
-    });
-    let mut item = ClusterItem::new(name, if by_name { DiscoveryType::StrictDns } else { DiscoveryType::Static }, ProxyPart::System);
+    let endpoints = places
+        .into_iter()
+        .map(|((zone, sub_zone, priority), lb_endpoints)| {
+            let locality = Some(Locality {
+                zone,
+                sub_zone,
+                ..Default::default()
+            })
+            .filter(|l| *l != Locality::default());
+            LocalityLbEndpoints {
+                locality,
+                lb_endpoints,
+                priority,
+                ..Default::default()
+            }
+        });
+    let mut item = ClusterItem::new(
+        name,
+        if by_name {
+            DiscoveryType::StrictDns
+        } else {
+            DiscoveryType::Static
+        },
+        ProxyPart::System,
+    );
     if by_name && !caller.has_ipv6_address {
         item.cluster.dns_lookup_family = DnsLookupFamily::V4Only as i32;
     }
     item.cluster.transport_socket_matches = sockets.into_values().collect();
-    item.cluster.load_assignment =
-        Some(ClusterLoadAssignment { cluster_name: name.to_owned(), endpoints: endpoints.collect(), ..Default::default() });
+    item.cluster.load_assignment = Some(ClusterLoadAssignment {
+        cluster_name: name.to_owned(),
+        endpoints: endpoints.collect(),
+        ..Default::default()
+    });
     item
 }

@@ -8,13 +8,16 @@ use crate::wire::{
 use envoy_types::pb::envoy::{
     config::core::v3::{self as core, TransportSocket, data_source::Specifier},
     extensions::transport_sockets::tls::v3::{
-        CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
-        common_tls_context::ValidationContextType, subject_alt_name_matcher::SanType, tls_parameters::TlsProtocol,
+        CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsCertificate,
+        TlsParameters, UpstreamTlsContext, common_tls_context::ValidationContextType,
+        subject_alt_name_matcher::SanType, tls_parameters::TlsProtocol,
     },
 };
 use ikada_model::kinds::{
     external_service,
-    mesh_external_service::{SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode},
+    mesh_external_service::{
+        SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode,
+    },
 };
 use std::net::IpAddr;
 
@@ -23,15 +26,34 @@ const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// What an ExternalService says, in the words of a MeshExternalService.
 pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
-    let external_service::Tls { enabled, ca_cert, client_cert, client_key, allow_renegotiation, server_name, skip_hostname_verification } =
-        tls.clone();
+    let external_service::Tls {
+        enabled,
+        ca_cert,
+        client_cert,
+        client_key,
+        allow_renegotiation,
+        server_name,
+        skip_hostname_verification,
+    } = tls.clone();
     let mode = match (&ca_cert, skip_hostname_verification) {
         (None, _) => VerificationMode::SkipAll,
         (Some(_), true) => VerificationMode::SkipSan,
         (Some(_), false) => VerificationMode::Secured,
     };
-    let verification = Verification { mode, server_name, subject_alt_names: None, ca_cert, client_cert, client_key };
-    Tls { enabled, version: None, allow_renegotiation, verification: Some(verification) }
+    let verification = Verification {
+        mode,
+        server_name,
+        subject_alt_names: None,
+        ca_cert,
+        client_cert,
+        client_key,
+    };
+    Tls {
+        enabled,
+        version: None,
+        allow_renegotiation,
+        verification: Some(verification),
+    }
 }
 
 /// Which proxy calls the server.
@@ -42,41 +64,93 @@ pub(super) enum Style {
     Direct,
 }
 
-pub(super) fn upstream(caller: &Caller, style: Style, host: &str, tls: &Tls, credentials: &Credentials) -> TransportSocket {
+pub(super) fn upstream(
+    caller: &Caller,
+    style: Style,
+    host: &str,
+    tls: &Tls,
+    credentials: &Credentials,
+) -> TransportSocket {
     let verification = tls.verification.clone().unwrap_or_default();
     let name = verification.server_name.as_deref().unwrap_or(host);
-    let mut common =
-        CommonTlsContext { tls_params: (style == Style::Egress).then(|| parameters(&tls.version.clone().unwrap_or_default())), ..Default::default() };
+    let mut common = CommonTlsContext {
+        tls_params: (style == Style::Egress)
+            .then(|| parameters(&tls.version.clone().unwrap_or_default())),
+        ..Default::default()
+    };
     let source = |pem: &str| source(caller, style, pem);
     if let Some(client) = &credentials.client {
         let (certificate_chain, private_key) = (source(&client.cert_pem), source(&client.key_pem));
-        common.tls_certificates.push(TlsCertificate { certificate_chain, private_key, ..Default::default() });
+        common.tls_certificates.push(TlsCertificate {
+            certificate_chain,
+            private_key,
+            ..Default::default()
+        });
     }
     // Envoy refuses to check names that no CA vouches for: anybody can write them.
-    if matches!(verification.mode, VerificationMode::Secured | VerificationMode::SkipSan) {
-        let trusted_ca = credentials.ca.as_ref().map_or_else(|| Some(system_ca(caller)), |ca| source(ca));
-        let match_typed_subject_alt_names = if verification.mode == VerificationMode::Secured { names(&verification, name) } else { Vec::new() };
-        let context = CertificateValidationContext { trusted_ca, match_typed_subject_alt_names, ..Default::default() };
+    if matches!(
+        verification.mode,
+        VerificationMode::Secured | VerificationMode::SkipSan
+    ) {
+        let trusted_ca = credentials
+            .ca
+            .as_ref()
+            .map_or_else(|| Some(system_ca(caller)), |ca| source(ca));
+        let match_typed_subject_alt_names = if verification.mode == VerificationMode::Secured {
+            names(&verification, name)
+        } else {
+            Vec::new()
+        };
+        let context = CertificateValidationContext {
+            trusted_ca,
+            match_typed_subject_alt_names,
+            ..Default::default()
+        };
         common.validation_context_type = Some(ValidationContextType::ValidationContext(context));
     }
-    let sni = if name.parse::<IpAddr>().is_ok() { String::new() } else { name.to_owned() };
+    let sni = if name.parse::<IpAddr>().is_ok() {
+        String::new()
+    } else {
+        name.to_owned()
+    };
     let common_tls_context = Some(common).filter(|common| *common != CommonTlsContext::default());
-    let context = UpstreamTlsContext { common_tls_context, sni, allow_renegotiation: tls.allow_renegotiation, ..Default::default() };
+    let context = UpstreamTlsContext {
+        common_tls_context,
+        sni,
+        allow_renegotiation: tls.allow_renegotiation,
+        ..Default::default()
+    };
     transport_socket(TLS, &context)
 }
 
 /// The server's certificate has to have one of them.
 fn names(verification: &Verification, server: &str) -> Vec<SubjectAltNameMatcher> {
-    let listed = verification.subject_alt_names.iter().flatten().filter(|san| !san.value.is_empty());
+    let listed = verification
+        .subject_alt_names
+        .iter()
+        .flatten()
+        .filter(|san| !san.value.is_empty());
     let mut wanted: Vec<_> = listed.map(|san| (san.kind, san.value.as_str())).collect();
     if wanted.is_empty() {
         wanted.push((SanMatchType::Exact, server));
     }
     let mut all = Vec::new();
     for (kind, value) in wanted {
-        let matcher = Some(if kind == SanMatchType::Exact { exact(value) } else { prefix(value) });
-        let types: &[SanType] = if value.contains("://") { &[SanType::Uri] } else { &[SanType::Dns, SanType::IpAddress] };
-        all.extend(types.iter().map(|t| SubjectAltNameMatcher { san_type: *t as i32, matcher: matcher.clone(), ..Default::default() }));
+        let matcher = Some(if kind == SanMatchType::Exact {
+            exact(value)
+        } else {
+            prefix(value)
+        });
+        let types: &[SanType] = if value.contains("://") {
+            &[SanType::Uri]
+        } else {
+            &[SanType::Dns, SanType::IpAddress]
+        };
+        all.extend(types.iter().map(|t| SubjectAltNameMatcher {
+            san_type: *t as i32,
+            matcher: matcher.clone(),
+            ..Default::default()
+        }));
     }
     all
 }
@@ -90,14 +164,31 @@ fn parameters(versions: &TlsVersions) -> TlsParameters {
         TlsVersion::V1_3 => TlsProtocol::TlSv13,
     };
     // For a client, Envoy's default for both ends of the range is TLS 1.2.
-    let max = if versions.max == TlsVersion::Auto { TlsVersion::V1_3 } else { versions.max };
-    let min = if versions.min == TlsVersion::Auto && max < TlsVersion::V1_2 { max } else { versions.min };
-    TlsParameters { tls_minimum_protocol_version: protocol(min) as i32, tls_maximum_protocol_version: protocol(max) as i32, ..Default::default() }
+    let max = if versions.max == TlsVersion::Auto {
+        TlsVersion::V1_3
+    } else {
+        versions.max
+    };
+    let min = if versions.min == TlsVersion::Auto && max < TlsVersion::V1_2 {
+        max
+    } else {
+        versions.min
+    };
+    TlsParameters {
+        tls_minimum_protocol_version: protocol(min) as i32,
+        tls_maximum_protocol_version: protocol(max) as i32,
+        ..Default::default()
+    }
 }
 
 fn system_ca(caller: &Caller) -> core::DataSource {
     let said = &caller.system_ca;
-    core::DataSource { specifier: Some(Specifier::Filename(if said.is_empty() { SYSTEM_CA } else { said }.to_owned())), ..Default::default() }
+    core::DataSource {
+        specifier: Some(Specifier::Filename(
+            if said.is_empty() { SYSTEM_CA } else { said }.to_owned(),
+        )),
+        ..Default::default()
+    }
 }
 
 fn source(caller: &Caller, style: Style, pem: &str) -> Option<core::DataSource> {
@@ -105,6 +196,9 @@ fn source(caller: &Caller, style: Style, pem: &str) -> Option<core::DataSource> 
     match style {
         _ if !caller.redacted => inline(pem),
         Style::Direct => inline(REDACTED),
-        Style::Egress => Some(core::DataSource { specifier: Some(Specifier::InlineString(REDACTED.to_owned())), ..Default::default() }),
+        Style::Egress => Some(core::DataSource {
+            specifier: Some(Specifier::InlineString(REDACTED.to_owned())),
+            ..Default::default()
+        }),
     }
 }

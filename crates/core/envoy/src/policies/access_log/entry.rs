@@ -8,7 +8,10 @@ use envoy_types::pb::{
     envoy::{
         config::{
             accesslog::v3::{AccessLog, access_log},
-            core::v3::{DataSource, SubstitutionFormatString, data_source, substitution_format_string::Format as Form},
+            core::v3::{
+                DataSource, SubstitutionFormatString, data_source,
+                substitution_format_string::Format as Form,
+            },
         },
         extensions::access_loggers::{
             file::v3::{FileAccessLog, file_access_log},
@@ -25,12 +28,16 @@ use ikada_model::{
 use ikada_policy::budget;
 use serde_json::Value;
 
-const NETWORK: &str = "[%START_TIME%] %RESPONSE_FLAGS% %KUMA_MESH% %KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%KUMA_SOURCE_SERVICE%)->\
-                       %UPSTREAM_HOST%(%KUMA_DESTINATION_SERVICE%) took %DURATION%ms, sent %BYTES_SENT% bytes, received: %BYTES_RECEIVED% bytes";
-const HTTP: &str = "[%START_TIME%] %KUMA_MESH% \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" %RESPONSE_CODE% %RESPONSE_FLAGS% \
-                    %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \"%REQ(X-FORWARDED-FOR)%\" \"%REQ(USER-AGENT)%\" \
-                    \"%REQ(X-B3-TRACEID?X-DATADOG-TRACEID)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%KUMA_SOURCE_SERVICE%\" \
-                    \"%KUMA_DESTINATION_SERVICE%\" \"%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%\" \"%UPSTREAM_HOST%\"";
+const NETWORK: &str = "[%START_TIME%] %RESPONSE_FLAGS% %KUMA_MESH% \
+                       %KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%KUMA_SOURCE_SERVICE%)->%UPSTREAM_HOST%\
+                       (%KUMA_DESTINATION_SERVICE%) took %DURATION%ms, sent %BYTES_SENT% bytes, \
+                       received: %BYTES_RECEIVED% bytes";
+const HTTP: &str = "[%START_TIME%] %KUMA_MESH% \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" \
+     %RESPONSE_CODE% %RESPONSE_FLAGS% %BYTES_RECEIVED% %BYTES_SENT% %DURATION% \
+     %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \"%REQ(X-FORWARDED-FOR)%\" \"%REQ(USER-AGENT)%\" \
+     \"%REQ(X-B3-TRACEID?X-DATADOG-TRACEID)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \
+     \"%KUMA_SOURCE_SERVICE%\" \"%KUMA_DESTINATION_SERVICE%\" \
+     \"%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%\" \"%UPSTREAM_HOST%\"";
 
 /// The traffic that entries are about.
 pub(super) struct Traffic<'a> {
@@ -73,37 +80,67 @@ impl Traffic<'_> {
     /// A line, or an object.
     fn message(&self, format: Option<&Format>) -> ProtoValue {
         match format {
-            Some(Format { format_type: FormatType::Json, json: Some(pairs), .. }) => {
-                object(pairs.iter().map(|p| (p.key.clone(), string(self.fill(&p.value)))))
-            }
-            given => string(self.fill(given.and_then(|f| f.plain.as_deref()).unwrap_or(self.default_text())) + "\n"),
+            Some(Format {
+                format_type: FormatType::Json,
+                json: Some(pairs),
+                ..
+            }) => object(
+                pairs
+                    .iter()
+                    .map(|p| (p.key.clone(), string(self.fill(&p.value)))),
+            ),
+            given => string(
+                self.fill(
+                    given
+                        .and_then(|f| f.plain.as_deref())
+                        .unwrap_or(self.default_text()),
+                ) + "\n",
+            ),
         }
     }
 }
 
 fn string(text: String) -> ProtoValue {
-    ProtoValue { kind: Some(value::Kind::StringValue(text)) }
+    ProtoValue {
+        kind: Some(value::Kind::StringValue(text)),
+    }
 }
 
 fn object(fields: impl IntoIterator<Item = (String, ProtoValue)>) -> ProtoValue {
-    ProtoValue { kind: Some(value::Kind::StructValue(Struct { fields: fields.into_iter().collect() })) }
+    ProtoValue {
+        kind: Some(value::Kind::StructValue(Struct {
+            fields: fields.into_iter().collect(),
+        })),
+    }
 }
 
 fn logger(name: &str, config: Any) -> AccessLog {
-    AccessLog { name: name.to_owned(), filter: None, config_type: Some(access_log::ConfigType::TypedConfig(config)) }
+    AccessLog {
+        name: name.to_owned(),
+        filter: None,
+        config_type: Some(access_log::ConfigType::TypedConfig(config)),
+    }
 }
 
 fn file(path: &str, message: ProtoValue, format: Option<&Format>) -> AccessLog {
     let form = match message.kind {
         Some(value::Kind::StructValue(fields)) => Form::JsonFormat(fields),
-        Some(value::Kind::StringValue(text)) => {
-            Form::TextFormatSource(DataSource { specifier: Some(data_source::Specifier::InlineString(text)), ..Default::default() })
-        }
+        Some(value::Kind::StringValue(text)) => Form::TextFormatSource(DataSource {
+            specifier: Some(data_source::Specifier::InlineString(text)),
+            ..Default::default()
+        }),
         _ => Form::JsonFormat(Struct::default()),
     };
     let omit_empty_values = format.and_then(|f| f.omit_empty_values).unwrap_or(false);
-    let format = SubstitutionFormatString { omit_empty_values, format: Some(form), ..Default::default() };
-    let config = FileAccessLog { path: path.to_owned(), access_log_format: Some(file_access_log::AccessLogFormat::LogFormat(format)) };
+    let format = SubstitutionFormatString {
+        omit_empty_values,
+        format: Some(form),
+        ..Default::default()
+    };
+    let config = FileAccessLog {
+        path: path.to_owned(),
+        access_log_format: Some(file_access_log::AccessLogFormat::LogFormat(format)),
+    };
     logger("envoy.access_loggers.file", pack(&config))
 }
 
@@ -112,23 +149,46 @@ pub(super) fn entry(backend: &Backend, traffic: &Traffic<'_>) -> Option<AccessLo
     match backend.backend_type {
         BackendType::File => {
             let given = backend.file.as_ref()?;
-            Some(file(&given.path, traffic.message(given.format.as_ref()), given.format.as_ref()))
+            Some(file(
+                &given.path,
+                traffic.message(given.format.as_ref()),
+                given.format.as_ref(),
+            ))
         }
         BackendType::Tcp => {
             let given = backend.tcp.as_ref()?;
             let format = given.format.as_ref();
-            let addressed = [("address".to_owned(), string(given.address.replace('%', "%%"))), ("message".to_owned(), traffic.message(format))];
+            let addressed = [
+                (
+                    "address".to_owned(),
+                    string(given.address.replace('%', "%%")),
+                ),
+                ("message".to_owned(), traffic.message(format)),
+            ];
             Some(file(&traffic.reporter.socket, object(addressed), format))
         }
         BackendType::OpenTelemetry => open_telemetry(backend.open_telemetry.as_ref()?, traffic),
     }
 }
 
-/// The same as plain text. For a TCP backend, the sidecar takes what stands before the first semicolon for the address.
+/// The same as plain text. For a TCP backend, the sidecar takes what stands before the first
+/// semicolon for the address.
 pub(super) fn line(backend: &Backend, traffic: &Traffic<'_>) -> Option<AccessLog> {
-    let Some(given) = &backend.tcp else { return entry(backend, traffic) };
-    let text = traffic.fill(given.format.as_ref().and_then(|format| format.plain.as_deref()).unwrap_or(traffic.default_text()));
-    Some(file(&traffic.reporter.socket, string(format!("{};{text}\n", given.address.replace('%', "%%"))), None))
+    let Some(given) = &backend.tcp else {
+        return entry(backend, traffic);
+    };
+    let text = traffic.fill(
+        given
+            .format
+            .as_ref()
+            .and_then(|format| format.plain.as_deref())
+            .unwrap_or(traffic.default_text()),
+    );
+    Some(file(
+        &traffic.reporter.socket,
+        string(format!("{};{text}\n", given.address.replace('%', "%%"))),
+        None,
+    ))
 }
 
 fn any(value: any_value::Value) -> AnyValue {
@@ -136,7 +196,11 @@ fn any(value: any_value::Value) -> AnyValue {
 }
 
 fn attribute(key: &str, value: String) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(any(any_value::Value::StringValue(value))), ..Default::default() }
+    KeyValue {
+        key: key.to_owned(),
+        value: Some(any(any_value::Value::StringValue(value))),
+        ..Default::default()
+    }
 }
 
 fn open_telemetry(given: &OpenTelemetry, traffic: &Traffic<'_>) -> Option<AccessLog> {
@@ -149,9 +213,22 @@ fn open_telemetry(given: &OpenTelemetry, traffic: &Traffic<'_>) -> Option<Access
         Some(Value::String(plain)) => text(plain),
         Some(body) => any_value_of(body, traffic).unwrap_or_else(|| text(&body.to_string())),
     };
-    let attributes: Vec<KeyValue> = given.attributes.iter().flatten().map(|a| attribute(&traffic.fill(&a.key), traffic.fill(&a.value))).collect();
-    let of_proxy = [("kuma.mesh", &r.mesh), ("kuma.zone", &r.zone), ("kuma.workload", &r.workload)];
-    let resource = of_proxy.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| attribute(key, value.clone())).collect();
+    let attributes: Vec<KeyValue> = given
+        .attributes
+        .iter()
+        .flatten()
+        .map(|a| attribute(&traffic.fill(&a.key), traffic.fill(&a.value)))
+        .collect();
+    let of_proxy = [
+        ("kuma.mesh", &r.mesh),
+        ("kuma.zone", &r.zone),
+        ("kuma.workload", &r.workload),
+    ];
+    let resource = of_proxy
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(key, value)| attribute(key, value.clone()))
+        .collect();
     let config = OpenTelemetryAccessLogConfig {
         log_name: "MeshAccessLog".to_owned(),
         grpc_service,
@@ -174,15 +251,31 @@ fn any_value_of(json: &Value, traffic: &Traffic<'_>) -> Option<AnyValue> {
         "intValue" => any_value::Value::IntValue(integer(value)?),
         "doubleValue" => any_value::Value::DoubleValue(value.as_f64()?),
         "arrayValue" => {
-            let values = value.get("values")?.as_array()?.iter().map(|v| any_value_of(v, traffic)).collect::<Option<_>>()?;
+            let values = value
+                .get("values")?
+                .as_array()?
+                .iter()
+                .map(|v| any_value_of(v, traffic))
+                .collect::<Option<_>>()?;
             any_value::Value::ArrayValue(ArrayValue { values })
         }
         "kvlistValue" => {
             let pair = |v: &Value| {
                 let value = any_value_of(v.get("value")?, traffic)?;
-                Some(KeyValue { key: traffic.fill(v.get("key")?.as_str()?), value: Some(value), ..Default::default() })
+                Some(KeyValue {
+                    key: traffic.fill(v.get("key")?.as_str()?),
+                    value: Some(value),
+                    ..Default::default()
+                })
             };
-            any_value::Value::KvlistValue(KeyValueList { values: value.get("values")?.as_array()?.iter().map(pair).collect::<Option<_>>()? })
+            any_value::Value::KvlistValue(KeyValueList {
+                values: value
+                    .get("values")?
+                    .as_array()?
+                    .iter()
+                    .map(pair)
+                    .collect::<Option<_>>()?,
+            })
         }
         _ => return None,
     }))

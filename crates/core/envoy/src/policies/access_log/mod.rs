@@ -2,7 +2,10 @@
 
 mod entry;
 
-use super::{Added, OnOutbounds, Outgoing, conf, gateway::Listening, outbound_rules::Lookup, reporter::Reporter};
+use super::{
+    Added, OnOutbounds, Outgoing, conf, gateway::Listening, outbound_rules::Lookup,
+    reporter::Reporter,
+};
 use crate::{
     destination::Target,
     view::ProxyView,
@@ -16,10 +19,15 @@ use entry::{Traffic, entry};
 use envoy_types::pb::{
     envoy::{
         config::{
-            accesslog::v3::{AccessLog, AccessLogFilter, ExtensionFilter, MetadataFilter, access_log_filter::FilterSpecifier, extension_filter},
+            accesslog::v3::{
+                AccessLog, AccessLogFilter, ExtensionFilter, MetadataFilter,
+                access_log_filter::FilterSpecifier, extension_filter,
+            },
             core::v3::{DataSource, data_source},
         },
-        extensions::{access_loggers::filters::cel::v3::ExpressionFilter, filters::http::lua::v3::Lua},
+        extensions::{
+            access_loggers::filters::cel::v3::ExpressionFilter, filters::http::lua::v3::Lua,
+        },
         r#type::matcher::v3::{
             MetadataMatcher, StringMatcher, ValueMatcher, metadata_matcher,
             string_matcher::MatchPattern,
@@ -36,7 +44,11 @@ use ikada_model::{
 use ikada_policy::{InboundKey, TypedMatch};
 use std::collections::BTreeMap;
 
-pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: None };
+pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
+    found: Lookup::Context,
+    chain: Some(outbound_chain),
+    cluster: None,
+};
 
 /// Policies call traffic so that does not go to a service.
 const PASS_THROUGH: &str = "pass_through";
@@ -44,7 +56,8 @@ const LUA: &str = "envoy.filters.http.lua";
 /// Where requests carry the identifier of their route, and under which key.
 const ROUTES: &str = "kuma.routes";
 const ROUTE: &str = "route_kri";
-/// Routes have the identifier in their metadata, which loggers cannot read. The text is part of what is compared with Kuma's listeners.
+/// Routes have the identifier in their metadata, which loggers cannot read. The text is part of
+/// what is compared with Kuma's listeners.
 pub const SCRIPT: &str = "function envoy_on_request(handle)
   local meta = handle:metadata():get(\"route_kri\")
   if meta ~= nil then
@@ -63,36 +76,89 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
     for item in set.listeners.values_mut() {
         let name = item.listener.name.clone();
         if let ProxyPart::Inbound(key, protocol) = &item.part {
-            let traffic =
-                Traffic { reporter: &reporter, source: "unknown", destination: &reporter.service, direction: "INBOUND", http: protocol.is_http() };
+            let traffic = Traffic {
+                reporter: &reporter,
+                source: "unknown",
+                destination: &reporter.service,
+                direction: "INBOUND",
+                http: protocol.is_http(),
+            };
             // Each of them speaks for itself.
             let rules = rules.inbound.get(key).map_or(&[][..], |r| r.as_slice());
-            let entries: Vec<AccessLog> =
-                rules.iter().flat_map(|rule| entries(&conf::read(&rule.conf), &traffic, || rule.r#match.as_ref().and_then(of_client))).collect();
-            item.chains.iter_mut().for_each(|chain| add(chain, &entries));
-            if rules.iter().any(|rule| rule.r#match.as_ref().is_some_and(|m| m.sni.is_some())) {
+            let entries: Vec<AccessLog> = rules
+                .iter()
+                .flat_map(|rule| {
+                    entries(&conf::read(&rule.conf), &traffic, || {
+                        rule.r#match.as_ref().and_then(of_client)
+                    })
+                })
+                .collect();
+            item.chains
+                .iter_mut()
+                .for_each(|chain| add(chain, &entries));
+            if rules
+                .iter()
+                .any(|rule| rule.r#match.as_ref().is_some_and(|m| m.sni.is_some()))
+            {
                 item.inspect_tls();
             }
         } else if around.contains(&name) || name.starts_with("direct_access_") {
-            let Some(rule) = rules.to.for_service(PASS_THROUGH) else { continue };
-            let destination = if around.contains(&name) { "external" } else { &name };
-            let traffic = Traffic { reporter: &reporter, source: &reporter.service, destination, direction: "OUTBOUND", http: false };
+            let Some(rule) = rules.to.for_service(PASS_THROUGH) else {
+                continue;
+            };
+            let destination = if around.contains(&name) {
+                "external"
+            } else {
+                &name
+            };
+            let traffic = Traffic {
+                reporter: &reporter,
+                source: &reporter.service,
+                destination,
+                direction: "OUTBOUND",
+                http: false,
+            };
             let entries = entries(&conf::read(&rule.conf), &traffic, || None);
-            item.chains.iter_mut().for_each(|chain| add(chain, &entries));
+            item.chains
+                .iter_mut()
+                .for_each(|chain| add(chain, &entries));
         }
     }
 }
 
 /// Connections through a zone proxy are logged when they begin, too: they last long.
-pub(super) fn zone_listener(proxy: &ProxyView<'_>, chains: &mut [Chain], key: &InboundKey, matched: &TypedMatch) {
-    let Some(rules) = matched.inbound.get(key).filter(|rules| !rules.is_empty()) else { return };
+pub(super) fn zone_listener(
+    proxy: &ProxyView<'_>,
+    chains: &mut [Chain],
+    key: &InboundKey,
+    matched: &TypedMatch,
+) {
+    let Some(rules) = matched.inbound.get(key).filter(|rules| !rules.is_empty()) else {
+        return;
+    };
     let reporter = Reporter::new(proxy, matched, &TypedMatch::default());
-    let traffic = Traffic { reporter: &reporter, source: "unknown", destination: "unknown", direction: "UNSPECIFIED", http: false };
-    let all: Vec<_> =
-        rules.iter().flat_map(|rule| entries(&conf::read(&rule.conf), &traffic, || rule.r#match.as_ref().and_then(of_client))).collect();
+    let traffic = Traffic {
+        reporter: &reporter,
+        source: "unknown",
+        destination: "unknown",
+        direction: "UNSPECIFIED",
+        http: false,
+    };
+    let all: Vec<_> = rules
+        .iter()
+        .flat_map(|rule| {
+            entries(&conf::read(&rule.conf), &traffic, || {
+                rule.r#match.as_ref().and_then(of_client)
+            })
+        })
+        .collect();
     for chain in chains {
         add(chain, &all);
-        chain.tcp_proxies_mut().for_each(|tcp| tcp.access_log_options.get_or_insert_default().flush_access_log_on_connected = true);
+        chain.tcp_proxies_mut().for_each(|tcp| {
+            tcp.access_log_options
+                .get_or_insert_default()
+                .flush_access_log_on_connected = true
+        });
     }
 }
 
@@ -112,14 +178,45 @@ pub(super) fn clusters(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedM
 }
 
 /// Logs each request or connection of a chain as one line of text, as a TrafficLog does.
-pub(super) fn add_lines(chain: &mut Chain, backend: &Backend, reporter: &Reporter, destination: &str, direction: &'static str) {
+pub(super) fn add_lines(
+    chain: &mut Chain,
+    backend: &Backend,
+    reporter: &Reporter,
+    destination: &str,
+    direction: &'static str,
+) {
     let http = chain.hcms_mut().next().is_some();
-    add(chain, entry::line(backend, &Traffic { reporter, source: &reporter.service, destination, direction, http }).as_slice());
+    add(
+        chain,
+        entry::line(
+            backend,
+            &Traffic {
+                reporter,
+                source: &reporter.service,
+                destination,
+                direction,
+                http,
+            },
+        )
+        .as_slice(),
+    );
 }
 
-fn entries(conf: &Conf, traffic: &Traffic<'_>, filter: impl Fn() -> Option<AccessLogFilter>) -> Vec<AccessLog> {
-    let all = conf.backends.iter().flatten().filter_map(|backend| entry(backend, traffic));
-    all.map(|log| AccessLog { filter: filter(), ..log }).collect()
+fn entries(
+    conf: &Conf,
+    traffic: &Traffic<'_>,
+    filter: impl Fn() -> Option<AccessLogFilter>,
+) -> Vec<AccessLog> {
+    let all = conf
+        .backends
+        .iter()
+        .flatten()
+        .filter_map(|backend| entry(backend, traffic));
+    all.map(|log| AccessLog {
+        filter: filter(),
+        ..log
+    })
+    .collect()
 }
 
 fn add(chain: &mut Chain, entries: &[AccessLog]) {
@@ -137,43 +234,84 @@ fn add(chain: &mut Chain, entries: &[AccessLog]) {
 fn of_client(m: &Match) -> Option<AccessLogFilter> {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let id = m.spiffe_id.as_ref().map(|id| match id.kind {
-        MatchType::Exact => format!("connection.uri_san_peer_certificate == {}", quoted(&id.value)),
-        MatchType::Prefix => format!("connection.uri_san_peer_certificate.startsWith({})", quoted(&id.value)),
+        MatchType::Exact => format!(
+            "connection.uri_san_peer_certificate == {}",
+            quoted(&id.value)
+        ),
+        MatchType::Prefix => format!(
+            "connection.uri_san_peer_certificate.startsWith({})",
+            quoted(&id.value)
+        ),
     });
-    let sni = m.sni.as_ref().map(|sni| format!("connection.requested_server_name == {}", quoted(&sni.value)));
+    let sni = m
+        .sni
+        .as_ref()
+        .map(|sni| format!("connection.requested_server_name == {}", quoted(&sni.value)));
     let all: Vec<String> = id.into_iter().chain(sni).collect();
-    let config = extension_filter::ConfigType::TypedConfig(pack(&ExpressionFilter { expression: all.join(" && "), ..Default::default() }));
-    let filter = ExtensionFilter { name: "envoy.access_loggers.extension_filters.cel".to_owned(), config_type: Some(config) };
-    (!all.is_empty()).then_some(AccessLogFilter { filter_specifier: Some(FilterSpecifier::ExtensionFilter(filter)) })
+    let config = extension_filter::ConfigType::TypedConfig(pack(&ExpressionFilter {
+        expression: all.join(" && "),
+        ..Default::default()
+    }));
+    let filter = ExtensionFilter {
+        name: "envoy.access_loggers.extension_filters.cel".to_owned(),
+        config_type: Some(config),
+    };
+    (!all.is_empty()).then_some(AccessLogFilter {
+        filter_specifier: Some(FilterSpecifier::ExtensionFilter(filter)),
+    })
 }
 
 /// Requests of one route, or those of none that has a conf of its own.
 fn of_route(route: Option<&str>) -> AccessLogFilter {
     let pattern = match route {
-        Some(kri) => ValuePattern::StringMatch(StringMatcher { match_pattern: Some(MatchPattern::Exact(kri.to_owned())), ..Default::default() }),
+        Some(kri) => ValuePattern::StringMatch(StringMatcher {
+            match_pattern: Some(MatchPattern::Exact(kri.to_owned())),
+            ..Default::default()
+        }),
         None => ValuePattern::NullMatch(NullMatch {}),
     };
-    let key = metadata_matcher::PathSegment { segment: Some(metadata_matcher::path_segment::Segment::Key(ROUTE.to_owned())) };
+    let key = metadata_matcher::PathSegment {
+        segment: Some(metadata_matcher::path_segment::Segment::Key(
+            ROUTE.to_owned(),
+        )),
+    };
     let matcher = MetadataMatcher {
         filter: ROUTES.to_owned(),
         path: vec![key],
-        value: Some(ValueMatcher { match_pattern: Some(pattern) }),
+        value: Some(ValueMatcher {
+            match_pattern: Some(pattern),
+        }),
         ..Default::default()
     };
-    let filter = MetadataFilter { matcher: Some(matcher), match_if_key_not_found: boolv(route.is_none()) };
-    AccessLogFilter { filter_specifier: Some(FilterSpecifier::MetadataFilter(filter)) }
+    let filter = MetadataFilter {
+        matcher: Some(matcher),
+        match_if_key_not_found: boolv(route.is_none()),
+    };
+    AccessLogFilter {
+        filter_specifier: Some(FilterSpecifier::MetadataFilter(filter)),
+    }
 }
 
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
-    let Some(reporter) = outbound.reporter else { return };
+    let Some(reporter) = outbound.reporter else {
+        return;
+    };
     let (destination, is_real) = match &outbound.destination.target {
         Target::Resource { resource, .. } => (resource.name(), true),
         Target::Legacy { tags } => (tags.get(TAG_SERVICE).map_or("", String::as_str), false),
     };
     let http = outbound.destination.protocol.is_http();
-    let traffic = Traffic { reporter, source: &reporter.service, destination, direction: "OUTBOUND", http };
+    let traffic = Traffic {
+        reporter,
+        source: &reporter.service,
+        destination,
+        direction: "OUTBOUND",
+        http,
+    };
     let by_route = is_real && http;
-    let mut all = entries(&outbound.conf().unwrap_or_default(), &traffic, || by_route.then(|| of_route(None)));
+    let mut all = entries(&outbound.conf().unwrap_or_default(), &traffic, || {
+        by_route.then(|| of_route(None))
+    });
     if by_route {
         let confs = confs_of_routes(chain, outbound);
         for (route, conf) in &confs {
@@ -186,28 +324,66 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
 
 /// What is said of single routes, by their identifiers.
 fn confs_of_routes(chain: &mut Chain, outbound: &Outgoing<'_>) -> BTreeMap<String, Conf> {
-    let Some(rules) = outbound.rules.routes.as_ref().map(|lists| lists.at(outbound.kind)) else { return BTreeMap::new() };
+    let Some(rules) = outbound
+        .rules
+        .routes
+        .as_ref()
+        .map(|lists| lists.at(outbound.kind))
+    else {
+        return BTreeMap::new();
+    };
     let own = |name: &str| {
-        let kri = Kri::parse_existing(name, |kri| rules.resource.contains_key(&kri.without_section())).ok()?;
-        let rule = rules.resource.get(&kri).or_else(|| rules.resource.get(&kri.without_section()))?;
+        let kri = Kri::parse_existing(name, |kri| {
+            rules.resource.contains_key(&kri.without_section())
+        })
+        .ok()?;
+        let rule = rules
+            .resource
+            .get(&kri)
+            .or_else(|| rules.resource.get(&kri.without_section()))?;
         Some((name.to_owned(), conf::read(rule.first())))
     };
-    chain.hcms_mut().flat_map(|hcm| hcm.routes_mut()).filter_map(|route| own(&route.name)).collect()
+    chain
+        .hcms_mut()
+        .flat_map(|hcm| hcm.routes_mut())
+        .filter_map(|route| own(&route.name))
+        .collect()
 }
 
-/// Has requests carry the identifier of their route, where that has a conf: also one without backends, as they are not logged with the others.
+/// Has requests carry the identifier of their route, where that has a conf: also one without
+/// backends, as they are not logged with the others.
 fn tell_routes(chain: &mut Chain, confs: &BTreeMap<String, Conf>) {
     if confs.is_empty() {
         return;
     }
     for hcm in chain.hcms_mut() {
         for route in hcm.routes_mut().filter(|r| confs.contains_key(&r.name)) {
-            let kri = Value { kind: Some(value::Kind::StringValue(route.name.clone())) };
-            let fields = Struct { fields: [(ROUTE.to_owned(), kri)].into() };
-            route.metadata.get_or_insert_default().filter_metadata.insert(LUA.to_owned(), fields);
+            let kri = Value {
+                kind: Some(value::Kind::StringValue(route.name.clone())),
+            };
+            let fields = Struct {
+                fields: [(ROUTE.to_owned(), kri)].into(),
+            };
+            route
+                .metadata
+                .get_or_insert_default()
+                .filter_metadata
+                .insert(LUA.to_owned(), fields);
         }
-        let script = DataSource { specifier: Some(data_source::Specifier::InlineString(SCRIPT.to_owned())), ..Default::default() };
-        hcm.manager.http_filters.insert(0, http_filter(LUA, &Lua { default_source_code: Some(script), ..Default::default() }));
+        let script = DataSource {
+            specifier: Some(data_source::Specifier::InlineString(SCRIPT.to_owned())),
+            ..Default::default()
+        };
+        hcm.manager.http_filters.insert(
+            0,
+            http_filter(
+                LUA,
+                &Lua {
+                    default_source_code: Some(script),
+                    ..Default::default()
+                },
+            ),
+        );
     }
 }
 
@@ -217,11 +393,27 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
         return;
     }
     let reporter = Reporter::new(port.proxy, port.rules, &TypedMatch::default());
-    let forwarded = Traffic { reporter: &reporter, source: &reporter.service, destination: "*", direction: "OUTBOUND", http: port.is_http };
-    let incoming = Traffic { source: "unknown", destination: &reporter.service, direction: "INBOUND", ..forwarded };
-    let mut all = port.to_mesh().map(|conf| entries(&conf::read(conf), &forwarded, || None)).unwrap_or_default();
+    let forwarded = Traffic {
+        reporter: &reporter,
+        source: &reporter.service,
+        destination: "*",
+        direction: "OUTBOUND",
+        http: port.is_http,
+    };
+    let incoming = Traffic {
+        source: "unknown",
+        destination: &reporter.service,
+        direction: "INBOUND",
+        ..forwarded
+    };
+    let mut all = port
+        .to_mesh()
+        .map(|conf| entries(&conf::read(conf), &forwarded, || None))
+        .unwrap_or_default();
     for rule in port.inbound().into_iter().flat_map(|rules| rules.iter()) {
-        all.extend(entries(&conf::read(&rule.conf), &incoming, || rule.r#match.as_ref().and_then(of_client)));
+        all.extend(entries(&conf::read(&rule.conf), &incoming, || {
+            rule.r#match.as_ref().and_then(of_client)
+        }));
     }
     item.chains.iter_mut().for_each(|chain| add(chain, &all));
 }

@@ -1,7 +1,8 @@
 //! The clusters of rate limit services.
 //!
-//! The instances of Ikada's service know nothing of each other. Rendezvous hashing orders them for each limited service, and each gets its own
-//! priority. All proxies of a service therefore ask the same instance, and turn to the same next one when that fails.
+//! The instances of Ikada's service know nothing of each other. Rendezvous hashing orders them for
+//! each limited service, and each gets its own priority. All proxies of a service therefore ask the
+//! same instance, and turn to the same next one when that fails.
 
 use super::Limited;
 use crate::{
@@ -26,7 +27,9 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
-use ikada_model::{GoDuration, Kind, Tags, kinds::mesh_global_rate_limit::Server, labels::TAG_SERVICE};
+use ikada_model::{
+    GoDuration, Kind, Tags, kinds::mesh_global_rate_limit::Server, labels::TAG_SERVICE,
+};
 use ikada_policy::{Matched, budget};
 use prost::Message;
 use std::{collections::BTreeMap, sync::Arc};
@@ -40,30 +43,59 @@ const MAX_QUESTIONS: u32 = 65_536;
 pub(crate) fn add_clusters(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched) {
     let rules = matched.of(Kind::MeshGlobalRateLimit);
     budget::for_kind(Kind::MeshGlobalRateLimit, || {
-        let of_inbounds = rules.inbound.keys().filter_map(|key| Limited::of_inbound(proxy, rules, key));
+        let of_inbounds = rules
+            .inbound
+            .keys()
+            .filter_map(|key| Limited::of_inbound(proxy, rules, key));
         let ports = rules.gateway.by_listener.iter();
-        let of_ports = ports.filter_map(|(key, to)| Limited::of_gateway(proxy, &to.for_tags(&Tags::new())?.conf, key.port));
-        let all: BTreeMap<String, Limited> = of_inbounds.chain(of_ports).map(|limited| (limited.cluster(), limited)).collect();
+        let of_ports = ports.filter_map(|(key, to)| {
+            Limited::of_gateway(proxy, &to.for_tags(&Tags::new())?.conf, key.port)
+        });
+        let all: BTreeMap<String, Limited> = of_inbounds
+            .chain(of_ports)
+            .map(|limited| (limited.cluster(), limited))
+            .collect();
         // A port of a gateway that does not speak HTTP has no filter.
-        let used: Vec<_> = all.into_iter().filter(|(name, _)| set.listeners_mention(name)).collect();
+        let used: Vec<_> = all
+            .into_iter()
+            .filter(|(name, _)| set.listeners_mention(name))
+            .collect();
         for (name, limited) in used {
             let mut item = match limited.server {
                 Server::Mesh(service) => in_mesh(proxy, set, matched, &name, service),
                 Server::External { host, port, tls } => {
-                    let mut item = Target { host, port: port.into(), tls, ..Target::default() }.cluster(proxy, &name);
-                    watch(&mut item, HealthChecker::TcpHealthCheck(TcpHealthCheck::default()));
+                    let mut item = Target {
+                        host,
+                        port: port.into(),
+                        tls,
+                        ..Target::default()
+                    }
+                    .cluster(proxy, &name);
+                    watch(
+                        &mut item,
+                        HealthChecker::TcpHealthCheck(TcpHealthCheck::default()),
+                    );
                     item
                 }
             };
             item.speak(HttpVersion::Two);
             let limits = item.thresholds();
-            (limits.max_requests, limits.max_pending_requests, limits.max_retries) = (u32v(MAX_QUESTIONS), u32v(MAX_QUESTIONS), u32v(MAX_QUESTIONS));
+            (
+                limits.max_requests,
+                limits.max_pending_requests,
+                limits.max_retries,
+            ) = (
+                u32v(MAX_QUESTIONS),
+                u32v(MAX_QUESTIONS),
+                u32v(MAX_QUESTIONS),
+            );
             set.add_cluster(item);
         }
     });
 }
 
-/// `ikadactl check` reads the result. Proxies notice a returning instance soon after each other, because until then two instances count.
+/// `ikadactl check` reads the result. Proxies notice a returning instance soon after each other,
+/// because until then two instances count.
 fn watch(item: &mut ClusterItem, checker: HealthChecker) {
     item.cluster.health_checks = vec![HealthCheck {
         timeout: seconds(1),
@@ -78,26 +110,67 @@ fn watch(item: &mut ClusterItem, checker: HealthChecker) {
     }];
 }
 
-fn in_mesh(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched, name: &str, service: String) -> ClusterItem {
+fn in_mesh(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    matched: &Matched,
+    name: &str,
+    service: String,
+) -> ClusterItem {
     proxy.world.reader.service(&service);
-    let check = GrpcHealthCheck { authority: service.clone(), ..Default::default() };
-    let destination = Destination::legacy(proxy, Arc::new(Tags::from([(TAG_SERVICE.to_owned(), service)])));
-    let mut instances: Vec<LbEndpoint> = destination.local_endpoints(proxy).endpoints.into_iter().flat_map(|group| group.lb_endpoints).collect();
-    instances.iter_mut().for_each(|instance| instance.metadata = None);
-    instances.sort_by_cached_key(|instance| ikada_pki::sha256(&[name.as_bytes(), &instance.encode_to_vec()].concat()));
+    let check = GrpcHealthCheck {
+        authority: service.clone(),
+        ..Default::default()
+    };
+    let destination = Destination::legacy(
+        proxy,
+        Arc::new(Tags::from([(TAG_SERVICE.to_owned(), service)])),
+    );
+    let mut instances: Vec<LbEndpoint> = destination
+        .local_endpoints(proxy)
+        .endpoints
+        .into_iter()
+        .flat_map(|group| group.lb_endpoints)
+        .collect();
+    instances
+        .iter_mut()
+        .for_each(|instance| instance.metadata = None);
+    instances.sort_by_cached_key(|instance| {
+        ikada_pki::sha256(&[name.as_bytes(), &instance.encode_to_vec()].concat())
+    });
     instances.dedup();
-    let group = |(priority, instance)| LocalityLbEndpoints { priority, lb_endpoints: vec![instance], ..Default::default() };
+    let group = |(priority, instance)| LocalityLbEndpoints {
+        priority,
+        lb_endpoints: vec![instance],
+        ..Default::default()
+    };
     let endpoints = (0..).zip(instances).take(CANDIDATES).map(group).collect();
-    set.add_endpoints(encoded(type_urls::ENDPOINT, name, &ClusterLoadAssignment { cluster_name: name.to_owned(), endpoints, ..Default::default() }));
+    set.add_endpoints(encoded(
+        type_urls::ENDPOINT,
+        name,
+        &ClusterLoadAssignment {
+            cluster_name: name.to_owned(),
+            endpoints,
+            ..Default::default()
+        },
+    ));
 
     let mut item = clusters::eds(name);
     watch(&mut item, HealthChecker::GrpcHealthCheck(check));
     item.cluster.ignore_health_on_host_removal = true;
     // Without a healthy instance, a request must not wait for its timeout.
-    item.cluster.common_lb_config =
-        Some(CommonLbConfig { healthy_panic_threshold: Some(Percent { value: 0.0 }), update_merge_window: seconds(0), ..Default::default() });
+    item.cluster.common_lb_config = Some(CommonLbConfig {
+        healthy_panic_threshold: Some(Percent { value: 0.0 }),
+        update_merge_window: seconds(0),
+        ..Default::default()
+    });
     if proxy.inbound_tls().is_some() {
-        clusters::secure(proxy, &mut item, &destination, &tls::limits(matched.of(Kind::MeshTLS)));
+        clusters::secure(
+            proxy,
+            &mut item,
+            &destination,
+            &tls::limits(matched.of(Kind::MeshTLS)),
+        );
         set.uses_mesh_secrets = true;
     }
     item

@@ -1,4 +1,5 @@
-//! What Envoy tells the rate limit service about a request: one descriptor for each limit that applies to it.
+//! What Envoy tells the rate limit service about a request: one descriptor for each limit that
+//! applies to it.
 
 use super::Limited;
 use crate::wire::{encode::pack, proto::u32v, resources::http_filter};
@@ -17,7 +18,10 @@ use envoy_types::pb::{
             },
         },
         extensions::{
-            filters::{http::set_metadata::v3 as set_metadata, network::http_connection_manager::v3::HttpFilter},
+            filters::{
+                http::set_metadata::v3 as set_metadata,
+                network::http_connection_manager::v3::HttpFilter,
+            },
             rate_limit_descriptors::expr::v3::{Descriptor, descriptor::ExprSpecifier},
         },
         r#type::{
@@ -32,7 +36,10 @@ use envoy_types::pb::{
 };
 use ikada_model::{
     kinds::{
-        mesh_global_rate_limit::{Algorithm, CLIENT_ENTRY, Key, KeyKind, LIMIT_ENTRY, OnRequest, SHADOW_ENTRY, Server, ValueLimit},
+        mesh_global_rate_limit::{
+            Algorithm, CLIENT_ENTRY, Key, KeyKind, LIMIT_ENTRY, OnRequest, SHADOW_ENTRY, Server,
+            ValueLimit,
+        },
         mesh_rate_limit::Rate,
     },
     labels::TAG_SERVICE,
@@ -44,7 +51,12 @@ use std::collections::BTreeSet;
 /// The namespace of the dynamic metadata that has the limits for Envoy's own service.
 const METADATA: &str = "ikada.global_rate_limit";
 /// The intervals of that service, in milliseconds.
-const UNITS: [(&str, i64); 4] = [("SECOND", 1000), ("MINUTE", 60_000), ("HOUR", 3_600_000), ("DAY", 86_400_000)];
+const UNITS: [(&str, i64); 4] = [
+    ("SECOND", 1000),
+    ("MINUTE", 60_000),
+    ("HOUR", 3_600_000),
+    ("DAY", 86_400_000),
+];
 
 fn millis(rate: &Rate) -> i64 {
     (rate.interval.nanos() / 1_000_000).max(1)
@@ -53,8 +65,18 @@ fn millis(rate: &Rate) -> i64 {
 /// Each rate, with the header that it depends on.
 fn limits(limited: &Limited) -> impl Iterator<Item = (&Rate, Option<(&OnRequest, &ValueLimit)>)> {
     let by_header = limited.http.ratelimit_on_request.iter().flatten();
-    let by_header = by_header.flat_map(|header| header.limits.iter().map(move |limit| (&limit.request_rate, Some((header, limit)))));
-    limited.http.request_rate.iter().map(|rate| (rate, None)).chain(by_header)
+    let by_header = by_header.flat_map(|header| {
+        header
+            .limits
+            .iter()
+            .map(move |limit| (&limit.request_rate, Some((header, limit))))
+    });
+    limited
+        .http
+        .request_rate
+        .iter()
+        .map(|rate| (rate, None))
+        .chain(by_header)
 }
 
 /// Envoy may read a `%` in a value as the start of a command.
@@ -63,41 +85,85 @@ fn literal(value: &str) -> String {
 }
 
 fn constant(key: &str, value: &str) -> ActionSpecifier {
-    ActionSpecifier::GenericKey(GenericKey { descriptor_key: key.to_owned(), descriptor_value: literal(value), ..Default::default() })
-}
-
-fn expression(text: String) -> ActionSpecifier {
-    let descriptor = Descriptor { descriptor_key: CLIENT_ENTRY.to_owned(), skip_if_error: false, expr_specifier: Some(ExprSpecifier::Text(text)) };
-    ActionSpecifier::Extension(TypedExtensionConfig { name: "envoy.rate_limit_descriptors.expr".to_owned(), typed_config: Some(pack(&descriptor)) })
-}
-
-/// Envoy drops a descriptor that lacks an entry, so all clients without a usable key get the same one.
-fn client(key: &Key) -> Option<ActionSpecifier> {
-    Some(match key.kind {
-        KeyKind::Service => return None,
-        KeyKind::Identity => expression("connection.mtls ? connection.uri_san_peer_certificate : '-'".to_owned()),
-        // The action `request_headers` takes the first value of a repeated header, and the application may take the last. Here they are joined
-        // by commas, which the pattern excludes.
-        KeyKind::Header => {
-            let name = format!("{:?}", key.name.as_deref()?);
-            let value = format!("request.headers[{name}]");
-            expression(format!("{name} in request.headers && {value}.matches('^[ -+.-~-]+$') && size({value}) <= 4096 ? {value} : '-'"))
-        }
-        // One IPv6 client has a whole /64.
-        KeyKind::Address => ActionSpecifier::MaskedRemoteAddress(MaskedRemoteAddress { v4_prefix_mask_len: u32v(32), v6_prefix_mask_len: u32v(64) }),
+    ActionSpecifier::GenericKey(GenericKey {
+        descriptor_key: key.to_owned(),
+        descriptor_value: literal(value),
+        ..Default::default()
     })
 }
 
-/// It holds if any value of a repeated header is this one, whether or not Envoy joins them. `\C` also matches bytes that are not UTF-8.
+fn expression(text: String) -> ActionSpecifier {
+    let descriptor = Descriptor {
+        descriptor_key: CLIENT_ENTRY.to_owned(),
+        skip_if_error: false,
+        expr_specifier: Some(ExprSpecifier::Text(text)),
+    };
+    ActionSpecifier::Extension(TypedExtensionConfig {
+        name: "envoy.rate_limit_descriptors.expr".to_owned(),
+        typed_config: Some(pack(&descriptor)),
+    })
+}
+
+/// Envoy drops a descriptor that lacks an entry, so all clients without a usable key get the same
+/// one.
+fn client(key: &Key) -> Option<ActionSpecifier> {
+    Some(match key.kind {
+        KeyKind::Service => return None,
+        KeyKind::Identity => {
+            expression("connection.mtls ? connection.uri_san_peer_certificate : '-'".to_owned())
+        }
+        // The action `request_headers` takes the first value of a repeated header, and the
+        // application may take the last. Here they are joined by commas, which the pattern
+        // excludes.
+        KeyKind::Header => {
+            let name = format!("{:?}", key.name.as_deref()?);
+            let value = format!("request.headers[{name}]");
+            expression(format!(
+                "{name} in request.headers && {value}.matches('^[ -+.-~-]+$') && size({value}) <= \
+                 4096 ? {value} : '-'"
+            ))
+        }
+        // One IPv6 client has a whole /64.
+        KeyKind::Address => ActionSpecifier::MaskedRemoteAddress(MaskedRemoteAddress {
+            v4_prefix_mask_len: u32v(32),
+            v6_prefix_mask_len: u32v(64),
+        }),
+    })
+}
+
+/// It holds if any value of a repeated header is this one, whether or not Envoy joins them. `\C`
+/// also matches bytes that are not UTF-8.
 fn has_value(name: &str, value: &str) -> ActionSpecifier {
-    let quoted: String =
-        value.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_string() } else { format!("\\x{{{:x}}}", u32::from(c)) }).collect();
-    let regex = RegexMatcher { regex: format!(r"(\C*,[ \t]*)?{quoted}([ \t]*,\C*)?"), ..Default::default() };
-    let matcher = StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)), ..Default::default() };
-    let header =
-        HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(matcher)), ..Default::default() };
+    let quoted: String = value
+        .chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() {
+                c.to_string()
+            } else {
+                format!("\\x{{{:x}}}", u32::from(c))
+            }
+        })
+        .collect();
+    let regex = RegexMatcher {
+        regex: format!(r"(\C*,[ \t]*)?{quoted}([ \t]*,\C*)?"),
+        ..Default::default()
+    };
+    let matcher = StringMatcher {
+        match_pattern: Some(MatchPattern::SafeRegex(regex)),
+        ..Default::default()
+    };
+    let header = HeaderMatcher {
+        name: name.to_owned(),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(matcher)),
+        ..Default::default()
+    };
     let (descriptor_key, descriptor_value) = (format!("header:{name}"), literal(value));
-    ActionSpecifier::HeaderValueMatch(HeaderValueMatch { descriptor_key, descriptor_value, headers: vec![header], ..Default::default() })
+    ActionSpecifier::HeaderValueMatch(HeaderValueMatch {
+        descriptor_key,
+        descriptor_value,
+        headers: vec![header],
+        ..Default::default()
+    })
 }
 
 fn metadata_name(rate: &Rate) -> String {
@@ -106,22 +172,51 @@ fn metadata_name(rate: &Rate) -> String {
 
 /// The `rate_limits` of a virtual host.
 pub(super) fn all(limited: &Limited) -> Vec<RateLimit> {
-    let algorithm = if limited.http.algorithm == Some(Algorithm::SlidingWindow) { "sliding" } else { "fixed" };
+    let algorithm = if limited.http.algorithm == Some(Algorithm::SlidingWindow) {
+        "sliding"
+    } else {
+        "fixed"
+    };
     let descriptor = |(rate, header): (&Rate, Option<(&OnRequest, &ValueLimit)>)| {
         let mut actions = vec![constant(TAG_SERVICE, &limited.service)];
         actions.extend(limited.port.map(|port| constant("port", &port.to_string())));
-        actions.extend(header.map_or_else(|| client(limited.http.key.as_ref()?), |(header, limit)| Some(has_value(&header.name, &limit.value))));
+        actions.extend(header.map_or_else(
+            || client(limited.http.key.as_ref()?),
+            |(header, limit)| Some(has_value(&header.name, &limit.value)),
+        ));
         let mut limit = None;
         if matches!(limited.server, Server::Mesh(_)) {
-            actions.push(constant(LIMIT_ENTRY, &format!("{}/{}/{algorithm}", rate.num, millis(rate))));
+            actions.push(constant(
+                LIMIT_ENTRY,
+                &format!("{}/{}/{algorithm}", rate.num, millis(rate)),
+            ));
             actions.extend(limited.is_shadow.then(|| constant(SHADOW_ENTRY, "true")));
         } else {
-            let key = MetadataKey { key: METADATA.to_owned(), path: vec![PathSegment { segment: Some(Segment::Key(metadata_name(rate))) }] };
-            limit = Some(Override { override_specifier: Some(OverrideSpecifier::DynamicMetadata(DynamicMetadata { metadata_key: Some(key) })) });
+            let key = MetadataKey {
+                key: METADATA.to_owned(),
+                path: vec![PathSegment {
+                    segment: Some(Segment::Key(metadata_name(rate))),
+                }],
+            };
+            limit = Some(Override {
+                override_specifier: Some(OverrideSpecifier::DynamicMetadata(DynamicMetadata {
+                    metadata_key: Some(key),
+                })),
+            });
         }
-        let made =
-            RateLimit { actions: actions.into_iter().map(|action| Action { action_specifier: Some(action) }).collect(), limit, ..Default::default() };
-        budget::bytes(size_of::<RateLimit>() + made.actions.len() * size_of::<Action>() + made.encoded_len());
+        let made = RateLimit {
+            actions: actions
+                .into_iter()
+                .map(|action| Action {
+                    action_specifier: Some(action),
+                })
+                .collect(),
+            limit,
+            ..Default::default()
+        };
+        budget::bytes(
+            size_of::<RateLimit>() + made.actions.len() * size_of::<Action>() + made.encoded_len(),
+        );
         made
     };
     limits(limited).map(descriptor).collect()
@@ -129,23 +224,54 @@ pub(super) fn all(limited: &Limited) -> Vec<RateLimit> {
 
 /// The same rate in the shortest unit that is not shorter than its interval, or else in days.
 fn in_unit(rate: &Rate) -> (&'static str, u32) {
-    let (unit, length) = UNITS.into_iter().find(|(_, length)| *length >= millis(rate)).unwrap_or(UNITS[3]);
-    (unit, u32::try_from(i64::from(rate.num) * length / millis(rate)).unwrap_or(u32::MAX).max(1))
+    let (unit, length) = UNITS
+        .into_iter()
+        .find(|(_, length)| *length >= millis(rate))
+        .unwrap_or(UNITS[3]);
+    (
+        unit,
+        u32::try_from(i64::from(rate.num) * length / millis(rate))
+            .unwrap_or(u32::MAX)
+            .max(1),
+    )
 }
 
-/// The filter that gives Envoy's own service the limits. Envoy 1.38 takes the limit of a descriptor only from dynamic metadata.
+/// The filter that gives Envoy's own service the limits. Envoy 1.38 takes the limit of a descriptor
+/// only from dynamic metadata.
 pub(super) fn overrides(limited: &Limited) -> Option<HttpFilter> {
     if matches!(limited.server, Server::Mesh(_)) {
         return None;
     }
     let (value, mut seen) = (|kind| Value { kind: Some(kind) }, BTreeSet::new());
-    let fields = limits(limited).filter(|(rate, _)| seen.insert(metadata_name(rate))).map(|(rate, _)| {
-        let (unit, num) = in_unit(rate);
-        let fields = [("unit", Kind::StringValue(unit.to_owned())), ("requests_per_unit", Kind::NumberValue(num.into()))];
-        let fields = fields.into_iter().map(|(name, kind)| (name.to_owned(), value(kind))).collect();
-        (metadata_name(rate), value(Kind::StructValue(Struct { fields })))
-    });
-    let metadata =
-        set_metadata::Metadata { metadata_namespace: METADATA.to_owned(), value: Some(Struct { fields: fields.collect() }), ..Default::default() };
-    Some(http_filter("envoy.filters.http.set_metadata", &set_metadata::Config { metadata: vec![metadata], ..Default::default() }))
+    let fields = limits(limited)
+        .filter(|(rate, _)| seen.insert(metadata_name(rate)))
+        .map(|(rate, _)| {
+            let (unit, num) = in_unit(rate);
+            let fields = [
+                ("unit", Kind::StringValue(unit.to_owned())),
+                ("requests_per_unit", Kind::NumberValue(num.into())),
+            ];
+            let fields = fields
+                .into_iter()
+                .map(|(name, kind)| (name.to_owned(), value(kind)))
+                .collect();
+            (
+                metadata_name(rate),
+                value(Kind::StructValue(Struct { fields })),
+            )
+        });
+    let metadata = set_metadata::Metadata {
+        metadata_namespace: METADATA.to_owned(),
+        value: Some(Struct {
+            fields: fields.collect(),
+        }),
+        ..Default::default()
+    };
+    Some(http_filter(
+        "envoy.filters.http.set_metadata",
+        &set_metadata::Config {
+            metadata: vec![metadata],
+            ..Default::default()
+        },
+    ))
 }

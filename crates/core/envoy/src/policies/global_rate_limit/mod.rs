@@ -1,4 +1,5 @@
-//! MeshGlobalRateLimit: a proxy asks a rate limit service about each request. The limit travels in the question, so the service has no configuration.
+//! MeshGlobalRateLimit: a proxy asks a rate limit service about each request. The limit travels in
+//! the question, so the service has no configuration.
 
 mod cluster;
 mod descriptors;
@@ -20,7 +21,10 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{ApiVersion, BackoffStrategy, GrpcService, RetryPolicy, RuntimeFractionalPercent, grpc_service, retry_policy},
+        core::v3::{
+            ApiVersion, BackoffStrategy, GrpcService, RetryPolicy, RuntimeFractionalPercent,
+            grpc_service, retry_policy,
+        },
         ratelimit::v3::RateLimitServiceConfig,
     },
     extensions::{
@@ -56,22 +60,55 @@ impl Limited {
     fn new(conf: &Value, service: String, port: Option<u32>) -> Option<Limited> {
         let conf: Conf = conf::read(conf);
         let backend = conf.service();
-        let has_limit = |http: &Http| http.request_rate.is_some() || http.ratelimit_on_request.iter().flatten().any(|on| !on.limits.is_empty());
-        let http = conf.http.filter(|http| http.disabled != Some(true) && has_limit(http))?;
-        Some(Limited { http, is_shadow: conf.mode == Some(Mode::Shadow), server: backend.server()?, backend, service, port })
+        let has_limit = |http: &Http| {
+            http.request_rate.is_some()
+                || http
+                    .ratelimit_on_request
+                    .iter()
+                    .flatten()
+                    .any(|on| !on.limits.is_empty())
+        };
+        let http = conf
+            .http
+            .filter(|http| http.disabled != Some(true) && has_limit(http))?;
+        Some(Limited {
+            http,
+            is_shadow: conf.mode == Some(Mode::Shadow),
+            server: backend.server()?,
+            backend,
+            service,
+            port,
+        })
     }
 
     fn of_inbound(proxy: &ProxyView<'_>, rules: &TypedMatch, key: &InboundKey) -> Option<Limited> {
         // The rate limit service would ask itself about each question.
-        let rules = rules.inbound.get(key).filter(|_| !proxy.context.metadata.has_feature(FEATURE))?;
+        let rules = rules
+            .inbound
+            .get(key)
+            .filter(|_| !proxy.context.metadata.has_feature(FEATURE))?;
         let networking = &proxy.dataplane.networking;
         budget::steps(networking.inbound.len() / 4);
-        let inbound = networking.inbound.iter().find(|inbound| inbound.port == key.port && networking.inbound_address(inbound) == key.address)?;
-        if !inbound.protocol().is_some_and(|protocol| crate::wire::resources::Protocol::parse(protocol).is_http()) {
+        let inbound = networking.inbound.iter().find(|inbound| {
+            inbound.port == key.port && networking.inbound_address(inbound) == key.address
+        })?;
+        if !inbound
+            .protocol()
+            .is_some_and(|protocol| crate::wire::resources::Protocol::parse(protocol).is_http())
+        {
             return None;
         }
-        let workload = || proxy.dataplane.identities(&proxy.context.dataplane.labels).pop_first();
-        let service = inbound.service().map(str::to_owned).or_else(workload).unwrap_or_else(|| proxy.dataplane.identifying_service());
+        let workload = || {
+            proxy
+                .dataplane
+                .identities(&proxy.context.dataplane.labels)
+                .pop_first()
+        };
+        let service = inbound
+            .service()
+            .map(str::to_owned)
+            .or_else(workload)
+            .unwrap_or_else(|| proxy.dataplane.identifying_service());
         Limited::new(&*InboundRule::all_traffic(rules)?, service, None)
     }
 
@@ -83,18 +120,34 @@ impl Limited {
     fn cluster(&self) -> String {
         match &self.server {
             Server::Mesh(name) => format!("{CLUSTER}:{name}:{}", self.service),
-            Server::External { host, port, tls } => format!("{CLUSTER}:{}:{host}:{port}", if *tls { "https" } else { "http" }),
+            Server::External { host, port, tls } => format!(
+                "{CLUSTER}:{}:{host}:{port}",
+                if *tls { "https" } else { "http" }
+            ),
         }
     }
 
     fn filter(&self, mesh: &str) -> RateLimit {
-        let timeout = duration(self.backend.timeout.filter(|timeout| timeout.nanos() >= 1_000_000).or(Some(DEFAULT_TIMEOUT)));
-        // A question that finds its instance gone goes to the next one, before a health check has noticed.
-        let next = retry_policy::retry_priority::ConfigType::TypedConfig(pack(&PreviousPrioritiesConfig { update_frequency: 1 }));
+        let timeout = duration(
+            self.backend
+                .timeout
+                .filter(|timeout| timeout.nanos() >= 1_000_000)
+                .or(Some(DEFAULT_TIMEOUT)),
+        );
+        // A question that finds its instance gone goes to the next one, before a health check has
+        // noticed.
+        let next = retry_policy::retry_priority::ConfigType::TypedConfig(pack(
+            &PreviousPrioritiesConfig {
+                update_frequency: 1,
+            },
+        ));
         let retries = RetryPolicy {
             retry_on: "reset,connect-failure,refused-stream,unavailable".to_owned(),
             num_retries: u32v(1),
-            retry_back_off: Some(BackoffStrategy { base_interval: duration(Some(GoDuration::from_millis(1))), max_interval: timeout }),
+            retry_back_off: Some(BackoffStrategy {
+                base_interval: duration(Some(GoDuration::from_millis(1))),
+                max_interval: timeout,
+            }),
             retry_priority: Some(retry_policy::RetryPriority {
                 name: "envoy.retry_priorities.previous_priorities".to_owned(),
                 config_type: Some(next),
@@ -103,24 +156,39 @@ impl Limited {
         };
         let authority = match &self.server {
             Server::Mesh(name) => name.clone(),
-            Server::External { host, port, .. } => crate::wire::proto::host_port(host, (*port).into()),
+            Server::External { host, port, .. } => {
+                crate::wire::proto::host_port(host, (*port).into())
+            }
         };
-        let envoy = grpc_service::EnvoyGrpc { cluster_name: self.cluster(), authority, ..Default::default() };
+        let envoy = grpc_service::EnvoyGrpc {
+            cluster_name: self.cluster(),
+            authority,
+            ..Default::default()
+        };
         let service = GrpcService {
             target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
             retry_policy: Some(retries),
             ..Default::default()
         };
         let (status, headers) = answer(self.http.on_rate_limit.as_ref());
-        let never =
-            RuntimeFractionalPercent { default_value: Some(FractionalPercent::default()), runtime_key: "global_rate_limit_shadow".to_owned() };
+        let never = RuntimeFractionalPercent {
+            default_value: Some(FractionalPercent::default()),
+            runtime_key: "global_rate_limit_shadow".to_owned(),
+        };
         let shows_limits = self.http.rate_limit_headers == Some(true) && !self.is_shadow;
         RateLimit {
             domain: mesh.to_owned(),
             timeout,
             failure_mode_deny: self.backend.limit_on_service_fail == Some(true) && !self.is_shadow,
-            rate_limit_service: Some(RateLimitServiceConfig { grpc_service: Some(service), transport_api_version: ApiVersion::V3 as i32 }),
-            enable_x_ratelimit_headers: if shows_limits { XRateLimitHeadersRfcVersion::DraftVersion03 as i32 } else { 0 },
+            rate_limit_service: Some(RateLimitServiceConfig {
+                grpc_service: Some(service),
+                transport_api_version: ApiVersion::V3 as i32,
+            }),
+            enable_x_ratelimit_headers: if shows_limits {
+                XRateLimitHeadersRfcVersion::DraftVersion03 as i32
+            } else {
+                0
+            },
             rate_limited_status: status.filter(|status| status.code >= 400),
             response_headers_to_add: if self.is_shadow { Vec::new() } else { headers },
             filter_enforced: self.is_shadow.then_some(never),
@@ -128,13 +196,22 @@ impl Limited {
         }
     }
 
-    /// The filter comes after permissions and local limits, so what they deny is not counted. An OPA policy comes after it.
+    /// The filter comes after permissions and local limits, so what they deny is not counted. An
+    /// OPA policy comes after it.
     fn apply(&self, mesh: &str, item: &mut ListenerItem) {
         for hcm in item.chains.iter_mut().flat_map(|chain| chain.hcms_mut()) {
             let filters = &mut hcm.manager.http_filters;
             let router = filters.len().saturating_sub(1);
-            filters.splice(router..router, descriptors::overrides(self).into_iter().chain([http_filter(FILTER, &self.filter(mesh))]));
-            hcm.routes.virtual_hosts.iter_mut().for_each(|host| host.rate_limits = descriptors::all(self));
+            filters.splice(
+                router..router,
+                descriptors::overrides(self)
+                    .into_iter()
+                    .chain([http_filter(FILTER, &self.filter(mesh))]),
+            );
+            hcm.routes
+                .virtual_hosts
+                .iter_mut()
+                .for_each(|host| host.rate_limits = descriptors::all(self));
         }
     }
 }
@@ -152,7 +229,10 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
 
 /// All routes of a port share its limits.
 pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
-    if let Some(limited) = port.to_mesh().and_then(|conf| Limited::of_gateway(port.proxy, conf, port.key.port)) {
+    if let Some(limited) = port
+        .to_mesh()
+        .and_then(|conf| Limited::of_gateway(port.proxy, conf, port.key.port))
+    {
         limited.apply(port.proxy.mesh_name, item);
     }
 }

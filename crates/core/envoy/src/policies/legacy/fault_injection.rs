@@ -8,11 +8,25 @@ use crate::{
 use envoy_types::pb::envoy::extensions::filters::http::fault::v3::HttpFault;
 use ikada_model::{Kind, Resource, kinds::fault_injection::FaultInjection};
 
-pub(in crate::policies) const LEGACY: Legacy =
-    Legacy { marks_requests: true, inbound: OnInbounds::Each(inbound), ..Legacy::of(Kind::FaultInjection) };
+pub(in crate::policies) const LEGACY: Legacy = Legacy {
+    marks_requests: true,
+    inbound: OnInbounds::Each(inbound),
+    ..Legacy::of(Kind::FaultInjection)
+};
 
 fn inbound(item: &mut ListenerItem, policy: &Resource) {
-    if let Some(fault) = spec::<FaultInjection>(policy).and_then(|spec| successor::fault(&spec.conf.successor())) {
-        successor::add(item, &[http_filter(successor::FILTER, &HttpFault { headers: sent_by(policy), ..fault })]);
+    if let Some(fault) =
+        spec::<FaultInjection>(policy).and_then(|spec| successor::fault(&spec.conf.successor()))
+    {
+        successor::add(
+            item,
+            &[http_filter(
+                successor::FILTER,
+                &HttpFault {
+                    headers: sent_by(policy),
+                    ..fault
+                },
+            )],
+        );
     }
 }

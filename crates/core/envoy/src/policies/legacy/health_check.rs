@@ -12,22 +12,42 @@ use ikada_model::{
     kinds::health_check::{HealthCheck, Tcp},
 };
 
-pub(in crate::policies) const LEGACY: Legacy = Legacy { chosen: ChosenBy::RoutedService, cluster: Some(cluster), ..Legacy::of(Kind::HealthCheck) };
+pub(in crate::policies) const LEGACY: Legacy = Legacy {
+    chosen: ChosenBy::RoutedService,
+    cluster: Some(cluster),
+    ..Legacy::of(Kind::HealthCheck)
+};
 
 /// Sets the health check of a cluster.
 #[expect(deprecated, reason = "Kuma writes event_log_path")]
 pub(crate) fn cluster(item: &mut ClusterItem, policy: Option<&Resource>, protocol: Protocol) {
-    let Some(HealthCheck { conf, .. }) = policy.and_then(spec::<HealthCheck>) else { return };
+    let Some(HealthCheck { conf, .. }) = policy.and_then(spec::<HealthCheck>) else {
+        return;
+    };
     let mut converted = conf.successor();
     converted.event_log_path = None;
-    // Earlier versions stored paths that Envoy rejects. Such a policy checks only that a connection opens.
-    let has_path = conf.http.as_ref().is_some_and(|http| !http.path.contains(|c: char| c.is_ascii_control() && c != '\t'));
+    // Earlier versions stored paths that Envoy rejects. Such a policy checks only that a connection
+    // opens.
+    let has_path = conf.http.as_ref().is_some_and(|http| {
+        !http
+            .path
+            .contains(|c: char| c.is_ascii_control() && c != '\t')
+    });
     let mut checker = match converted.http.as_ref().filter(|_| has_path) {
         Some(http) => successor::of_http(http, protocol, ""),
         None => {
-            let (tcp, payload) = (conf.tcp.clone().unwrap_or_default(), |text: &String| successor::payload(&Tcp::bytes(text)));
-            let (send, receive) = (tcp.send.as_ref().and_then(payload), tcp.receive.iter().filter_map(payload).collect());
-            HealthChecker::TcpHealthCheck(TcpHealthCheck { send, receive, ..Default::default() })
+            let (tcp, payload) = (conf.tcp.clone().unwrap_or_default(), |text: &String| {
+                successor::payload(&Tcp::bytes(text))
+            });
+            let (send, receive) = (
+                tcp.send.as_ref().and_then(payload),
+                tcp.receive.iter().filter_map(payload).collect(),
+            );
+            HealthChecker::TcpHealthCheck(TcpHealthCheck {
+                send,
+                receive,
+                ..Default::default()
+            })
         }
     };
     if let (HealthChecker::HttpHealthCheck(check), Some(http)) = (&mut checker, &conf.http) {

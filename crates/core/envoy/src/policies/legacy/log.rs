@@ -9,12 +9,27 @@ use crate::{
 use ikada_model::{Kind, Mesh, Resource, kinds::traffic_log::TrafficLog};
 use ikada_policy::{budget, legacy::PASS_THROUGH};
 
-pub(in crate::policies) const LEGACY: Legacy = Legacy { chain: Some(chain), ..Legacy::of(Kind::TrafficLog) };
+pub(in crate::policies) const LEGACY: Legacy = Legacy {
+    chain: Some(chain),
+    ..Legacy::of(Kind::TrafficLog)
+};
 
 /// Logs the traffic of a chain. A policy whose backend the mesh lacks logs nothing.
-pub(crate) fn add(mesh: &Mesh, chain: &mut Chain, policy: &Resource, reporter: &Reporter, destination: &str, direction: &'static str) {
-    if let Some(backend) = policy.view::<TrafficLog>().and_then(|spec| spec.conf.successor(mesh)) {
-        budget::for_kind(Kind::TrafficLog, || successor::add_lines(chain, &backend, reporter, destination, direction));
+pub(crate) fn add(
+    mesh: &Mesh,
+    chain: &mut Chain,
+    policy: &Resource,
+    reporter: &Reporter,
+    destination: &str,
+    direction: &'static str,
+) {
+    if let Some(backend) = policy
+        .view::<TrafficLog>()
+        .and_then(|spec| spec.conf.successor(mesh))
+    {
+        budget::for_kind(Kind::TrafficLog, || {
+            successor::add_lines(chain, &backend, reporter, destination, direction)
+        });
     }
 }
 
@@ -26,17 +41,39 @@ fn chain(chain: &mut Chain, policy: Option<&Resource>, call: &Call<'_>) {
 
 /// Logs the redirected traffic that goes to no outbound. This needs no TrafficRoute in the mesh.
 pub(crate) fn pass_through(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
-    if proxy.world.list_in(Kind::TrafficLog, proxy.mesh_name).next().is_none() {
+    if proxy
+        .world
+        .list_in(Kind::TrafficLog, proxy.mesh_name)
+        .next()
+        .is_none()
+    {
         return;
     }
-    let Some(policy) = connections(proxy).winner(Kind::TrafficLog, PASS_THROUGH).cloned() else { return };
-    let (reporter, passthrough) = (Reporter::of_legacy(proxy), ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family)));
+    let Some(policy) = connections(proxy)
+        .winner(Kind::TrafficLog, PASS_THROUGH)
+        .cloned()
+    else {
+        return;
+    };
+    let (reporter, passthrough) = (
+        Reporter::of_legacy(proxy),
+        ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family)),
+    );
     for (name, item) in &mut set.listeners {
         let (destination, direction) = match name {
             name if passthrough.contains(name) => ("external", "UNSPECIFIED"),
             name if name.starts_with("direct_access_") => (name.as_str(), "OUTBOUND"),
             _ => continue,
         };
-        item.chains.iter_mut().for_each(|chain| add(proxy.mesh, chain, &policy, &reporter, destination, direction));
+        item.chains.iter_mut().for_each(|chain| {
+            add(
+                proxy.mesh,
+                chain,
+                &policy,
+                &reporter,
+                destination,
+                direction,
+            )
+        });
     }
 }

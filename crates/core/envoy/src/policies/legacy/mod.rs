@@ -1,7 +1,9 @@
-//! The policies that are older than `targetRef`. Each is the `predecessor` in its successor's row of [`POLICIES`], and applies before it.
+//! The policies that are older than `targetRef`. Each is the `predecessor` in its successor's row
+//! of [`POLICIES`], and applies before it.
 //!
-//! They are not merged: one policy of each kind wins for a proxy, an inbound or an outbound. Those on outbounds apply only in a mesh that has a
-//! TrafficRoute (see [`outbound`]). Where the result is the same, a module converts the conf and calls the successor's code.
+//! They are not merged: one policy of each kind wins for a proxy, an inbound or an outbound. Those
+//! on outbounds apply only in a mesh that has a TrafficRoute (see [`outbound`]). Where the result
+//! is the same, a module converts the conf and calls the successor's code.
 
 pub(crate) mod circuit_breaker;
 pub(super) mod fault_injection;
@@ -73,7 +75,14 @@ enum ChosenBy {
 impl Legacy {
     /// A kind without hooks.
     pub(super) const fn of(kind: Kind) -> Legacy {
-        Legacy { kind, marks_requests: false, inbound: OnInbounds::Nothing, chosen: ChosenBy::Outbound, chain: None, cluster: None }
+        Legacy {
+            kind,
+            marks_requests: false,
+            inbound: OnInbounds::Nothing,
+            chosen: ChosenBy::Outbound,
+            chain: None,
+            cluster: None,
+        }
     }
 }
 
@@ -104,23 +113,40 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Legacy> {
 pub(crate) fn edit_inbounds(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     let networking = &proxy.dataplane.networking;
     edit_servers(proxy, set, |key| {
-        let inbound = networking.inbound.iter().rfind(|i| i.port == key.port && networking.inbound_address(i) == key.address)?;
+        let inbound = networking
+            .inbound
+            .iter()
+            .rfind(|i| i.port == key.port && networking.inbound_address(i) == key.address)?;
         Some(&inbound.tags)
     });
     trace::inbounds(proxy, set);
 }
 
-/// The same for whatever takes traffic for a server with tags: an inbound, or an ExternalService on an egress.
-pub(super) fn edit_servers<'t>(proxy: &ProxyView<'_>, set: &mut ResourceSet, tags_of: impl Fn(&InboundKey) -> Option<&'t Tags>) {
+/// The same for whatever takes traffic for a server with tags: an inbound, or an ExternalService on
+/// an egress.
+pub(super) fn edit_servers<'t>(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    tags_of: impl Fn(&InboundKey) -> Option<&'t Tags>,
+) {
     let charge = |policy: &Resource| budget::steps(1 + policy.spec.text().len() / 128);
-    let all = |kind| proxy.world.list_in(kind, proxy.mesh_name).map(|policy| &**policy).inspect(|policy| charge(policy));
+    let all = |kind| {
+        proxy
+            .world
+            .list_in(kind, proxy.mesh_name)
+            .map(|policy| &**policy)
+            .inspect(|policy| charge(policy))
+    };
     for item in set.listeners.values_mut() {
-        let ProxyPart::Inbound(key, _) = item.part.clone() else { continue };
+        let ProxyPart::Inbound(key, _) = item.part.clone() else {
+            continue;
+        };
         let Some(tags) = tags_of(&key) else { continue };
         for legacy in rows() {
             let applied = budget::for_kind(legacy.kind, || match legacy.inbound {
                 OnInbounds::Nothing => false,
-                OnInbounds::Best(edit) => best_for_inbound(all(legacy.kind), tags).is_some_and(|policy| edit(proxy, item, policy)),
+                OnInbounds::Best(edit) => best_for_inbound(all(legacy.kind), tags)
+                    .is_some_and(|policy| edit(proxy, item, policy)),
                 OnInbounds::Each(edit) => {
                     let policies = all_for_inbound(all(legacy.kind), tags);
                     policies.iter().for_each(|policy| edit(item, policy));
@@ -135,22 +161,53 @@ pub(super) fn edit_servers<'t>(proxy: &ProxyView<'_>, set: &mut ResourceSet, tag
 }
 
 fn subset(tags: &Tags) -> Vec<SubsetTag> {
-    tags.iter().map(|(key, value)| SubsetTag { key: key.clone(), value: value.clone(), not: false }).collect()
+    tags.iter()
+        .map(|(key, value)| SubsetTag {
+            key: key.clone(),
+            value: value.clone(),
+            not: false,
+        })
+        .collect()
 }
 
 /// Matches the requests of any of a policy's sources.
 #[expect(deprecated, reason = "the field that Kuma writes")]
 fn sent_by(policy: &Resource) -> Vec<HeaderMatcher> {
-    let each: Vec<String> = sources(policy).map(|tags| super::fault_injection::regex(&subset(tags).iter().collect::<Vec<_>>())).collect();
-    let regex = if each.len() == 1 { each.concat() } else { format!("({})", each.join("|")) };
-    let specifier = HeaderMatchSpecifier::SafeRegexMatch(RegexMatcher { regex, ..Default::default() });
-    vec![HeaderMatcher { name: SENDER.to_owned(), header_match_specifier: Some(specifier), ..Default::default() }]
+    let each: Vec<String> = sources(policy)
+        .map(|tags| super::fault_injection::regex(&subset(tags).iter().collect::<Vec<_>>()))
+        .collect();
+    let regex = if each.len() == 1 {
+        each.concat()
+    } else {
+        format!("({})", each.join("|"))
+    };
+    let specifier = HeaderMatchSpecifier::SafeRegexMatch(RegexMatcher {
+        regex,
+        ..Default::default()
+    });
+    vec![HeaderMatcher {
+        name: SENDER.to_owned(),
+        header_match_specifier: Some(specifier),
+        ..Default::default()
+    }]
 }
 
-/// Headers to add, in the order in which they are written. Each has a name, a value, and whether it is appended.
-fn added<'a>(all: impl Iterator<Item = (&'a str, &'a str, bool)>, most: usize) -> Vec<HeaderValueOption> {
-    let action = |append| if append { HeaderAppendAction::AppendIfExistsOrAdd } else { HeaderAppendAction::OverwriteIfExistsOrAdd };
-    all.filter_map(|(name, value, append)| headers::option(name, value, action(append))).take(most).collect()
+/// Headers to add, in the order in which they are written. Each has a name, a value, and whether it
+/// is appended.
+fn added<'a>(
+    all: impl Iterator<Item = (&'a str, &'a str, bool)>,
+    most: usize,
+) -> Vec<HeaderValueOption> {
+    let action = |append| {
+        if append {
+            HeaderAppendAction::AppendIfExistsOrAdd
+        } else {
+            HeaderAppendAction::OverwriteIfExistsOrAdd
+        }
+    };
+    all.filter_map(|(name, value, append)| headers::option(name, value, action(append)))
+        .take(most)
+        .collect()
 }
 
 /// The typed spec of a policy, charged as a copy.

@@ -1,8 +1,9 @@
 //! The outbounds of a sidecar in a mesh that has a TrafficRoute.
 //!
-//! Each outbound to a `kuma.io/service` then follows the TrafficRoute that matches it, and closes its connections if none does. The other legacy
-//! policies of clients apply only to these outbounds. A proxy that has a MeshHTTPRoute takes its HTTP listeners from that kind instead, and one
-//! that has a MeshTCPRoute its TCP listeners.
+//! Each outbound to a `kuma.io/service` then follows the TrafficRoute that matches it, and closes
+//! its connections if none does. The other legacy policies of clients apply only to these
+//! outbounds. A proxy that has a MeshHTTPRoute takes its HTTP listeners from that kind instead, and
+//! one that has a MeshTCPRoute its TCP listeners.
 
 use super::{
     Call, ChosenBy, Legacy,
@@ -53,9 +54,14 @@ impl Remembered for ConnectionsKey {
 /// The legacy policies that select a proxy as a client.
 pub(super) fn connections(proxy: &ProxyView<'_>) -> Arc<Connections> {
     let own = tags_of(proxy.dataplane);
-    let key = ConnectionsKey { mesh: proxy.mesh_name.to_owned(), tags: own.iter().copied().cloned().collect() };
+    let key = ConnectionsKey {
+        mesh: proxy.mesh_name.to_owned(),
+        tags: own.iter().copied().cloned().collect(),
+    };
     let found = proxy.remembered(key, |mesh_view| {
-        let policies = Connections::KINDS.into_iter().flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name));
+        let policies = Connections::KINDS
+            .into_iter()
+            .flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name));
         Ok(Arc::new(Connections::of(policies, &own)))
     });
     found.unwrap_or_default()
@@ -84,16 +90,24 @@ struct Source {
 impl LegacyClient {
     /// `None` in a mesh without a TrafficRoute.
     pub(crate) fn of(proxy: &ProxyView<'_>, matched: &Matched) -> Option<LegacyClient> {
-        proxy.world.list_in(Kind::TrafficRoute, proxy.mesh_name).next()?;
+        proxy
+            .world
+            .list_in(Kind::TrafficRoute, proxy.mesh_name)
+            .next()?;
         let (policies, trace) = (connections(proxy), trace::policy(proxy).cloned().map(ByPtr));
         let reporter = if policies.has(Kind::TrafficLog) {
             Some(Reporter::of_legacy(proxy))
         } else {
             // Spans name only the service, so its instances still share their outbounds.
-            trace.is_some().then(|| Reporter { service: proxy.dataplane.identifying_service(), ..Reporter::default() })
+            trace.is_some().then(|| Reporter {
+                service: proxy.dataplane.identifying_service(),
+                ..Reporter::default()
+            })
         };
-        // A route to a MeshExternalService or MeshMultiZoneService cannot select these outbounds, and leaves them to the TrafficRoutes.
-        let [has_http_routes, has_tcp_routes] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| !matched.of(kind).to.subset.is_empty());
+        // A route to a MeshExternalService or MeshMultiZoneService cannot select these outbounds,
+        // and leaves them to the TrafficRoutes.
+        let [has_http_routes, has_tcp_routes] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute]
+            .map(|kind| !matched.of(kind).to.subset.is_empty());
         let source = Source {
             tags: tags_of(proxy.dataplane).into_iter().cloned().collect(),
             header: sender(proxy.dataplane),
@@ -101,7 +115,11 @@ impl LegacyClient {
             has_http_routes,
             has_tcp_routes,
         };
-        Some(LegacyClient { source: Arc::new(source), policies: ByPtr(policies), trace })
+        Some(LegacyClient {
+            source: Arc::new(source),
+            policies: ByPtr(policies),
+            trace,
+        })
     }
 
     /// No other proxy is the same.
@@ -109,16 +127,29 @@ impl LegacyClient {
         self.policies.0.has(Kind::TrafficLog)
     }
 
-    /// The policies of an outbound to this service. A RateLimit is left out, since it limits a client only on the way to an ExternalService.
+    /// The policies of an outbound to this service. A RateLimit is left out, since it limits a
+    /// client only on the way to an ExternalService.
     pub(crate) fn policies_of(&self, service: &str) -> Vec<Arc<Resource>> {
-        let kinds = Connections::KINDS.into_iter().filter(|kind| *kind != Kind::RateLimit);
-        kinds.filter_map(|kind| self.policies.0.winner(kind, service).cloned()).collect()
+        let kinds = Connections::KINDS
+            .into_iter()
+            .filter(|kind| *kind != Kind::RateLimit);
+        kinds
+            .filter_map(|kind| self.policies.0.winner(kind, service).cloned())
+            .collect()
     }
 
     /// Prepares to choose the policies of the outbounds to these destinations.
-    pub(crate) fn choice<'d>(&self, destinations: impl Iterator<Item = &'d Destination> + Clone) -> Choice<'_> {
-        self.policies.0.charge_splits(destinations.clone().filter_map(tags));
-        Choice { client: self, reached: self.policies.0.reached(destinations.filter_map(tags)) }
+    pub(crate) fn choice<'d>(
+        &self,
+        destinations: impl Iterator<Item = &'d Destination> + Clone,
+    ) -> Choice<'_> {
+        self.policies
+            .0
+            .charge_splits(destinations.clone().filter_map(tags));
+        Choice {
+            client: self,
+            reached: self.policies.0.reached(destinations.filter_map(tags)),
+        }
     }
 }
 
@@ -135,7 +166,12 @@ struct Winners([Option<ByPtr<Resource>>; POLICIES.len()]);
 
 impl Winners {
     fn each(&self) -> impl Iterator<Item = (&'static Legacy, Option<&Resource>)> {
-        POLICIES.iter().zip(&self.0).filter_map(|(policy, winner)| Some((policy.predecessor?, winner.as_ref().map(|winner| &*winner.0))))
+        POLICIES.iter().zip(&self.0).filter_map(|(policy, winner)| {
+            Some((
+                policy.predecessor?,
+                winner.as_ref().map(|winner| &*winner.0),
+            ))
+        })
     }
 }
 
@@ -147,32 +183,57 @@ pub(crate) struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    fn winners(&self, outbound: &str, routed: &str, is_needed: impl Fn(&Legacy) -> bool) -> Winners {
+    fn winners(
+        &self,
+        outbound: &str,
+        routed: &str,
+        is_needed: impl Fn(&Legacy) -> bool,
+    ) -> Winners {
         let policies = &self.client.policies.0;
         Winners(array::from_fn(|i| {
             let legacy = POLICIES[i].predecessor.filter(|legacy| is_needed(legacy))?;
             match legacy.chosen {
                 ChosenBy::Outbound => policies.winner(legacy.kind, outbound).cloned().map(ByPtr),
-                ChosenBy::RoutedService => policies.winner(legacy.kind, routed).filter(|_| self.reached.contains(routed)).cloned().map(ByPtr),
+                ChosenBy::RoutedService => policies
+                    .winner(legacy.kind, routed)
+                    .filter(|_| self.reached.contains(routed))
+                    .cloned()
+                    .map(ByPtr),
                 ChosenBy::Proxy => self.client.trace.clone(),
             }
         }))
     }
 
-    /// The policies of an outbound's listener. `None` for an outbound with a `backendRef`, which legacy policies cannot select.
+    /// The policies of an outbound's listener. `None` for an outbound with a `backendRef`, which
+    /// legacy policies cannot select.
     pub(crate) fn of_outbound(&self, destination: &Destination) -> Option<Arc<LegacyOutbound>> {
         let service = tags(destination)?.get(TAG_SERVICE)?;
-        let route = self.client.policies.0.winner(Kind::TrafficRoute, service).cloned().map(ByPtr);
+        let route = self
+            .client
+            .policies
+            .0
+            .winner(Kind::TrafficRoute, service)
+            .cloned()
+            .map(ByPtr);
         let winners = self.winners(service, service, |legacy| legacy.chain.is_some());
-        Some(Arc::new(LegacyOutbound { source: self.client.source.clone(), route, winners }))
+        Some(Arc::new(LegacyOutbound {
+            source: self.client.source.clone(),
+            route,
+            winners,
+        }))
     }
 
     /// The policies of a cluster that the outbound to `outbound` leads to.
     pub(crate) fn of_cluster(&self, outbound: &Destination, hop: &Hop) -> LegacyCluster {
         // As in Kuma, the load balancer of a TrafficRoute does not apply to ExternalServices.
-        let applies = |legacy: &Legacy| legacy.cluster.is_some() && (legacy.kind != Kind::TrafficRoute || !hop.is_external);
+        let applies = |legacy: &Legacy| {
+            legacy.cluster.is_some() && (legacy.kind != Kind::TrafficRoute || !hop.is_external)
+        };
         let winners = self.winners(outbound.label(), hop.destination.label(), applies);
-        LegacyCluster { winners, servers: hop.servers.clone() }
+        LegacyCluster {
+            winners,
+            servers: hop.servers.clone(),
+        }
     }
 }
 
@@ -218,27 +279,62 @@ pub(crate) struct LegacyOutbound {
 }
 
 impl LegacyOutbound {
-    /// The proxy has a policy of this kind, MeshHTTPRoute or MeshTCPRoute, which replaces the listeners that it can generate.
+    /// The proxy has a policy of this kind, MeshHTTPRoute or MeshTCPRoute, which replaces the
+    /// listeners that it can generate.
     pub(crate) fn gives_way_to(&self, kind: Kind) -> bool {
-        if kind == Kind::MeshHTTPRoute { self.source.has_http_routes } else { self.source.has_tcp_routes }
+        if kind == Kind::MeshHTTPRoute {
+            self.source.has_http_routes
+        } else {
+            self.source.has_tcp_routes
+        }
     }
 
-    /// The filter chain of the outbound to `own`, and the value of `x-kuma-tags` if its requests always have one. `hops` gets what it leads to.
-    pub(crate) fn make(&self, mesh_view: &MeshView<'_>, own: &Arc<Destination>, hops: &mut Vec<Hop>) -> (Chain, Option<&str>) {
+    /// The filter chain of the outbound to `own`, and the value of `x-kuma-tags` if its requests
+    /// always have one. `hops` gets what it leads to.
+    pub(crate) fn make(
+        &self,
+        mesh_view: &MeshView<'_>,
+        own: &Arc<Destination>,
+        hops: &mut Vec<Hop>,
+    ) -> (Chain, Option<&str>) {
         let rules = budget::for_kind(Kind::TrafficRoute, || self.rules(mesh_view, own, hops));
-        let (service, protocol) = (own.label(), Protocol::shared(rules.iter().flat_map(|rule| &rule.split.found).map(|(to, _)| to.protocol)));
+        let (service, protocol) = (
+            own.label(),
+            Protocol::shared(
+                rules
+                    .iter()
+                    .flat_map(|rule| &rule.split.found)
+                    .map(|(to, _)| to.protocol),
+            ),
+        );
         let mut chain = budget::for_kind(Kind::TrafficRoute, || {
             if !protocol.is_http() {
                 return route::connections(service, protocol, &rules);
             }
             let routes = rules.iter().map(route::of_rule).collect();
-            let mut hcm = manager(service, &mesh_view.known_internal(), &format!("outbound:{service}"), service, routes);
+            let mut hcm = manager(
+                service,
+                &mesh_view.known_internal(),
+                &format!("outbound:{service}"),
+                service,
+                routes,
+            );
             web_sockets::accept(mesh_view, &mut hcm);
-            Chain { filters: vec![http(hcm)], ..Default::default() }
+            Chain {
+                filters: vec![http(hcm)],
+                ..Default::default()
+            }
         });
         let is_external: Vec<bool> = rules.iter().map(|rule| rule.is_external).collect();
         let (by_egress, reporter) = (gates::by_egress(mesh_view), self.source.reporter.as_ref());
-        let call = Call { mesh: mesh_view.mesh, service, protocol, is_external: &is_external, by_egress, reporter };
+        let call = Call {
+            mesh: mesh_view.mesh,
+            service,
+            protocol,
+            is_external: &is_external,
+            by_egress,
+            reporter,
+        };
         for (legacy, winner) in self.winners.each() {
             if let Some(edit) = legacy.chain {
                 budget::for_kind(legacy.kind, || edit(&mut chain, winner, &call));
@@ -248,22 +344,52 @@ impl LegacyOutbound {
             let router = hcm.manager.http_filters.len().saturating_sub(1);
             hcm.manager.http_filters.insert(router, grpc_stats());
         }
-        (chain, (protocol != Protocol::Grpc).then_some(self.source.header.as_str()).filter(|header| !header.is_empty()))
+        (
+            chain,
+            (protocol != Protocol::Grpc)
+                .then_some(self.source.header.as_str())
+                .filter(|header| !header.is_empty()),
+        )
     }
 
     /// The rules that lead somewhere, the default one last.
-    fn rules(&self, mesh_view: &MeshView<'_>, own: &Arc<Destination>, hops: &mut Vec<Hop>) -> Vec<Rule<'_>> {
-        let (Some(TrafficRoute { conf, .. }), Some(own_tags)) = (self.route.as_ref().and_then(|route| spec::<TrafficRoute>(&route.0)), tags(own))
-        else {
+    fn rules(
+        &self,
+        mesh_view: &MeshView<'_>,
+        own: &Arc<Destination>,
+        hops: &mut Vec<Hop>,
+    ) -> Vec<Rule<'_>> {
+        let (Some(TrafficRoute { conf, .. }), Some(own_tags)) = (
+            self.route
+                .as_ref()
+                .and_then(|route| spec::<TrafficRoute>(&route.0)),
+            tags(own),
+        ) else {
             return Vec::new();
         };
-        let of_http = conf.http.iter().filter(|http| http.is_usable()).map(|http| (Some(http), http.shares().collect::<Vec<_>>()));
+        let of_http = conf
+            .http
+            .iter()
+            .filter(|http| http.is_usable())
+            .map(|http| (Some(http), http.shares().collect::<Vec<_>>()));
         let mut rules = Vec::new();
-        for (http, shares) in of_http.chain([(None, conf.shares().collect())]).filter(|(_, shares)| !shares.is_empty()) {
-            let mut rule = Rule { http, split: Split::default(), is_external: false };
+        for (http, shares) in of_http
+            .chain([(None, conf.shares().collect())])
+            .filter(|(_, shares)| !shares.is_empty())
+        {
+            let mut rule = Rule {
+                http,
+                split: Split::default(),
+                is_external: false,
+            };
             for (tags, weight) in shares {
                 let tags = resolve(tags, own_tags);
-                budget::bytes(512 + tags.iter().map(|(key, value)| 64 + key.len() + value.len()).sum::<usize>());
+                budget::bytes(
+                    512 + tags
+                        .iter()
+                        .map(|(key, value)| 64 + key.len() + value.len())
+                        .sum::<usize>(),
+                );
                 let hop = self.hop(mesh_view, own.beside(mesh_view, tags));
                 rule.is_external |= hop.is_external;
                 rule.split.found.push((hop.destination.clone(), weight));
@@ -278,11 +404,25 @@ impl LegacyOutbound {
         let client: Vec<&Tags> = self.source.tags.iter().collect();
         let is_permitted = |server: &&Arc<Resource>| {
             mesh_view.world.reader.read(Read::Permissions);
-            let permissions = mesh_view.world.list_in(Kind::TrafficPermission, mesh_view.mesh_name);
-            server.view::<ExternalService>().is_some_and(|spec| permits(permissions, &spec.tags, &client))
+            let permissions = mesh_view
+                .world
+                .list_in(Kind::TrafficPermission, mesh_view.mesh_name);
+            server
+                .view::<ExternalService>()
+                .is_some_and(|spec| permits(permissions, &spec.tags, &client))
         };
-        let servers: Vec<_> = destination.direct_servers(mesh_view).into_iter().filter(is_permitted).cloned().map(ByPtr).collect();
+        let servers: Vec<_> = destination
+            .direct_servers(mesh_view)
+            .into_iter()
+            .filter(is_permitted)
+            .cloned()
+            .map(ByPtr)
+            .collect();
         let is_external = !servers.is_empty() || destination.is_external(mesh_view);
-        Hop { destination, servers, is_external }
+        Hop {
+            destination,
+            servers,
+            is_external,
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! RateLimit. A server counts the requests of its clients. A client counts its own requests to an ExternalService.
+//! RateLimit. A server counts the requests of its clients. A client counts its own requests to an
+//! ExternalService.
 
 use super::{Call, Legacy, OnInbounds, added, sent_by, spec};
 use crate::{
@@ -11,8 +12,12 @@ use crate::{
 use envoy_types::pb::{envoy::config::route::v3::Route, google::protobuf::Any};
 use ikada_model::{Kind, Resource, kinds::rate_limit::RateLimit};
 
-pub(in crate::policies) const LEGACY: Legacy =
-    Legacy { marks_requests: true, inbound: OnInbounds::Each(inbound), chain: Some(chain), ..Legacy::of(Kind::RateLimit) };
+pub(in crate::policies) const LEGACY: Legacy = Legacy {
+    marks_requests: true,
+    inbound: OnInbounds::Each(inbound),
+    chain: Some(chain),
+    ..Legacy::of(Kind::RateLimit)
+};
 
 /// The configuration of a route. `None` if the policy limits nothing.
 fn limit(policy: &Resource) -> Option<Any> {
@@ -24,7 +29,9 @@ fn limit(policy: &Resource) -> Option<Any> {
 
 /// Limits the requests of a route. Its listener needs the filter too.
 pub(crate) fn route(route: &mut Route, policy: &Resource) {
-    route.typed_per_filter_config.extend(limit(policy).map(|limit| (successor::HTTP_FILTER.to_owned(), limit)));
+    route
+        .typed_per_filter_config
+        .extend(limit(policy).map(|limit| (successor::HTTP_FILTER.to_owned(), limit)));
 }
 
 /// Adds a route for the policy's sources before the one that takes everything.
@@ -32,10 +39,17 @@ fn inbound(item: &mut ListenerItem, policy: &Resource) {
     let Some(limit) = limit(policy) else { return };
     for chain in &mut item.chains {
         successor::count_requests(chain);
-        for host in chain.hcms_mut().flat_map(|hcm| &mut hcm.routes.virtual_hosts) {
-            let Some(mut route) = host.routes.last().cloned() else { continue };
+        for host in chain
+            .hcms_mut()
+            .flat_map(|hcm| &mut hcm.routes.virtual_hosts)
+        {
+            let Some(mut route) = host.routes.last().cloned() else {
+                continue;
+            };
             route.r#match.get_or_insert_default().headers = sent_by(policy);
-            route.typed_per_filter_config.insert(successor::HTTP_FILTER.to_owned(), limit.clone());
+            route
+                .typed_per_filter_config
+                .insert(successor::HTTP_FILTER.to_owned(), limit.clone());
             crate::budget::copy_packed(&route);
             host.routes.insert(host.routes.len() - 1, route);
         }
@@ -43,8 +57,13 @@ fn inbound(item: &mut ListenerItem, policy: &Resource) {
 }
 
 fn chain(chain: &mut Chain, policy: Option<&Resource>, call: &Call<'_>) {
-    let Some(policy) = policy.filter(|policy| !call.by_egress && limit(policy).is_some()) else { return };
+    let Some(policy) = policy.filter(|policy| !call.by_egress && limit(policy).is_some()) else {
+        return;
+    };
     successor::count_requests(chain);
     let routes = chain.hcms_mut().flat_map(|hcm| hcm.routes_mut());
-    routes.zip(call.is_external).filter(|(_, is_external)| **is_external).for_each(|(r, _)| route(r, policy));
+    routes
+        .zip(call.is_external)
+        .filter(|(_, is_external)| **is_external)
+        .for_each(|(r, _)| route(r, policy));
 }

@@ -1,4 +1,5 @@
-//! TrafficRoute: the routes of an outbound, and the load balancer of the clusters that they lead to.
+//! TrafficRoute: the routes of an outbound, and the load balancer of the clusters that they lead
+//! to.
 
 use super::{Legacy, added};
 use crate::{
@@ -26,7 +27,10 @@ use ikada_model::{
     kinds::traffic_route::{Headers, Http, Match, RegexReplace, StringMatcher, TrafficRoute},
 };
 
-pub(in crate::policies) const LEGACY: Legacy = Legacy { cluster: Some(cluster), ..Legacy::of(Kind::TrafficRoute) };
+pub(in crate::policies) const LEGACY: Legacy = Legacy {
+    cluster: Some(cluster),
+    ..Legacy::of(Kind::TrafficRoute)
+};
 
 /// Where the requests of one rule go.
 pub(super) struct Rule<'a> {
@@ -38,28 +42,53 @@ pub(super) struct Rule<'a> {
 }
 
 fn cluster(item: &mut ClusterItem, policy: Option<&Resource>, _: Protocol) {
-    let balancer = policy.and_then(|policy| policy.view::<TrafficRoute>()?.conf.load_balancer.as_ref());
+    let balancer =
+        policy.and_then(|policy| policy.view::<TrafficRoute>()?.conf.load_balancer.as_ref());
     if let Some(balancer) = balancer {
         load_balancing::set_balancer(item, &balancer.successor());
     }
 }
 
-/// The chain of an outbound that is not HTTP. As in Kuma, the destinations of all rules share its connections.
+/// The chain of an outbound that is not HTTP. As in Kuma, the destinations of all rules share its
+/// connections.
 pub(super) fn connections(service: &str, protocol: Protocol, rules: &[Rule<'_>]) -> Chain {
-    let all = Split { found: rules.iter().flat_map(|rule| rule.split.found.clone()).collect(), unresolved: 0 };
+    let all = Split {
+        found: rules
+            .iter()
+            .flat_map(|rule| rule.split.found.clone())
+            .collect(),
+        unresolved: 0,
+    };
     let mut proxy = tcp_proxy(service, "");
     proxy.cluster_specifier = Some(match all.clusters().as_slice() {
         // Envoy closes the connections of a chain without filters.
         [] => return Chain::default(),
         [(one, _)] => tcp::ClusterSpecifier::Cluster(one.clone()),
         many => {
-            let clusters =
-                many.iter().map(|(name, weight)| tcp::weighted_cluster::ClusterWeight { name: name.clone(), weight: *weight, ..Default::default() });
-            tcp::ClusterSpecifier::WeightedClusters(tcp::WeightedCluster { clusters: clusters.collect() })
+            let clusters = many
+                .iter()
+                .map(|(name, weight)| tcp::weighted_cluster::ClusterWeight {
+                    name: name.clone(),
+                    weight: *weight,
+                    ..Default::default()
+                });
+            tcp::ClusterSpecifier::WeightedClusters(tcp::WeightedCluster {
+                clusters: clusters.collect(),
+            })
         }
     });
-    let kafka = (protocol == Protocol::Kafka).then(|| NetworkFilter::Other(Box::new(crate::wire::contrib::kafka_broker(&sanitize(service)))));
-    Chain { filters: kafka.into_iter().chain([NetworkFilter::TcpProxy(Box::new(proxy))]).collect(), ..Default::default() }
+    let kafka = (protocol == Protocol::Kafka).then(|| {
+        NetworkFilter::Other(Box::new(crate::wire::contrib::kafka_broker(&sanitize(
+            service,
+        ))))
+    });
+    Chain {
+        filters: kafka
+            .into_iter()
+            .chain([NetworkFilter::TcpProxy(Box::new(proxy))])
+            .collect(),
+        ..Default::default()
+    }
 }
 
 /// The route of a rule.
@@ -67,23 +96,55 @@ pub(super) fn of_rule(rule: &Rule<'_>) -> Route {
     let cluster_specifier = Some(match rule.split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
-            clusters: many.iter().map(|(name, weight)| ClusterWeight { name: name.clone(), weight: u32v(*weight), ..Default::default() }).collect(),
+            clusters: many
+                .iter()
+                .map(|(name, weight)| ClusterWeight {
+                    name: name.clone(),
+                    weight: u32v(*weight),
+                    ..Default::default()
+                })
+                .collect(),
             ..Default::default()
         }),
     });
-    let host_rewrite_specifier = boolv(true).filter(|_| rule.is_external).map(HostRewriteSpecifier::AutoHostRewrite);
-    let mut action = RouteAction { cluster_specifier, host_rewrite_specifier, ..Default::default() };
-    let Some(Http { matching, modify, .. }) = rule.http else { return prefix_route("/", action) };
+    let host_rewrite_specifier = boolv(true)
+        .filter(|_| rule.is_external)
+        .map(HostRewriteSpecifier::AutoHostRewrite);
+    let mut action = RouteAction {
+        cluster_specifier,
+        host_rewrite_specifier,
+        ..Default::default()
+    };
+    let Some(Http {
+        matching, modify, ..
+    }) = rule.http
+    else {
+        return prefix_route("/", action);
+    };
     if let Some(path) = &modify.path {
         action.prefix_rewrite = path.rewrite_prefix.clone().unwrap_or_default();
         action.regex_rewrite = path.regex.as_ref().map(replacement);
     }
     if let Some(host) = &modify.host {
-        let from_path = host.from_path.as_ref().map(|from| HostRewriteSpecifier::HostRewritePathRegex(replacement(from)));
-        action.host_rewrite_specifier =
-            host.value.clone().map(HostRewriteSpecifier::HostRewriteLiteral).or(from_path).or(action.host_rewrite_specifier.take());
+        let from_path = host
+            .from_path
+            .as_ref()
+            .map(|from| HostRewriteSpecifier::HostRewritePathRegex(replacement(from)));
+        action.host_rewrite_specifier = host
+            .value
+            .clone()
+            .map(HostRewriteSpecifier::HostRewriteLiteral)
+            .or(from_path)
+            .or(action.host_rewrite_specifier.take());
     }
-    let removed = |headers: &Headers| headers.remove.iter().map(|header| header.name.clone()).filter(|name| removable_header(name).is_ok()).collect();
+    let removed = |headers: &Headers| {
+        headers
+            .remove
+            .iter()
+            .map(|header| header.name.clone())
+            .filter(|name| removable_header(name).is_ok())
+            .collect()
+    };
     Route {
         r#match: Some(conditions(matching)),
         request_headers_to_add: added(modify.request_headers.added(), MAX_HEADERS),
@@ -95,31 +156,67 @@ pub(super) fn of_rule(rule: &Rule<'_>) -> Route {
 }
 
 fn regex(text: &str) -> RegexMatcher {
-    RegexMatcher { regex: text.to_owned(), ..Default::default() }
+    RegexMatcher {
+        regex: text.to_owned(),
+        ..Default::default()
+    }
 }
 
 fn replacement(given: &RegexReplace) -> RegexMatchAndSubstitute {
-    RegexMatchAndSubstitute { pattern: Some(regex(&given.pattern)), substitution: given.substitution.clone() }
+    RegexMatchAndSubstitute {
+        pattern: Some(regex(&given.pattern)),
+        substitution: given.substitution.clone(),
+    }
 }
 
 fn conditions(given: &Match) -> RouteMatch {
     let path = match &given.path {
-        Some(StringMatcher { exact: Some(path), .. }) => PathSpecifier::Path(path.clone()),
-        Some(StringMatcher { regex: Some(pattern), .. }) => PathSpecifier::SafeRegex(regex(pattern)),
-        Some(StringMatcher { prefix: Some(prefix), .. }) => PathSpecifier::Prefix(prefix.clone()),
+        Some(StringMatcher {
+            exact: Some(path), ..
+        }) => PathSpecifier::Path(path.clone()),
+        Some(StringMatcher {
+            regex: Some(pattern),
+            ..
+        }) => PathSpecifier::SafeRegex(regex(pattern)),
+        Some(StringMatcher {
+            prefix: Some(prefix),
+            ..
+        }) => PathSpecifier::Prefix(prefix.clone()),
         _ => PathSpecifier::Prefix("/".to_owned()),
     };
-    let named = given.headers.iter().map(|(name, matcher)| (name.as_str(), matcher));
-    let headers = named.chain(given.method.iter().map(|matcher| (":method", matcher))).map(|(name, matcher)| header(name, matcher)).collect();
-    RouteMatch { path_specifier: Some(path), headers, ..Default::default() }
+    let named = given
+        .headers
+        .iter()
+        .map(|(name, matcher)| (name.as_str(), matcher));
+    let headers = named
+        .chain(given.method.iter().map(|matcher| (":method", matcher)))
+        .map(|(name, matcher)| header(name, matcher))
+        .collect();
+    RouteMatch {
+        path_specifier: Some(path),
+        headers,
+        ..Default::default()
+    }
 }
 
 #[expect(deprecated, reason = "the fields that Kuma writes")]
 fn header(name: &str, matcher: &StringMatcher) -> HeaderMatcher {
     let specifier = match matcher {
-        StringMatcher { prefix: Some(prefix), .. } => HeaderMatchSpecifier::PrefixMatch(prefix.clone()),
-        StringMatcher { regex: Some(pattern), .. } => HeaderMatchSpecifier::SafeRegexMatch(regex(pattern)),
-        StringMatcher { exact: value, .. } => HeaderMatchSpecifier::StringMatch(exact(value.as_deref().unwrap_or_default())),
+        StringMatcher {
+            prefix: Some(prefix),
+            ..
+        } => HeaderMatchSpecifier::PrefixMatch(prefix.clone()),
+        StringMatcher {
+            regex: Some(pattern),
+            ..
+        } => HeaderMatchSpecifier::SafeRegexMatch(regex(pattern)),
+        StringMatcher { exact: value, .. } => {
+            HeaderMatchSpecifier::StringMatch(exact(value.as_deref().unwrap_or_default()))
+        }
     };
-    HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..Default::default() }
+    HeaderMatcher {
+        name: name.to_owned(),
+        header_match_specifier: Some(specifier),
+        ..Default::default()
+    }
 }

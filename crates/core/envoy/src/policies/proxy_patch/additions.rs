@@ -1,8 +1,10 @@
 //! What Ikada adds to Kuma's configuration gives way to a modification.
 //!
-//! A modification is written for Kuma's resource. Merged into an addition, it would mean something else or make Envoy reject the result. So it is
-//! first tried without each addition. If it sets a rival of the addition there, the addition is left out, and the result is Kuma's.
-//! A JSON Patch that replaces or removes a part of an addition sets nothing in that trial, and edits the addition.
+//! A modification is written for Kuma's resource. Merged into an addition, it would mean something
+//! else or make Envoy reject the result. So it is first tried without each addition. If it sets a
+//! rival of the addition there, the addition is left out, and the result is Kuma's. A JSON Patch
+//! that replaces or removes a part of an addition sets nothing in that trial, and edits the
+//! addition.
 
 use crate::{
     context::type_urls,
@@ -24,12 +26,26 @@ const EACH: &str = "*";
 pub(super) const VIRTUAL_HOST: &str = "envoy.config.route.v3.VirtualHost";
 const TYPED: &str = "typedExtensionProtocolOptions";
 const HTTP: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
-const REQUEST_LIMIT: Path = &[TYPED, HTTP, "commonHttpProtocolOptions", "maxRequestsPerConnection"];
-const PINGS: Path = &[TYPED, HTTP, "explicitHttpConfig", "http2ProtocolOptions", "connectionKeepalive"];
+const REQUEST_LIMIT: Path = &[
+    TYPED,
+    HTTP,
+    "commonHttpProtocolOptions",
+    "maxRequestsPerConnection",
+];
+const PINGS: Path = &[
+    TYPED,
+    HTTP,
+    "explicitHttpConfig",
+    "http2ProtocolOptions",
+    "connectionKeepalive",
+];
 const TCP_KEEPALIVE: Path = &["upstreamConnectionOptions", "tcpKeepalive"];
 const EJECTION: Path = &["outlierDetection"];
 const RETRY_BUDGET: Path = &["circuitBreakers", "thresholds", EACH, "retryBudget"];
-const INSPECTOR_WAIT: &[Path] = &[&["listenerFiltersTimeout"], &["continueOnListenerFiltersTimeout"]];
+const INSPECTOR_WAIT: &[Path] = &[
+    &["listenerFiltersTimeout"],
+    &["continueOnListenerFiltersTimeout"],
+];
 
 /// Fields that Kuma does not generate.
 struct Addition {
@@ -45,7 +61,13 @@ struct Addition {
     is_harmful: fn(&Value) -> bool,
 }
 
-const OF_CLUSTER: Addition = Addition { type_url: type_urls::CLUSTER, fields: &[], is_own: is_in_sample, rivals: &[], is_harmful: |_| false };
+const OF_CLUSTER: Addition = Addition {
+    type_url: type_urls::CLUSTER,
+    fields: &[],
+    is_own: is_in_sample,
+    rivals: &[],
+    is_harmful: |_| false,
+};
 
 /// A single value without a rival elsewhere needs no row, because a modification replaces it.
 const ADDITIONS: &[Addition] = &[
@@ -53,23 +75,47 @@ const ADDITIONS: &[Addition] = &[
         fields: &[REQUEST_LIMIT],
         rivals: &[REQUEST_LIMIT, &["maxRequestsPerConnection"]],
         is_harmful: |cluster| {
-            let limits = select(cluster, &["circuitBreakers", "thresholds", EACH, "maxConnections"]);
-            limits.into_iter().filter_map(Value::as_u64).any(|limit| limit < u64::from(renewal::MIN_CONNECTIONS))
+            let limits = select(
+                cluster,
+                &["circuitBreakers", "thresholds", EACH, "maxConnections"],
+            );
+            limits
+                .into_iter()
+                .filter_map(Value::as_u64)
+                .any(|limit| limit < u64::from(renewal::MIN_CONNECTIONS))
         },
         ..OF_CLUSTER
     },
-    Addition { fields: &[EJECTION, &["commonLbConfig", "healthyPanicThreshold"]], rivals: &[EJECTION], ..OF_CLUSTER },
     Addition {
-        fields: &[&["commonLbConfig", "healthyPanicThreshold"]],
-        rivals: &[&["commonLbConfig", "zoneAwareLbConfig", "failTrafficOnPanic"], &["commonLbConfig", "healthyPanicThreshold"]],
+        fields: &[EJECTION, &["commonLbConfig", "healthyPanicThreshold"]],
+        rivals: &[EJECTION],
         ..OF_CLUSTER
     },
-    Addition { fields: &[TCP_KEEPALIVE], rivals: &[TCP_KEEPALIVE], ..OF_CLUSTER },
-    Addition { fields: &[PINGS], rivals: &[PINGS], ..OF_CLUSTER },
+    Addition {
+        fields: &[&["commonLbConfig", "healthyPanicThreshold"]],
+        rivals: &[
+            &["commonLbConfig", "zoneAwareLbConfig", "failTrafficOnPanic"],
+            &["commonLbConfig", "healthyPanicThreshold"],
+        ],
+        ..OF_CLUSTER
+    },
+    Addition {
+        fields: &[TCP_KEEPALIVE],
+        rivals: &[TCP_KEEPALIVE],
+        ..OF_CLUSTER
+    },
+    Addition {
+        fields: &[PINGS],
+        rivals: &[PINGS],
+        ..OF_CLUSTER
+    },
     Addition {
         fields: &[RETRY_BUDGET],
         is_own: |_, budget| budget["minRetryConcurrency"] == u32::MAX,
-        rivals: &[RETRY_BUDGET, &["circuitBreakers", "thresholds", EACH, "maxRetries"]],
+        rivals: &[
+            RETRY_BUDGET,
+            &["circuitBreakers", "thresholds", EACH, "maxRetries"],
+        ],
         ..OF_CLUSTER
     },
     Addition {
@@ -83,7 +129,11 @@ const ADDITIONS: &[Addition] = &[
     Addition {
         type_url: VIRTUAL_HOST,
         fields: &[&["routes", EACH, "route", "retryPolicy"]],
-        is_own: |_, retries| retries["retryOn"] == "connect-failure" && retries["retryPriority"].is_object() && retries["retryBackOff"].is_null(),
+        is_own: |_, retries| {
+            retries["retryOn"] == "connect-failure"
+                && retries["retryPriority"].is_object()
+                && retries["retryBackOff"].is_null()
+        },
         rivals: &[&["retryPolicy"], &["routes", EACH, "route", "retryPolicy"]],
         ..OF_CLUSTER
     },
@@ -94,10 +144,15 @@ fn cluster(edit: fn(&mut ClusterItem)) -> Value {
     let mut item = ClusterItem::new("sample", DiscoveryType::Eds, ProxyPart::System);
     item.speak(HttpVersion::Two);
     edit(&mut item);
-    json::to_value(type_urls::CLUSTER, &encoded(type_urls::CLUSTER, "sample", &item.finish()).bytes).unwrap_or_default()
+    json::to_value(
+        type_urls::CLUSTER,
+        &encoded(type_urls::CLUSTER, "sample", &item.finish()).bytes,
+    )
+    .unwrap_or_default()
 }
 
-/// A cluster with what Ikada adds for the way to other zones. The first proxy that needs it does not pay for it.
+/// A cluster with what Ikada adds for the way to other zones. The first proxy that needs it does
+/// not pay for it.
 static SAMPLE: LazyLock<Value> = LazyLock::new(|| {
     let edit = |item: &mut ClusterItem| {
         failover::watch(item);
@@ -113,39 +168,77 @@ fn is_in_sample(path: Path, value: &Value) -> bool {
 fn select(value: &Value, path: Path) -> Vec<&Value> {
     match path.split_first() {
         None => vec![value],
-        Some((&EACH, rest)) => value.as_array().into_iter().flatten().flat_map(|item| select(item, rest)).collect(),
-        Some((key, rest)) => value.get(key).map(|field| select(field, rest)).unwrap_or_default(),
+        Some((&EACH, rest)) => value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .flat_map(|item| select(item, rest))
+            .collect(),
+        Some((key, rest)) => value
+            .get(key)
+            .map(|field| select(field, rest))
+            .unwrap_or_default(),
     }
 }
 
 fn remove(value: &mut Value, path: Path, is_meant: &dyn Fn(&Value) -> bool) {
     match (path, value) {
-        ([EACH, rest @ ..], Value::Array(items)) => items.iter_mut().for_each(|item| remove(item, rest, is_meant)),
-        ([last], Value::Object(fields)) => fields.retain(|key, field| key != last || !is_meant(field)),
-        ([key, rest @ ..], Value::Object(fields)) => fields.get_mut(*key).into_iter().for_each(|field| remove(field, rest, is_meant)),
+        ([EACH, rest @ ..], Value::Array(items)) => items
+            .iter_mut()
+            .for_each(|item| remove(item, rest, is_meant)),
+        ([last], Value::Object(fields)) => {
+            fields.retain(|key, field| key != last || !is_meant(field))
+        }
+        ([key, rest @ ..], Value::Object(fields)) => fields
+            .get_mut(*key)
+            .into_iter()
+            .for_each(|field| remove(field, rest, is_meant)),
         _ => {}
     }
 }
 
 impl Addition {
     fn is_in(&self, resource: &Value) -> bool {
-        self.fields.iter().take(1).any(|&path| select(resource, path).into_iter().any(|value| (self.is_own)(path, value)))
+        self.fields.iter().take(1).any(|&path| {
+            select(resource, path)
+                .into_iter()
+                .any(|value| (self.is_own)(path, value))
+        })
     }
 
     fn remove_from(&self, resource: &mut Value) {
-        self.fields.iter().for_each(|&path| remove(resource, path, &|value| (self.is_own)(path, value)));
+        self.fields
+            .iter()
+            .for_each(|&path| remove(resource, path, &|value| (self.is_own)(path, value)));
     }
 
     /// A merge cannot set a boolean to false, so only the text of a patch shows that wish.
     fn is_turned_off_by(&self, patch: &Value) -> bool {
-        let is_field = |key: &str| self.fields.iter().any(|path| matches!(path, [name] if key.replace('_', "").eq_ignore_ascii_case(name)));
-        patch.as_object().into_iter().flatten().any(|(key, value)| *value == false && is_field(key))
+        let is_field = |key: &str| {
+            self.fields.iter().any(
+                |path| matches!(path, [name] if key.replace('_', "").eq_ignore_ascii_case(name)),
+            )
+        };
+        patch
+            .as_object()
+            .into_iter()
+            .flatten()
+            .any(|(key, value)| *value == false && is_field(key))
     }
 }
 
-/// Edits a message of this type with `apply`, without the additions that it contests. `patch` is the value that is merged, if there is one.
-pub(super) fn give_way(target: &mut Value, type_url: &str, patch: &Value, apply: impl Fn(&mut Value) -> Result<(), String>) -> Result<(), String> {
-    for addition in ADDITIONS.iter().filter(|addition| addition.type_url == type_url) {
+/// Edits a message of this type with `apply`, without the additions that it contests. `patch` is
+/// the value that is merged, if there is one.
+pub(super) fn give_way(
+    target: &mut Value,
+    type_url: &str,
+    patch: &Value,
+    apply: impl Fn(&mut Value) -> Result<(), String>,
+) -> Result<(), String> {
+    for addition in ADDITIONS
+        .iter()
+        .filter(|addition| addition.type_url == type_url)
+    {
         if !addition.is_in(target) {
             continue;
         }
@@ -155,7 +248,11 @@ pub(super) fn give_way(target: &mut Value, type_url: &str, patch: &Value, apply:
             addition.remove_from(&mut plain);
             let mut trial = plain.clone();
             apply(&mut trial).is_ok()
-                && ((addition.is_harmful)(&trial) || addition.rivals.iter().any(|&path| select(&trial, path) != select(&plain, path)))
+                && ((addition.is_harmful)(&trial)
+                    || addition
+                        .rivals
+                        .iter()
+                        .any(|&path| select(&trial, path) != select(&plain, path)))
         });
         if is_contested || addition.is_turned_off_by(patch) {
             addition.remove_from(target);
@@ -164,12 +261,24 @@ pub(super) fn give_way(target: &mut Value, type_url: &str, patch: &Value, apply:
     apply(target)
 }
 
-/// Envoy rejects a connection manager with two upgrades of one type, so that of `networking.webSockets` gives way. Any modification of a listener
-/// can append one, so this looks at the result.
+/// Envoy rejects a connection manager with two upgrades of one type, so that of
+/// `networking.webSockets` gives way. Any modification of a listener can append one, so this looks
+/// at the result.
 pub(super) fn drop_second_upgrade(manager: &mut Value) {
-    let Some(upgrades) = manager.get_mut("upgradeConfigs").and_then(Value::as_array_mut) else { return };
-    let is_web_socket = |upgrade: &&Value| upgrade["upgradeType"].as_str().is_some_and(|name| name.eq_ignore_ascii_case("websocket"));
-    let own = upgrades.iter().position(|upgrade| *upgrade == json!({"upgradeType": "websocket"}));
+    let Some(upgrades) = manager
+        .get_mut("upgradeConfigs")
+        .and_then(Value::as_array_mut)
+    else {
+        return;
+    };
+    let is_web_socket = |upgrade: &&Value| {
+        upgrade["upgradeType"]
+            .as_str()
+            .is_some_and(|name| name.eq_ignore_ascii_case("websocket"))
+    };
+    let own = upgrades
+        .iter()
+        .position(|upgrade| *upgrade == json!({"upgradeType": "websocket"}));
     if let Some(at) = own.filter(|_| upgrades.iter().filter(is_web_socket).count() > 1) {
         upgrades.remove(at);
     }
@@ -181,14 +290,19 @@ mod tests {
 
     /// The values that are not in an object.
     fn leaves(value: &Value) -> Vec<&Value> {
-        value.as_object().map_or_else(|| vec![value], |fields| fields.values().flat_map(leaves).collect())
+        value.as_object().map_or_else(
+            || vec![value],
+            |fields| fields.values().flat_map(leaves).collect(),
+        )
     }
 
     #[test]
     fn every_field_that_is_added_for_other_zones_has_a_row() {
         let mut rest = SAMPLE.clone();
         assert!(leaves(&rest).len() > leaves(&cluster(|_| {})).len());
-        ADDITIONS.iter().for_each(|addition| addition.remove_from(&mut rest));
+        ADDITIONS
+            .iter()
+            .for_each(|addition| addition.remove_from(&mut rest));
         assert_eq!(leaves(&rest), leaves(&cluster(|_| {})));
     }
 }

@@ -10,7 +10,9 @@ use crate::{
     wire::{json, lenient, merge, naming::Naming, resources::HCM},
 };
 use ikada_model::{
-    kinds::mesh_proxy_patch::{Change, FilterMatch, FilterOperation, Modification, Operation, VirtualHostMatch},
+    kinds::mesh_proxy_patch::{
+        Change, FilterMatch, FilterOperation, Modification, Operation, VirtualHostMatch,
+    },
     yaml,
 };
 use ikada_policy::budget;
@@ -24,14 +26,20 @@ const ANY: &str = "google.protobuf.Any";
 /// Does it; `false` when the resource is gone then.
 pub(super) fn modify(item: &mut Item, m: &Modification) -> Result<bool, String> {
     if item.type_url == type_urls::CLUSTER {
-        let Some(change) = &m.cluster else { return Ok(true) };
+        let Some(change) = &m.cluster else {
+            return Ok(true);
+        };
         let wanted = change.matching.clone().unwrap_or_default();
-        let fits = is_of(item, wanted.origin.as_ref()) && wanted.name.is_none_or(|n| *n == *item.name);
+        let fits =
+            is_of(item, wanted.origin.as_ref()) && wanted.name.is_none_or(|n| *n == *item.name);
         return if fits { whole(item, change) } else { Ok(true) };
     }
     if let Some(change) = &m.listener {
         let wanted = change.matching.clone().unwrap_or_default();
-        if is_of(item, wanted.origin.as_ref()) && is_called(item, wanted.name.as_ref()) && has_tags(item, wanted.tags.as_ref())? {
+        if is_of(item, wanted.origin.as_ref())
+            && is_called(item, wanted.name.as_ref())
+            && has_tags(item, wanted.tags.as_ref())?
+        {
             return whole(item, change);
         }
     }
@@ -46,7 +54,8 @@ pub(super) fn modify(item: &mut Item, m: &Modification) -> Result<bool, String> 
     if let Some(change) = &m.http_filter
         && has_filters(item, change.matching.as_ref())?
     {
-        managers(item.value()?).try_for_each(|manager| change_filters(manager, "httpFilters", change, HTTP_FILTER))?;
+        managers(item.value()?)
+            .try_for_each(|manager| change_filters(manager, "httpFilters", change, HTTP_FILTER))?;
         item.changed = true;
     }
     if let Some(change) = &m.virtual_host {
@@ -54,7 +63,11 @@ pub(super) fn modify(item: &mut Item, m: &Modification) -> Result<bool, String> 
         if is_of(item, wanted.origin.as_ref()) {
             let mut changed = false;
             for routes in managers(item.value()?).filter_map(|m| m.get_mut("routeConfig")) {
-                if wanted.route_configuration_name.as_deref().is_none_or(|name| named(routes, name)) {
+                if wanted
+                    .route_configuration_name
+                    .as_deref()
+                    .is_none_or(|name| named(routes, name))
+                {
                     change_virtual_hosts(routes, change, wanted.name.as_deref())?;
                     changed = true;
                 }
@@ -97,39 +110,73 @@ fn plain_name(name: &str) -> String {
 }
 
 fn has_tags(item: &mut Item, wanted: Option<&BTreeMap<String, String>>) -> Result<bool, String> {
-    let Some(wanted) = wanted.filter(|w| !w.is_empty()) else { return Ok(true) };
-    let tags = item.value()?.pointer("/metadata/filterMetadata/io.kuma.tags");
-    let has = |(key, value): (&String, &String)| tags.and_then(|t| t.get(key)?.as_str()).is_some_and(|v| value == "*" || v == value);
+    let Some(wanted) = wanted.filter(|w| !w.is_empty()) else {
+        return Ok(true);
+    };
+    let tags = item
+        .value()?
+        .pointer("/metadata/filterMetadata/io.kuma.tags");
+    let has = |(key, value): (&String, &String)| {
+        tags.and_then(|t| t.get(key)?.as_str())
+            .is_some_and(|v| value == "*" || v == value)
+    };
     Ok(wanted.iter().all(has))
 }
 
 /// It is one of the listeners that a match of filters is about.
 fn has_filters(item: &mut Item, matching: Option<&FilterMatch>) -> Result<bool, String> {
-    let Some(wanted) = matching else { return Ok(true) };
-    Ok(is_of(item, wanted.origin.as_ref()) && is_called(item, wanted.listener_name.as_ref()) && has_tags(item, wanted.listener_tags.as_ref())?)
+    let Some(wanted) = matching else {
+        return Ok(true);
+    };
+    Ok(is_of(item, wanted.origin.as_ref())
+        && is_called(item, wanted.listener_name.as_ref())
+        && has_tags(item, wanted.listener_tags.as_ref())?)
 }
 
 fn named(value: &Value, name: &str) -> bool {
-    value.get("name").and_then(Value::as_str).unwrap_or_default() == name
+    value
+        .get("name")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        == name
 }
 
 fn list<'v>(value: &'v mut Value, field: &str) -> impl Iterator<Item = &'v mut Value> {
-    value.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
+    value
+        .get_mut(field)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
 }
 
 /// HTTP connection managers of a listener.
 fn managers(listener: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let filters = list(listener, "filterChains").flat_map(|chain| list(chain, "filters")).inspect(|_| budget::steps(2));
-    filters.filter(|f| named(f, HCM)).filter_map(|f| f.get_mut("typedConfig"))
+    let filters = list(listener, "filterChains")
+        .flat_map(|chain| list(chain, "filters"))
+        .inspect(|_| budget::steps(2));
+    filters
+        .filter(|f| named(f, HCM))
+        .filter_map(|f| f.get_mut("typedConfig"))
 }
 
 /// The elements of a list, which may be absent.
 fn elements<'v>(holder: &'v mut Value, field: &str) -> Result<&'v mut Vec<Value>, String> {
-    let fields = holder.as_object_mut().ok_or_else(|| format!("{field} are not in an object"))?;
-    fields.entry(field.to_owned()).or_insert_with(|| json!([])).as_array_mut().ok_or_else(|| format!("{field} is no list"))
+    let fields = holder
+        .as_object_mut()
+        .ok_or_else(|| format!("{field} are not in an object"))?;
+    fields
+        .entry(field.to_owned())
+        .or_insert_with(|| json!([]))
+        .as_array_mut()
+        .ok_or_else(|| format!("{field} is no list"))
 }
 
-fn change_filters(holder: &mut Value, field: &str, change: &Change<FilterOperation, FilterMatch>, type_url: &str) -> Result<(), String> {
+fn change_filters(
+    holder: &mut Value,
+    field: &str,
+    change: &Change<FilterOperation, FilterMatch>,
+    type_url: &str,
+) -> Result<(), String> {
     let wanted = change.matching.as_ref().and_then(|m| m.name.as_deref());
     let filters = elements(holder, field)?;
     budget::steps(4 + filters.len());
@@ -141,7 +188,10 @@ fn change_filters(holder: &mut Value, field: &str, change: &Change<FilterOperati
         FilterOperation::AddLast => filters.push(new()?),
         FilterOperation::AddBefore | FilterOperation::AddAfter => {
             if let Some(i) = filters.iter().position(fits) {
-                filters.insert(i + usize::from(change.operation == FilterOperation::AddAfter), new()?);
+                filters.insert(
+                    i + usize::from(change.operation == FilterOperation::AddAfter),
+                    new()?,
+                );
             }
         }
         FilterOperation::Patch => {
@@ -154,27 +204,44 @@ fn change_filters(holder: &mut Value, field: &str, change: &Change<FilterOperati
 }
 
 /// A value is that of a filter; operations are about its configuration.
-fn patch_filter(filter: &mut Value, change: &Change<FilterOperation, FilterMatch>, type_url: &str) -> Result<(), String> {
+fn patch_filter(
+    filter: &mut Value,
+    change: &Change<FilterOperation, FilterMatch>,
+    type_url: &str,
+) -> Result<(), String> {
     if change.value.is_none() {
         let config = filter.get_mut("typedConfig");
         return config.map_or(Ok(()), |config| patch_value(config, ANY, change));
     }
-    let kind = |f: &Value| f.pointer("/typedConfig/@type").and_then(Value::as_str).map(str::to_owned);
+    let kind = |f: &Value| {
+        f.pointer("/typedConfig/@type")
+            .and_then(Value::as_str)
+            .map(str::to_owned)
+    };
     let new = written(type_url, change.value.as_deref())?;
     match (kind(filter), kind(&new)) {
-        (Some(old), Some(new)) if old != new => Err(format!("the configuration of the filter is a {old}, and cannot be patched with a {new}")),
+        (Some(old), Some(new)) if old != new => Err(format!(
+            "the configuration of the filter is a {old}, and cannot be patched with a {new}"
+        )),
         _ => patch_value(filter, type_url, change),
     }
 }
 
-fn change_virtual_hosts(routes: &mut Value, change: &Change<Operation, VirtualHostMatch>, wanted: Option<&str>) -> Result<(), String> {
+fn change_virtual_hosts(
+    routes: &mut Value,
+    change: &Change<Operation, VirtualHostMatch>,
+    wanted: Option<&str>,
+) -> Result<(), String> {
     let hosts = elements(routes, "virtualHosts")?;
     budget::steps(4 + hosts.len());
     let fits = |host: &Value| wanted.is_none_or(|name| named(host, name));
     match change.operation {
         Operation::Add => hosts.push(written(VIRTUAL_HOST, change.value.as_deref())?),
         Operation::Remove => hosts.retain(|host| !fits(host)),
-        Operation::Patch => hosts.iter_mut().filter(|host| fits(host)).try_for_each(|host| patch_value(host, VIRTUAL_HOST, change))?,
+        Operation::Patch => hosts
+            .iter_mut()
+            .filter(|host| fits(host))
+            .try_for_each(|host| patch_value(host, VIRTUAL_HOST, change))?,
     }
     Ok(())
 }
@@ -192,7 +259,9 @@ pub(super) fn written(type_url: &str, text: Option<&str>) -> Result<Value, Strin
 
 fn normal(type_url: &str, value: &Value) -> Result<Value, String> {
     charge_conversion(value);
-    lenient::read(type_url, value).and_then(|message| json::json_of(type_url, &message)).map_err(|e| e.to_string())
+    lenient::read(type_url, value)
+        .and_then(|message| json::json_of(type_url, &message))
+        .map_err(|e| e.to_string())
 }
 
 /// Charges the way from JSON to a message and back.
@@ -201,7 +270,11 @@ fn charge_conversion(value: &Value) {
 }
 
 /// Merges the value of a change, or applies its operations.
-fn patch_value<O, M>(target: &mut Value, type_url: &str, change: &Change<O, M>) -> Result<(), String> {
+fn patch_value<O, M>(
+    target: &mut Value,
+    type_url: &str,
+    change: &Change<O, M>,
+) -> Result<(), String> {
     if change.value.is_none() {
         return give_way(target, type_url, &Value::Null, |target| {
             json_patch::apply(target, change.json_patches.as_deref().unwrap_or_default())?;
@@ -210,7 +283,9 @@ fn patch_value<O, M>(target: &mut Value, type_url: &str, change: &Change<O, M>) 
         });
     }
     let patch = parsed(change.value.as_deref())?;
-    give_way(target, type_url, &patch, |target| merge_into(target, type_url, &patch))
+    give_way(target, type_url, &patch, |target| {
+        merge_into(target, type_url, &patch)
+    })
 }
 
 fn merge_into(target: &mut Value, type_url: &str, patch: &Value) -> Result<(), String> {

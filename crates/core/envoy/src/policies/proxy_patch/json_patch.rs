@@ -1,5 +1,5 @@
-//! JSON Patch (RFC 6902) as upstream reads it: negative indices count from the end, what is not there may be removed, and what a new value is put
-//! into comes into being.
+//! JSON Patch (RFC 6902) as upstream reads it: negative indices count from the end, what is not
+//! there may be removed, and what a new value is put into comes into being.
 
 use ikada_model::kinds::mesh_proxy_patch::{JsonPatch, PatchOperation};
 use ikada_policy::budget;
@@ -7,7 +7,9 @@ use serde_json::{Map, Value};
 
 /// Applies operations one after another; the text says which one cannot be done.
 pub(super) fn apply(document: &mut Value, patches: &[JsonPatch]) -> Result<(), String> {
-    patches.iter().enumerate().try_for_each(|(i, patch)| one(document, patch).map_err(|why| format!("jsonPatches[{i}]: {why}")))
+    patches.iter().enumerate().try_for_each(|(i, patch)| {
+        one(document, patch).map_err(|why| format!("jsonPatches[{i}]: {why}"))
+    })
 }
 
 fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
@@ -23,22 +25,30 @@ fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
         value.clone()
     };
     match patch.op {
-        PatchOperation::Add => add(document, &path, patch.value.as_ref().map(placed).unwrap_or_default()),
+        PatchOperation::Add => add(
+            document,
+            &path,
+            patch.value.as_ref().map(placed).unwrap_or_default(),
+        ),
         PatchOperation::Remove => {
             take(document, &path);
             Ok(())
         }
         PatchOperation::Replace => {
-            *find(document, &path).ok_or_else(|| nothing(&patch.path))? = patch.value.as_ref().map(placed).unwrap_or_default();
+            *find(document, &path).ok_or_else(|| nothing(&patch.path))? =
+                patch.value.as_ref().map(placed).unwrap_or_default();
             Ok(())
         }
         PatchOperation::Copy => {
             let from = from()?;
-            let value = find(document, &from).map(|value| placed(value)).ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
+            let value = find(document, &from)
+                .map(|value| placed(value))
+                .ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
             add(document, &path, value)
         }
         PatchOperation::Move => {
-            let value = take(document, &from()?).ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
+            let value = take(document, &from()?)
+                .ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
             budget::depth(path.len(), &value);
             budget::read(&value);
             add(document, &path, value)
@@ -50,15 +60,26 @@ fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
 pub(crate) fn tokens(path: &str) -> Result<Vec<String>, String> {
     budget::steps(path.len());
     let Some(rest) = path.strip_prefix('/') else {
-        return if path.is_empty() { Ok(Vec::new()) } else { Err(format!("path {path:?} does not begin with a slash")) };
+        return if path.is_empty() {
+            Ok(Vec::new())
+        } else {
+            Err(format!("path {path:?} does not begin with a slash"))
+        };
     };
-    Ok(rest.split('/').map(|t| t.replace("~1", "/").replace("~0", "~")).collect())
+    Ok(rest
+        .split('/')
+        .map(|t| t.replace("~1", "/").replace("~0", "~"))
+        .collect())
 }
 
 /// Index of an element; `length` of them can be meant.
 fn index(token: &str, length: usize) -> Option<usize> {
     let index: i64 = token.parse().ok()?;
-    let index = if index < 0 { length.checked_sub(usize::try_from(index.unsigned_abs()).ok()?)? } else { usize::try_from(index).ok()? };
+    let index = if index < 0 {
+        length.checked_sub(usize::try_from(index.unsigned_abs()).ok()?)?
+    } else {
+        usize::try_from(index).ok()?
+    };
     (index < length).then_some(index)
 }
 
@@ -71,7 +92,9 @@ fn find<'v>(document: &'v mut Value, path: &[String]) -> Option<&'v mut Value> {
 }
 
 fn take(document: &mut Value, path: &[String]) -> Option<Value> {
-    let Some((last, parents)) = path.split_last() else { return Some(document.take()) };
+    let Some((last, parents)) = path.split_last() else {
+        return Some(document.take());
+    };
     match find(document, parents)? {
         Value::Object(fields) => fields.remove(last),
         Value::Array(items) => index(last, items.len()).map(|i| items.remove(i)),
@@ -87,8 +110,16 @@ fn add(document: &mut Value, path: &[String], value: Value) -> Result<(), String
     let mut at = document;
     for (i, token) in parents.iter().enumerate() {
         // What comes next says whether this is a list.
-        let list = path.get(i + 1).is_some_and(|next| next == "-" || next.parse::<i64>().is_ok());
-        let new = || if list { Value::Array(Vec::new()) } else { Value::Object(Map::new()) };
+        let list = path
+            .get(i + 1)
+            .is_some_and(|next| next == "-" || next.parse::<i64>().is_ok());
+        let new = || {
+            if list {
+                Value::Array(Vec::new())
+            } else {
+                Value::Object(Map::new())
+            }
+        };
         at = match at {
             Value::Object(fields) => fields.entry(token.clone()).or_insert_with(new),
             Value::Array(items) => {
@@ -96,7 +127,12 @@ fn add(document: &mut Value, path: &[String], value: Value) -> Result<(), String
                     items.push(new());
                 }
                 let last = items.len().saturating_sub(1);
-                let i = if token == "-" { last } else { index(token, items.len()).ok_or_else(|| format!("a list has no element {token:?}"))? };
+                let i = if token == "-" {
+                    last
+                } else {
+                    index(token, items.len())
+                        .ok_or_else(|| format!("a list has no element {token:?}"))?
+                };
                 items.get_mut(i).ok_or("a list is empty")?
             }
             _ => return Err(format!("{token:?} is not in an object or a list")),
@@ -106,10 +142,15 @@ fn add(document: &mut Value, path: &[String], value: Value) -> Result<(), String
         Value::Object(fields) => drop(fields.insert(last.clone(), value)),
         Value::Array(items) if last == "-" => items.push(value),
         Value::Array(items) => {
-            let i = index(last, items.len() + 1).ok_or_else(|| format!("a list has no place {last:?}"))?;
+            let i = index(last, items.len() + 1)
+                .ok_or_else(|| format!("a list has no place {last:?}"))?;
             items.insert(i, value);
         }
-        _ => return Err(format!("{last:?} cannot be put into what is neither an object nor a list")),
+        _ => {
+            return Err(format!(
+                "{last:?} cannot be put into what is neither an object nor a list"
+            ));
+        }
     }
     Ok(())
 }
@@ -129,20 +170,54 @@ mod tests {
         let list = json!({"l": [1, 2, 3], "o": {"a/b": 1}});
         let of = |op: &str, path: &str, more: Value| {
             let mut patch = json!({"op": op, "path": path});
-            patch.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            patch
+                .as_object_mut()
+                .unwrap()
+                .extend(more.as_object().unwrap().clone());
             patched(list.clone(), json!([patch]))
         };
         let value = |v: i32| json!({ "value": v });
-        assert_eq!(of("add", "/l/-", value(4)).unwrap()["l"], json!([1, 2, 3, 4]));
-        assert_eq!(of("add", "/l/-1", value(4)).unwrap()["l"], json!([1, 2, 3, 4]));
-        assert_eq!(of("add", "/l/0", value(4)).unwrap()["l"], json!([4, 1, 2, 3]));
-        assert_eq!(of("add", "/x/0/y", value(4)).unwrap()["x"], json!([{"y": 4}]));
-        assert_eq!(of("remove", "/l/-1", json!({})).unwrap()["l"], json!([1, 2]));
+        assert_eq!(
+            of("add", "/l/-", value(4)).unwrap()["l"],
+            json!([1, 2, 3, 4])
+        );
+        assert_eq!(
+            of("add", "/l/-1", value(4)).unwrap()["l"],
+            json!([1, 2, 3, 4])
+        );
+        assert_eq!(
+            of("add", "/l/0", value(4)).unwrap()["l"],
+            json!([4, 1, 2, 3])
+        );
+        assert_eq!(
+            of("add", "/x/0/y", value(4)).unwrap()["x"],
+            json!([{"y": 4}])
+        );
+        assert_eq!(
+            of("remove", "/l/-1", json!({})).unwrap()["l"],
+            json!([1, 2])
+        );
         assert_eq!(of("remove", "/l/7/x", json!({})).unwrap(), list);
-        assert_eq!(of("replace", "/o/a~1b", value(4)).unwrap()["o"], json!({"a/b": 4}));
-        assert_eq!(of("move", "/l/0", json!({"from": "/l/2"})).unwrap()["l"], json!([3, 1, 2]));
-        assert_eq!(of("copy", "/o/c", json!({"from": "/l"})).unwrap()["o"]["c"], json!([1, 2, 3]));
-        assert_eq!(of("replace", "/no", value(4)).unwrap_err(), "jsonPatches[0]: there is nothing at \"/no\"");
-        assert!(of("add", "/l/5", value(4)).is_err() && of("add", "/l/0/x", value(4)).is_err() && of("add", "x", value(4)).is_err());
+        assert_eq!(
+            of("replace", "/o/a~1b", value(4)).unwrap()["o"],
+            json!({"a/b": 4})
+        );
+        assert_eq!(
+            of("move", "/l/0", json!({"from": "/l/2"})).unwrap()["l"],
+            json!([3, 1, 2])
+        );
+        assert_eq!(
+            of("copy", "/o/c", json!({"from": "/l"})).unwrap()["o"]["c"],
+            json!([1, 2, 3])
+        );
+        assert_eq!(
+            of("replace", "/no", value(4)).unwrap_err(),
+            "jsonPatches[0]: there is nothing at \"/no\""
+        );
+        assert!(
+            of("add", "/l/5", value(4)).is_err()
+                && of("add", "/l/0/x", value(4)).is_err()
+                && of("add", "x", value(4)).is_err()
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! MeshProxyPatch: users change what was generated, after everything else.
 //!
-//! Each cluster and listener goes through all modifications by itself, in its JSON form, in which policies write them. Only those that a modification
-//! is about are read, and what comes out is remembered: proxies have many resources in common.
+//! Each cluster and listener goes through all modifications by itself, in its JSON form, in which
+//! policies write them. Only those that a modification is about are read, and what comes out is
+//! remembered: proxies have many resources in common.
 
 mod additions;
 mod change;
@@ -49,7 +50,10 @@ struct Names {
     origin_of_listener: &'static str,
 }
 
-const OF_PATCH: Names = Names { list: "appendModifications", origin_of_listener: "mesh-proxy-patch" };
+const OF_PATCH: Names = Names {
+    list: "appendModifications",
+    origin_of_listener: "mesh-proxy-patch",
+};
 
 /// Whether the proxy has a MeshProxyPatch or a ProxyTemplate.
 pub(crate) fn applies(proxy: &ProxyView<'_>, rules: &TypedMatch) -> bool {
@@ -57,22 +61,44 @@ pub(crate) fn applies(proxy: &ProxyView<'_>, rules: &TypedMatch) -> bool {
 }
 
 /// Encodes the resources of a proxy, and applies its MeshProxyPatches and then its ProxyTemplate.
-pub(crate) fn patch(proxy: &ProxyView<'_>, rules: &TypedMatch, outbounds: &[Outbound], set: ResourceSet) -> Result<Vec<Generated>, GenerateError> {
+pub(crate) fn patch(
+    proxy: &ProxyView<'_>,
+    rules: &TypedMatch,
+    outbounds: &[Outbound],
+    set: ResourceSet,
+) -> Result<Vec<Generated>, GenerateError> {
     let template = Template::of(proxy);
     if rules.single.is_none() && template.is_none() {
         return set.finish();
     }
     let (of_outbounds, mut resources) = (set.shared(), set.finish()?);
     let origins = Origins::of(proxy, outbounds, &of_outbounds, &resources)?;
-    if let Some(rule) = rules.single.as_ref().filter(|_| template.as_ref().is_none_or(Template::imports_policies)) {
-        let with_origins = resources.into_iter().map(|r| (origins.get(&r).to_owned(), r)).collect();
+    if let Some(rule) = rules
+        .single
+        .as_ref()
+        .filter(|_| template.as_ref().is_none_or(Template::imports_policies))
+    {
+        let with_origins = resources
+            .into_iter()
+            .map(|r| (origins.get(&r).to_owned(), r))
+            .collect();
         resources = budget::for_kind(Kind::MeshProxyPatch, || {
-            let modifications = conf::read::<Conf>(&rule.conf).append_modifications.unwrap_or_default();
-            modify(proxy, &rules.policies, OF_PATCH, &modifications, with_origins)
+            let modifications = conf::read::<Conf>(&rule.conf)
+                .append_modifications
+                .unwrap_or_default();
+            modify(
+                proxy,
+                &rules.policies,
+                OF_PATCH,
+                &modifications,
+                with_origins,
+            )
         })?;
     }
     match template {
-        Some(template) => budget::for_kind(Kind::ProxyTemplate, || template.apply(proxy, &origins, resources)),
+        Some(template) => budget::for_kind(Kind::ProxyTemplate, || {
+            template.apply(proxy, &origins, resources)
+        }),
         None => Ok(resources),
     }
 }
@@ -87,15 +113,32 @@ fn modify(
 ) -> Result<Vec<Generated>, GenerateError> {
     let identities: Arc<[ByPtr<Resource>]> = policies.iter().cloned().map(ByPtr).collect();
     let apply = |item: Item, modifications: &[Prepared<'_>]| {
-        let Some(generated) = &item.generated else { return item.modify(modifications, settle::settle) };
-        let (origin, name, bytes) = (item.origin.clone(), item.name.clone(), generated.bytes.clone());
-        let key = PatchedKey { policies: identities.clone(), type_url: item.type_url, origin, name, bytes };
-        proxy.memo.intern(key, || item.modify(modifications, settle::settle))
+        let Some(generated) = &item.generated else {
+            return item.modify(modifications, settle::settle);
+        };
+        let (origin, name, bytes) = (
+            item.origin.clone(),
+            item.name.clone(),
+            generated.bytes.clone(),
+        );
+        let key = PatchedKey {
+            policies: identities.clone(),
+            type_url: item.type_url,
+            origin,
+            name,
+            bytes,
+        };
+        proxy
+            .memo
+            .intern(key, || item.modify(modifications, settle::settle))
     };
     apply_with(resources, names, modifications, apply).map_err(|message| {
         // Modifications of several policies add up, and cannot be told apart any more.
         let policies: Vec<String> = policies.iter().map(|p| p.key.to_string()).collect();
-        GenerateError::Invalid { resource: policies.join(", "), message }
+        GenerateError::Invalid {
+            resource: policies.join(", "),
+            message,
+        }
     })
 }
 
@@ -114,16 +157,27 @@ impl Remembered for PatchedKey {
     const LIMIT: usize = 64 << 20;
     /// The key holds the resource as it was, which has about the same size.
     fn weight(patched: &Patched) -> usize {
-        4096 + 2 * patched.iter().flatten().map(|resource| resource.bytes.len()).sum::<usize>()
+        4096 + 2 * patched
+            .iter()
+            .flatten()
+            .map(|resource| resource.bytes.len())
+            .sum::<usize>()
     }
 }
 
-/// What becomes of a resource: nothing when it is removed. The error names the modification that cannot be done.
+/// What becomes of a resource: nothing when it is removed. The error names the modification that
+/// cannot be done.
 type Patched = Result<Option<Generated>, String>;
 
-/// Changes clusters and listeners, each given with what it was generated for. The result is ordered by type and name.
-pub fn apply_modifications(resources: Vec<(String, Generated)>, modifications: &[Modification]) -> Result<Vec<Generated>, String> {
-    apply_with(resources, OF_PATCH, modifications, |item, modifications| item.modify(modifications, |_| {}))
+/// Changes clusters and listeners, each given with what it was generated for. The result is ordered
+/// by type and name.
+pub fn apply_modifications(
+    resources: Vec<(String, Generated)>,
+    modifications: &[Modification],
+) -> Result<Vec<Generated>, String> {
+    apply_with(resources, OF_PATCH, modifications, |item, modifications| {
+        item.modify(modifications, |_| {})
+    })
 }
 
 fn apply_with(
@@ -132,12 +186,23 @@ fn apply_with(
     modifications: &[Modification],
     apply: impl Fn(Item, &[Prepared<'_>]) -> Patched,
 ) -> Result<Vec<Generated>, String> {
-    let prepared: Vec<Prepared<'_>> = modifications.iter().enumerate().map(|(i, m)| Prepared::of(names.list, i, m)).collect::<Result<_, _>>()?;
+    let prepared: Vec<Prepared<'_>> = modifications
+        .iter()
+        .enumerate()
+        .map(|(i, m)| Prepared::of(names.list, i, m))
+        .collect::<Result<_, _>>()?;
     let mut out = Vec::with_capacity(resources.len());
     for (origin, generated) in resources {
         if matches!(generated.type_url, type_urls::CLUSTER | type_urls::LISTENER) {
             let (type_url, name) = (generated.type_url, generated.name.clone());
-            let item = Item { origin, type_url, name, generated: Some(generated), value: None, changed: false };
+            let item = Item {
+                origin,
+                type_url,
+                name,
+                generated: Some(generated),
+                value: None,
+                changed: false,
+            };
             out.extend(apply(item, &prepared)?);
         } else {
             out.push(generated);
@@ -146,18 +211,36 @@ fn apply_with(
     // What was added is changed by what comes after it.
     for (i, p) in prepared.iter().enumerate() {
         if let Some((type_url, value)) = p.added.clone() {
-            let origin = if type_url == type_urls::CLUSTER { ORIGIN_OF_CLUSTER } else { names.origin_of_listener };
-            let item = Item { origin: origin.to_owned(), type_url, name: name_of(&value), generated: None, value: Some(value), changed: true };
+            let origin = if type_url == type_urls::CLUSTER {
+                ORIGIN_OF_CLUSTER
+            } else {
+                names.origin_of_listener
+            };
+            let item = Item {
+                origin: origin.to_owned(),
+                type_url,
+                name: name_of(&value),
+                generated: None,
+                value: Some(value),
+                changed: true,
+            };
             out.extend(apply(item, prepared.get(i + 1..).unwrap_or_default())?);
         }
     }
     let rank = |r: &Generated| type_urls::ALL.iter().position(|t| *t == r.type_url);
-    let sorted: BTreeMap<_, Generated> = out.into_iter().map(|r| ((rank(&r), r.name.clone()), r)).collect();
+    let sorted: BTreeMap<_, Generated> = out
+        .into_iter()
+        .map(|r| ((rank(&r), r.name.clone()), r))
+        .collect();
     Ok(sorted.into_values().collect())
 }
 
 fn name_of(resource: &Value) -> Arc<str> {
-    resource.get("name").and_then(Value::as_str).unwrap_or_default().into()
+    resource
+        .get("name")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        .into()
 }
 
 /// A modification with the resource that it adds.
@@ -171,12 +254,32 @@ struct Prepared<'m> {
 }
 
 impl<'m> Prepared<'m> {
-    fn of(list: &'static str, index: usize, modification: &'m Modification) -> Result<Self, String> {
-        let cluster = modification.cluster.as_ref().filter(|c| c.operation == Operation::Add).map(|c| (type_urls::CLUSTER, &c.value));
-        let listener = modification.listener.as_ref().filter(|c| c.operation == Operation::Add).map(|c| (type_urls::LISTENER, &c.value));
-        let added = cluster.or(listener).map(|(type_url, text)| change::written(type_url, text.as_deref()).map(|value| (type_url, value)));
+    fn of(
+        list: &'static str,
+        index: usize,
+        modification: &'m Modification,
+    ) -> Result<Self, String> {
+        let cluster = modification
+            .cluster
+            .as_ref()
+            .filter(|c| c.operation == Operation::Add)
+            .map(|c| (type_urls::CLUSTER, &c.value));
+        let listener = modification
+            .listener
+            .as_ref()
+            .filter(|c| c.operation == Operation::Add)
+            .map(|c| (type_urls::LISTENER, &c.value));
+        let added = cluster.or(listener).map(|(type_url, text)| {
+            change::written(type_url, text.as_deref()).map(|value| (type_url, value))
+        });
         let steps = 8 + serde_json::to_vec(modification).map_or(0, |text| text.len() / 256);
-        Ok(Prepared { list, index, modification, steps, added: added.transpose().map_err(|why| at(list, index, &why))? })
+        Ok(Prepared {
+            list,
+            index,
+            modification,
+            steps,
+            added: added.transpose().map_err(|why| at(list, index, &why))?,
+        })
     }
 }
 
@@ -201,15 +304,23 @@ impl Item {
     fn modify(self, modifications: &[Prepared<'_>], last: fn(&mut Value)) -> Patched {
         let before = self.generated.as_ref().map(|generated| generated.version);
         let patched = budget::temporary(|| self.modify_all(modifications, last))?;
-        patched.iter().filter(|resource| Some(resource.version) != before).for_each(crate::budget::keep);
+        patched
+            .iter()
+            .filter(|resource| Some(resource.version) != before)
+            .for_each(crate::budget::keep);
         Ok(patched)
     }
     fn modify_all(mut self, modifications: &[Prepared<'_>], last: fn(&mut Value)) -> Patched {
         for m in modifications {
             budget::steps(m.steps);
             // Something else takes its place.
-            let replaced = m.added.as_ref().is_some_and(|(type_url, value)| *type_url == self.type_url && name_of(value) == self.name);
-            if replaced || !change::modify(&mut self, m.modification).map_err(|why| at(m.list, m.index, &why))? {
+            let replaced = m.added.as_ref().is_some_and(|(type_url, value)| {
+                *type_url == self.type_url && name_of(value) == self.name
+            });
+            if replaced
+                || !change::modify(&mut self, m.modification)
+                    .map_err(|why| at(m.list, m.index, &why))?
+            {
                 return Ok(None);
             }
         }
@@ -233,7 +344,12 @@ impl Item {
             (_, value) => {
                 let value = value.unwrap_or_default();
                 let bytes = merge::encode(json::read(self.type_url, &value)?);
-                Ok(Generated { name: name_of(&value), type_url: self.type_url, version: version(&bytes), bytes: bytes.into() })
+                Ok(Generated {
+                    name: name_of(&value),
+                    type_url: self.type_url,
+                    version: version(&bytes),
+                    bytes: bytes.into(),
+                })
             }
         }
     }

@@ -1,4 +1,5 @@
-//! ProxyTemplate: keeps the profiles that it imports, adds its raw resources, and applies its modifications as a MeshProxyPatch would.
+//! ProxyTemplate: keeps the profiles that it imports, adds its raw resources, and applies its
+//! modifications as a MeshProxyPatch would.
 
 use super::{Names, OF_PATCH, ORIGIN_OF_CLUSTER, modify, origin::Origins};
 use crate::{
@@ -21,7 +22,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 pub(in crate::policies) const LEGACY: Legacy = Legacy::of(Kind::ProxyTemplate);
 
-const NAMES: Names = Names { list: "conf.modifications", origin_of_listener: ORIGIN_OF_CLUSTER };
+const NAMES: Names = Names {
+    list: "conf.modifications",
+    origin_of_listener: ORIGIN_OF_CLUSTER,
+};
 const ORIGIN_OF_RAW: &str = "proxy-template-raw";
 const SIDECAR: &str = "default-proxy";
 const GATEWAY: &str = "gateway-proxy";
@@ -40,14 +44,24 @@ impl Remembered for RawKey {
     type Value = Result<Vec<Generated>, String>;
     const LIMIT: usize = 4096 * FEW;
     fn weight(raw: &Self::Value) -> usize {
-        4096 + raw.iter().flatten().map(|resource| resource.bytes.len()).sum::<usize>()
+        4096 + raw
+            .iter()
+            .flatten()
+            .map(|resource| resource.bytes.len())
+            .sum::<usize>()
     }
 }
 
 impl<'a> Template<'a> {
     pub(super) fn of(proxy: &ProxyView<'a>) -> Option<Template<'a>> {
-        let resource = for_proxy(proxy.world.list_in(Kind::ProxyTemplate, proxy.mesh_name), proxy.dataplane)?;
-        Some(Template { resource, conf: &resource.view::<ProxyTemplate>()?.conf })
+        let resource = for_proxy(
+            proxy.world.list_in(Kind::ProxyTemplate, proxy.mesh_name),
+            proxy.dataplane,
+        )?;
+        Some(Template {
+            resource,
+            conf: &resource.view::<ProxyTemplate>()?.conf,
+        })
     }
 
     fn imports(&self, profile: &str) -> bool {
@@ -59,50 +73,115 @@ impl<'a> Template<'a> {
         self.imports(SIDECAR) || self.imports(GATEWAY)
     }
 
-    /// Whether an imported profile has the resource. Secrets always stay, so that raw listeners can use the mesh's certificates.
+    /// Whether an imported profile has the resource. Secrets always stay, so that raw listeners can
+    /// use the mesh's certificates.
     fn keeps(&self, proxy: &ProxyView<'_>, origin: &str, resource: &Generated) -> bool {
         match origin {
             _ if resource.type_url == type_urls::SECRET => true,
-            "inbound" | "outbound" | "direct-access" | "probe" | "ingress" | "egress" => self.imports(SIDECAR),
+            "inbound" | "outbound" | "direct-access" | "probe" | "ingress" | "egress" => {
+                self.imports(SIDECAR)
+            }
             "gateway" => self.imports(GATEWAY),
-            _ if matches!(resource.type_url, type_urls::CLUSTER | type_urls::LISTENER) => self.imports_policies(),
-            _ => self.imports(if proxy.dataplane.is_builtin_gateway() { GATEWAY } else { SIDECAR }),
+            _ if matches!(resource.type_url, type_urls::CLUSTER | type_urls::LISTENER) => {
+                self.imports_policies()
+            }
+            _ => self.imports(if proxy.dataplane.is_builtin_gateway() {
+                GATEWAY
+            } else {
+                SIDECAR
+            }),
         }
     }
 
-    pub(super) fn apply(&self, proxy: &ProxyView<'_>, origins: &Origins, generated: Vec<Generated>) -> Result<Vec<Generated>, GenerateError> {
-        let invalid = |message| GenerateError::Invalid { resource: self.resource.key.to_string(), message };
-        let raw = proxy.memo.intern(RawKey(ByPtr(self.resource.clone())), || encode_all(&self.conf.resources)).map_err(invalid)?;
-        let replaced: BTreeSet<(&str, &str)> = raw.iter().map(|resource| (resource.type_url, &*resource.name)).collect();
+    pub(super) fn apply(
+        &self,
+        proxy: &ProxyView<'_>,
+        origins: &Origins,
+        generated: Vec<Generated>,
+    ) -> Result<Vec<Generated>, GenerateError> {
+        let invalid = |message| GenerateError::Invalid {
+            resource: self.resource.key.to_string(),
+            message,
+        };
+        let raw = proxy
+            .memo
+            .intern(RawKey(ByPtr(self.resource.clone())), || {
+                encode_all(&self.conf.resources)
+            })
+            .map_err(invalid)?;
+        let replaced: BTreeSet<(&str, &str)> = raw
+            .iter()
+            .map(|resource| (resource.type_url, &*resource.name))
+            .collect();
         let origin = |resource: &Generated| match resource.type_url {
             type_urls::CLUSTER if !origins.knows(resource) => ORIGIN_OF_CLUSTER,
             type_urls::LISTENER if !origins.knows(resource) => OF_PATCH.origin_of_listener,
             _ => origins.get(resource),
         };
-        let endpoints_before = generated.iter().filter(|r| r.type_url == type_urls::ENDPOINT).count();
-        let kept = generated.into_iter().filter(|r| self.keeps(proxy, origin(r), r) && !replaced.contains(&(r.type_url, &*r.name)));
+        let endpoints_before = generated
+            .iter()
+            .filter(|r| r.type_url == type_urls::ENDPOINT)
+            .count();
+        let kept = generated.into_iter().filter(|r| {
+            self.keeps(proxy, origin(r), r) && !replaced.contains(&(r.type_url, &*r.name))
+        });
         let all = kept
             .map(|r| (origin(&r).to_owned(), r))
-            .chain(raw.iter().inspect(|r| crate::budget::keep(r)).map(|r| (ORIGIN_OF_RAW.to_owned(), r.clone())))
+            .chain(
+                raw.iter()
+                    .inspect(|r| crate::budget::keep(r))
+                    .map(|r| (ORIGIN_OF_RAW.to_owned(), r.clone())),
+            )
             .collect();
         budget::bytes(2 * self.resource.spec.text().len());
-        let modifications: Vec<Modification> = self.conf.modifications.iter().map(proxy_template::Modification::successor).collect();
-        let mut resources = modify(proxy, std::slice::from_ref(self.resource), NAMES, &modifications, all)?;
+        let modifications: Vec<Modification> = self
+            .conf
+            .modifications
+            .iter()
+            .map(proxy_template::Modification::successor)
+            .collect();
+        let mut resources = modify(
+            proxy,
+            std::slice::from_ref(self.resource),
+            NAMES,
+            &modifications,
+            all,
+        )?;
 
         // The endpoints of a removed cluster go with it.
-        let clusters: BTreeSet<Arc<str>> = resources.iter().filter(|r| r.type_url == type_urls::CLUSTER).map(|r| r.name.clone()).collect();
-        resources.retain(|r| r.type_url != type_urls::ENDPOINT || clusters.contains(&r.name) || replaced.contains(&(r.type_url, &*r.name)));
+        let clusters: BTreeSet<Arc<str>> = resources
+            .iter()
+            .filter(|r| r.type_url == type_urls::CLUSTER)
+            .map(|r| r.name.clone())
+            .collect();
+        resources.retain(|r| {
+            r.type_url != type_urls::ENDPOINT
+                || clusters.contains(&r.name)
+                || replaced.contains(&(r.type_url, &*r.name))
+        });
         let has_raw_endpoints = raw.iter().any(|r| r.type_url == type_urls::ENDPOINT);
-        if has_raw_endpoints || resources.iter().filter(|r| r.type_url == type_urls::ENDPOINT).count() != endpoints_before {
-            // Replacing only the endpoints would undo this. A generation that has read a Dataplane itself is always repeated as a whole.
-            proxy.world.note(Input::Resource(proxy.context.dataplane.key.clone()));
+        if has_raw_endpoints
+            || resources
+                .iter()
+                .filter(|r| r.type_url == type_urls::ENDPOINT)
+                .count()
+                != endpoints_before
+        {
+            // Replacing only the endpoints would undo this. A generation that has read a Dataplane
+            // itself is always repeated as a whole.
+            proxy
+                .world
+                .note(Input::Resource(proxy.context.dataplane.key.clone()));
         }
         Ok(resources)
     }
 }
 
 fn encode_all(all: &[RawResource]) -> Result<Vec<Generated>, String> {
-    all.iter().enumerate().map(|(i, raw)| encode(raw).map_err(|why| format!("conf.resources[{i}]: {why}"))).collect()
+    all.iter()
+        .enumerate()
+        .map(|(i, raw)| encode(raw).map_err(|why| format!("conf.resources[{i}]: {why}")))
+        .collect()
 }
 
 fn encode(raw: &RawResource) -> Result<Generated, String> {
@@ -111,9 +190,18 @@ fn encode(raw: &RawResource) -> Result<Generated, String> {
     budget::copy(&value);
     let written = value["@type"].as_str().unwrap_or_default();
     let is_meant = |type_url: &&str| type_url.rsplit('/').next() == written.rsplit('/').next();
-    let type_url = type_urls::ALL.into_iter().find(is_meant).ok_or_else(|| format!("proxies do not ask for resources of type {written:?}"))?;
+    let type_url = type_urls::ALL
+        .into_iter()
+        .find(is_meant)
+        .ok_or_else(|| format!("proxies do not ask for resources of type {written:?}"))?;
     let message = lenient::read(type_url, &value).map_err(|e| e.to_string())?;
     // Envoy knows a resource by the name inside it.
-    let own_name = ["name", "clusterName", "cluster_name"].into_iter().find_map(|field| value[field].as_str());
-    Ok(of_bytes(type_url, own_name.unwrap_or(raw.name.as_str()), merge::encode(message)))
+    let own_name = ["name", "clusterName", "cluster_name"]
+        .into_iter()
+        .find_map(|field| value[field].as_str());
+    Ok(of_bytes(
+        type_url,
+        own_name.unwrap_or(raw.name.as_str()),
+        merge::encode(message),
+    ))
 }

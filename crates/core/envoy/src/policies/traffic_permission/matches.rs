@@ -28,8 +28,8 @@ use ikada_model::{Kri, Match, ValueMatch, kinds::mesh_traffic_permission::Ambigu
 use ikada_policy::{InboundRule, budget};
 use serde_json::Value;
 
-/// A conf or a part of it, as it is stored. Not the type of the kind: of a list with one match that nobody can read the others still count, and
-/// that one denies everyone or lets nobody in.
+/// A conf or a part of it, as it is stored. Not the type of the kind: of a list with one match that
+/// nobody can read the others still count, and that one denies everyone or lets nobody in.
 #[derive(Clone, Copy)]
 struct Conf<'a>(&'a Value);
 
@@ -45,33 +45,47 @@ impl<'a> Conf<'a> {
         self.0.as_str()
     }
     fn items(self) -> impl Iterator<Item = Conf<'a>> {
-        self.0.as_array().map_or(&[][..], Vec::as_slice).iter().map(Conf)
+        self.0
+            .as_array()
+            .map_or(&[][..], Vec::as_slice)
+            .iter()
+            .map(Conf)
     }
 }
 
 /// Deny goes before allow across all policies, so their order does not matter.
-/// A connection that is not HTTP has no path or method, so an item with such conditions denies its whole client there, or allows nobody.
+/// A connection that is not HTTP has no path or method, so an item with such conditions denies its
+/// whole client there, or allows nobody.
 pub(super) fn by_matches(mesh: &str, rules: &[InboundRule], is_http: bool) -> Access {
     let entries = |fields: &[&str], action: Action| -> Vec<FieldMatcher> {
         rules
             .iter()
             .filter_map(|r| {
                 let conf = Conf(&r.conf);
-                let matches: Vec<Conf<'_>> = fields.iter().flat_map(|f| conf.at(f).items()).collect();
+                let matches: Vec<Conf<'_>> =
+                    fields.iter().flat_map(|f| conf.at(f).items()).collect();
                 Some(FieldMatcher {
-                    predicate: Some(or(matches.iter().filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http)).collect())?),
+                    predicate: Some(or(matches
+                        .iter()
+                        .filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http))
+                        .collect())?),
                     on_match: Some(on_match(&Kri::of(&r.origin.policy).to_string(), action)),
                 })
             })
             .collect()
     };
     let matcher = |matchers: Vec<FieldMatcher>| Matcher {
-        matcher_type: (!matchers.is_empty()).then_some(MatcherType::MatcherList(MatcherList { matchers })),
+        matcher_type: (!matchers.is_empty())
+            .then_some(MatcherType::MatcherList(MatcherList { matchers })),
         on_no_match: Some(Box::new(on_match("default", Action::Deny))),
     };
     let mut all = Vec::new();
     // A denial of everyone leaves nothing to tell apart.
-    if !rules.iter().flat_map(|r| Conf(&r.conf).at("deny").items()).any(|m| all_of(mesh, m).is_none()) {
+    if !rules
+        .iter()
+        .flat_map(|r| Conf(&r.conf).at("deny").items())
+        .any(|m| all_of(mesh, m).is_none())
+    {
         all.extend(entries(&["deny"], Action::Deny));
         all.extend(entries(&["allow", "allowWithShadowDeny"], Action::Allow));
     }
@@ -81,54 +95,88 @@ pub(super) fn by_matches(mesh: &str, rules: &[InboundRule], is_http: bool) -> Ac
         .flat_map(|r| ["deny", "allow", "allowWithShadowDeny"].map(|f| Conf(&r.conf).at(f)))
         .flat_map(Conf::items)
         .any(|m| m.at("sni").is_set());
-    let lists = rules.iter().flat_map(|r| ["deny", "allow", "allowWithShadowDeny"].map(|f| Conf(&r.conf).at(f)));
+    let lists = rules
+        .iter()
+        .flat_map(|r| ["deny", "allow", "allowWithShadowDeny"].map(|f| Conf(&r.conf).at(f)));
     let reads_paths = lists.flat_map(Conf::items).any(|m| m.at("path").is_set());
-    let rejects_slashes = rules.iter().any(|r| Conf(&r.conf).at("ambiguousSlashes").text() == Some("Reject"));
+    let rejects_slashes = rules
+        .iter()
+        .any(|r| Conf(&r.conf).at("ambiguousSlashes").text() == Some("Reject"));
     Access {
         matcher: Some(matcher(all)),
         shadow_matcher: (!shadow.is_empty()).then(|| matcher(shadow)),
         needs_sni,
-        paths: reads_paths.then_some(if rejects_slashes { AmbiguousSlashes::Reject } else { AmbiguousSlashes::Normalize }),
+        paths: reads_paths.then_some(if rejects_slashes {
+            AmbiguousSlashes::Reject
+        } else {
+            AmbiguousSlashes::Normalize
+        }),
         ..Default::default()
     }
 }
 
 pub(super) fn extension(name: &str, config: Any) -> TypedExtensionConfig {
-    TypedExtensionConfig { name: name.to_owned(), typed_config: Some(config) }
+    TypedExtensionConfig {
+        name: name.to_owned(),
+        typed_config: Some(config),
+    }
 }
 
 fn on_match(name: &str, action: Action) -> OnMatch {
-    let named = NamedAction { name: name.to_owned(), action: action as i32 };
-    OnMatch { on_match: Some(on_match::OnMatch::Action(extension("envoy.filters.rbac.action", pack(&named)))), ..Default::default() }
+    let named = NamedAction {
+        name: name.to_owned(),
+        action: action as i32,
+    };
+    OnMatch {
+        on_match: Some(on_match::OnMatch::Action(extension(
+            "envoy.filters.rbac.action",
+            pack(&named),
+        ))),
+        ..Default::default()
+    }
 }
 
 pub(super) fn single(input: TypedExtensionConfig, pattern: MatchPattern) -> Predicate {
-    let value = StringMatcher { match_pattern: Some(pattern), ..Default::default() };
+    let value = StringMatcher {
+        match_pattern: Some(pattern),
+        ..Default::default()
+    };
     budget::bytes(size_of::<Predicate>() + 128 + prost::Message::encoded_len(&value));
-    let single = SinglePredicate { input: Some(input), matcher: Some(single_predicate::Matcher::ValueMatch(value)) };
-    Predicate { match_type: Some(MatchType::SinglePredicate(single)) }
+    let single = SinglePredicate {
+        input: Some(input),
+        matcher: Some(single_predicate::Matcher::ValueMatch(value)),
+    };
+    Predicate {
+        match_type: Some(MatchType::SinglePredicate(single)),
+    }
 }
 
 pub(super) fn or(mut all: Vec<Predicate>) -> Option<Predicate> {
     match all.len() {
         0 | 1 => all.pop(),
-        _ => Some(Predicate { match_type: Some(MatchType::OrMatcher(PredicateList { predicate: all })) }),
+        _ => Some(Predicate {
+            match_type: Some(MatchType::OrMatcher(PredicateList { predicate: all })),
+        }),
     }
 }
 
-/// The client of an item together with its conditions on requests. It is `None` if the item matches nothing.
+/// The client of an item together with its conditions on requests. It is `None` if the item matches
+/// nothing.
 fn of_item(mesh: &str, m: Conf<'_>, denies: bool, is_http: bool) -> Option<Predicate> {
     let client = all_of(mesh, m)?;
     match requests::predicates(m.0, denies) {
         Some(none) if none.is_empty() => Some(client),
-        Some(more) if is_http => {
-            Some(Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate: [vec![client], more].concat() })) })
-        }
+        Some(more) if is_http => Some(Predicate {
+            match_type: Some(MatchType::AndMatcher(PredicateList {
+                predicate: [vec![client], more].concat(),
+            })),
+        }),
         _ => denies.then_some(client),
     }
 }
 
-/// `None` when it has no condition, or one that cannot be read: such a match lets nobody in, and as a denial it denies everyone.
+/// `None` when it has no condition, or one that cannot be read: such a match lets nobody in, and as
+/// a denial it denies everyone.
 fn all_of(mesh: &str, m: Conf<'_>) -> Option<Predicate> {
     let pattern = |v: Conf<'_>| {
         let text = v.at("value").text().filter(|t| !t.is_empty())?.to_owned();
@@ -138,7 +186,13 @@ fn all_of(mesh: &str, m: Conf<'_>) -> Option<Predicate> {
             _ => None,
         }
     };
-    let set = |v: Conf<'_>| if v.is_set() { pattern(v).map(Some) } else { Some(None) };
+    let set = |v: Conf<'_>| {
+        if v.is_set() {
+            pattern(v).map(Some)
+        } else {
+            Some(None)
+        }
+    };
     conditions(mesh, set(m.at("spiffeID"))?, set(m.at("sni"))?)
 }
 
@@ -154,29 +208,54 @@ pub(in crate::policies) fn client_matches(mesh: &str, m: &Match) -> Option<Predi
 }
 
 /// Who has such a SPIFFE id, and asks for such a server name.
-fn conditions(mesh: &str, id: Option<MatchPattern>, sni: Option<MatchPattern>) -> Option<Predicate> {
+fn conditions(
+    mesh: &str,
+    id: Option<MatchPattern>,
+    sni: Option<MatchPattern>,
+) -> Option<Predicate> {
     let mut all = Vec::new();
     if let Some(id) = id {
         let input = extension("envoy.matching.inputs.uri_san", pack(&UriSanInput {}));
-        all.extend(or(one_of_names(mesh, id).into_iter().map(|p| single(input.clone(), p)).collect()));
+        all.extend(or(one_of_names(mesh, id)
+            .into_iter()
+            .map(|p| single(input.clone(), p))
+            .collect()));
     }
     if let Some(sni) = sni {
-        all.push(single(extension("envoy.matching.inputs.server_name", pack(&ServerNameInput {})), sni));
+        all.push(single(
+            extension(
+                "envoy.matching.inputs.server_name",
+                pack(&ServerNameInput {}),
+            ),
+            sni,
+        ));
     }
     match all.len() {
         0 | 1 => all.pop(),
-        _ => Some(Predicate { match_type: Some(MatchType::AndMatcher(PredicateList { predicate: all })) }),
+        _ => Some(Predicate {
+            match_type: Some(MatchType::AndMatcher(PredicateList { predicate: all })),
+        }),
     }
 }
 
-/// Patterns of which one fits when a name of a certificate does. Envoy compares all names at once, with commas between them, and certificates
-/// of this mesh have several. Those of other trust domains have one.
+/// Patterns of which one fits when a name of a certificate does. Envoy compares all names at once,
+/// with commas between them, and certificates of this mesh have several. Those of other trust
+/// domains have one.
 fn one_of_names(mesh: &str, name: MatchPattern) -> Vec<MatchPattern> {
-    let of_mesh = |id: &str| id.strip_prefix("spiffe://").and_then(|r| r.strip_prefix(mesh)).is_some_and(|r| r.starts_with('/'));
+    let of_mesh = |id: &str| {
+        id.strip_prefix("spiffe://")
+            .and_then(|r| r.strip_prefix(mesh))
+            .is_some_and(|r| r.starts_with('/'))
+    };
     match &name {
         MatchPattern::Exact(id) if of_mesh(id) => {
             let (first, middle, last) = (format!("{id},"), format!(",{id},"), format!(",{id}"));
-            vec![name, MatchPattern::Prefix(first), MatchPattern::Contains(middle), MatchPattern::Suffix(last)]
+            vec![
+                name,
+                MatchPattern::Prefix(first),
+                MatchPattern::Contains(middle),
+                MatchPattern::Suffix(last),
+            ]
         }
         MatchPattern::Prefix(id) if of_mesh(id) => {
             let later = format!(",{id}");
@@ -196,8 +275,15 @@ mod tests {
 
     fn matcher(conf: &Value) -> Vec<FieldMatcher> {
         let spec = Json::from_value(&json!({"rules": [{"default": conf}]}));
-        let policy = Arc::new(Resource::new(Key::new(Kind::MeshTrafficPermission, "m", "p"), spec));
-        match by_matches("m", &inbound_rules([&policy]), true).matcher.unwrap().matcher_type {
+        let policy = Arc::new(Resource::new(
+            Key::new(Kind::MeshTrafficPermission, "m", "p"),
+            spec,
+        ));
+        match by_matches("m", &inbound_rules([&policy]), true)
+            .matcher
+            .unwrap()
+            .matcher_type
+        {
             Some(MatcherType::MatcherList(list)) => list.matchers,
             _ => Vec::new(),
         }
@@ -207,15 +293,16 @@ mod tests {
     fn fits(p: &Predicate, names: &str) -> bool {
         match p.match_type.as_ref().unwrap() {
             MatchType::OrMatcher(l) => l.predicate.iter().any(|p| fits(p, names)),
-            MatchType::SinglePredicate(SinglePredicate { matcher: Some(single_predicate::Matcher::ValueMatch(v)), .. }) => {
-                match v.match_pattern.as_ref().unwrap() {
-                    MatchPattern::Exact(t) => t == names,
-                    MatchPattern::Prefix(t) => names.starts_with(t),
-                    MatchPattern::Suffix(t) => names.ends_with(t),
-                    MatchPattern::Contains(t) => names.contains(t),
-                    other => panic!("{other:?}"),
-                }
-            }
+            MatchType::SinglePredicate(SinglePredicate {
+                matcher: Some(single_predicate::Matcher::ValueMatch(v)),
+                ..
+            }) => match v.match_pattern.as_ref().unwrap() {
+                MatchPattern::Exact(t) => t == names,
+                MatchPattern::Prefix(t) => names.starts_with(t),
+                MatchPattern::Suffix(t) => names.ends_with(t),
+                MatchPattern::Contains(t) => names.contains(t),
+                other => panic!("{other:?}"),
+            },
             other => panic!("{other:?}"),
         }
     }
@@ -227,15 +314,41 @@ mod tests {
             fits(deny[0].predicate.as_ref().unwrap(), &names.join(","))
         };
         let friend = "spiffe://m/friend";
-        let certificates: [&[&str]; 4] = [&[friend], &[friend, "kuma://a/b"], &["spiffe://m/a", friend, "kuma://a/b"], &["spiffe://m/a", friend]];
+        let certificates: [&[&str]; 4] = [
+            &[friend],
+            &[friend, "kuma://a/b"],
+            &["spiffe://m/a", friend, "kuma://a/b"],
+            &["spiffe://m/a", friend],
+        ];
         for names in certificates {
-            assert!(fits("Exact", friend, names) && fits("Prefix", friend, names) && fits("Prefix", "spiffe://m/fr", names), "{names:?}");
-            assert!(!fits("Exact", "spiffe://m/fr", names) && !fits("Exact", "spiffe://m/friend-2", names), "{names:?}");
+            assert!(
+                fits("Exact", friend, names)
+                    && fits("Prefix", friend, names)
+                    && fits("Prefix", "spiffe://m/fr", names),
+                "{names:?}"
+            );
+            assert!(
+                !fits("Exact", "spiffe://m/fr", names)
+                    && !fits("Exact", "spiffe://m/friend-2", names),
+                "{names:?}"
+            );
         }
-        assert!(!fits("Exact", friend, &["spiffe://m/friend-2", "kuma://a/friend"]));
-        // Certificates of others have one name, and ids that are no longer than a trust domain may stand for several of them.
-        assert!(fits("Exact", "spiffe://other/a", &["spiffe://other/a"]) && fits("Prefix", "spiffe://m", &["spiffe://m/a", "kuma://a/b"]));
-        assert!(!fits("Prefix", "spiffe://mother/a", &["spiffe://m/a", "spiffe://mother/a"]));
+        assert!(!fits(
+            "Exact",
+            friend,
+            &["spiffe://m/friend-2", "kuma://a/friend"]
+        ));
+        // Certificates of others have one name, and ids that are no longer than a trust domain may
+        // stand for several of them.
+        assert!(
+            fits("Exact", "spiffe://other/a", &["spiffe://other/a"])
+                && fits("Prefix", "spiffe://m", &["spiffe://m/a", "kuma://a/b"])
+        );
+        assert!(!fits(
+            "Prefix",
+            "spiffe://mother/a",
+            &["spiffe://m/a", "spiffe://mother/a"]
+        ));
     }
 
     #[test]
@@ -243,9 +356,16 @@ mod tests {
         let allow = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://m"}}]);
         let matchers = |deny: Value| matcher(&json!({"allow": allow, "deny": deny})).len();
         assert_eq!(matchers(json!([])), 1);
-        assert_eq!(matchers(json!([{"sni": {"type": "Exact", "value": "s"}}])), 2);
+        assert_eq!(
+            matchers(json!([{"sni": {"type": "Exact", "value": "s"}}])),
+            2
+        );
         let sni = json!({"type": "Exact", "value": "s"});
-        for everyone in [json!({}), json!({"spiffeID": {"type": "Regex", "value": "x"}}), json!({"sni": sni, "spiffeID": {}})] {
+        for everyone in [
+            json!({}),
+            json!({"spiffeID": {"type": "Regex", "value": "x"}}),
+            json!({"sni": sni, "spiffeID": {}}),
+        ] {
             assert_eq!(matchers(json!([{ "sni": sni }, everyone])), 0, "{everyone}");
         }
     }

@@ -8,13 +8,18 @@ use crate::{
     view::ProxyView,
     wire::{
         proto::sanitize,
-        resources::{Chain, HTTP_RBAC, ListenerItem, NETWORK_RBAC, NetworkFilter, ProxyPart, ResourceSet, http_filter, network_filter},
+        resources::{
+            Chain, HTTP_RBAC, ListenerItem, NETWORK_RBAC, NetworkFilter, ProxyPart, ResourceSet,
+            http_filter, network_filter,
+        },
     },
 };
 use envoy_types::pb::{
     envoy::{
         config::rbac::v3::Rbac as Rules,
-        extensions::filters::{http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac},
+        extensions::filters::{
+            http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac,
+        },
     },
     xds::r#type::matcher::v3::Matcher,
 };
@@ -23,20 +28,33 @@ use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch, budget};
 
 const POLICY: &str = "MeshTrafficPermission";
 
-/// Access control of the TLS chains of inbound listeners. Without mTLS there is nothing to tell clients apart by.
+/// Access control of the TLS chains of inbound listeners. Without mTLS there is nothing to tell
+/// clients apart by.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
     if proxy.inbound_tls().is_none() || proxy.dataplane.is_builtin_gateway() {
         return;
     }
-    let inbounds = set.listeners.values().filter(|l| matches!(l.part, ProxyPart::Inbound(..))).count();
+    let inbounds = set
+        .listeners
+        .values()
+        .filter(|l| matches!(l.part, ProxyPart::Inbound(..)))
+        .count();
     let room = clients::MAX_PRINCIPALS / inbounds.max(1);
     let nothing = ClientRules::default();
     for item in set.listeners.values_mut() {
-        let ProxyPart::Inbound(key, protocol) = &item.part else { continue };
+        let ProxyPart::Inbound(key, protocol) = &item.part else {
+            continue;
+        };
         let by_match = rules.inbound.get(key).map_or(&[][..], |r| r.as_slice());
         let from = rules.from.get(key).map_or(&nothing, |r| r);
         // Where none of these speaks, the older kind decides on a proxy that has one.
-        if set.older.iter().any(|(kind, _)| *kind == Kind::TrafficPermission) && by_match.is_empty() && from.items().next().is_none() {
+        if set
+            .older
+            .iter()
+            .any(|(kind, _)| *kind == Kind::TrafficPermission)
+            && by_match.is_empty()
+            && from.items().next().is_none()
+        {
             continue;
         }
         let access = budget::temporary(|| access(proxy, by_match, from, room, protocol.is_http()));
@@ -47,11 +65,26 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
     }
 }
 
-/// Opens an inbound, which denies everybody so far, to the sources of the TrafficPermission with this name.
-pub(super) fn allow_only(item: &mut ListenerItem, mesh: &str, name: &str, sources: impl Iterator<Item = Vec<SubsetTag>>) {
+/// Opens an inbound, which denies everybody so far, to the sources of the TrafficPermission with
+/// this name.
+pub(super) fn allow_only(
+    item: &mut ListenerItem,
+    mesh: &str,
+    name: &str,
+    sources: impl Iterator<Item = Vec<SubsetTag>>,
+) {
     let stat_prefix = format!("{}.", sanitize(&item.listener.name));
-    let rbac = NetworkRbac { rules: Some(clients::of_sources(mesh, name, sources)), stat_prefix, ..Default::default() };
-    for filter in item.chains.iter_mut().flat_map(|c| &mut c.filters).filter(|f| matches!(f, NetworkFilter::Other(f) if f.name == NETWORK_RBAC)) {
+    let rbac = NetworkRbac {
+        rules: Some(clients::of_sources(mesh, name, sources)),
+        stat_prefix,
+        ..Default::default()
+    };
+    for filter in item
+        .chains
+        .iter_mut()
+        .flat_map(|c| &mut c.filters)
+        .filter(|f| matches!(f, NetworkFilter::Other(f) if f.name == NETWORK_RBAC))
+    {
         *filter = NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &rbac)));
     }
 }
@@ -70,23 +103,43 @@ struct Access {
     denied: Option<Rules>,
 }
 
-/// Where there are `rules`, and where the proxy has a MeshIdentity, `from` lets nobody in, and whom it denies stays out.
-fn access(proxy: &ProxyView<'_>, rules: &[InboundRule], from: &ClientRules, room: usize, is_http: bool) -> Access {
+/// Where there are `rules`, and where the proxy has a MeshIdentity, `from` lets nobody in, and whom
+/// it denies stays out.
+fn access(
+    proxy: &ProxyView<'_>,
+    rules: &[InboundRule],
+    from: &ClientRules,
+    room: usize,
+    is_http: bool,
+) -> Access {
     let (mesh, membership) = (proxy.mesh_name, proxy.membership);
     if rules.is_empty() && !membership.has_identity() {
         let clients = clients::allowed(mesh, from, room);
-        return Access { rules: Some(clients.allowed), shadow_rules: clients.shadow_denied, ..Access::default() };
+        return Access {
+            rules: Some(clients.allowed),
+            shadow_rules: clients.shadow_denied,
+            ..Access::default()
+        };
     }
     let denied = clients::denied(mesh, from, room);
     // It speaks of tags, which only certificates of the mesh's CA have: of others it says nothing.
-    let denied = if membership.has_bundle() { denied.map(|rules| clients::with_tags(mesh, membership.shares_domain, rules)) } else { denied };
-    Access { denied, ..matches::by_matches(mesh, rules, is_http) }
+    let denied = if membership.has_bundle() {
+        denied.map(|rules| clients::with_tags(mesh, membership.shares_domain, rules))
+    } else {
+        denied
+    };
+    Access {
+        denied,
+        ..matches::by_matches(mesh, rules, is_http)
+    }
 }
 
 fn control(item: &mut ListenerItem, access: &Access) {
     let stat_prefix = format!("{}.", sanitize(&item.listener.name));
     for chain in item.chains.iter_mut().filter(|c| c.is_tls()) {
-        chain.filters.retain(|f| !matches!(f, NetworkFilter::Other(f) if f.name == NETWORK_RBAC));
+        chain
+            .filters
+            .retain(|f| !matches!(f, NetworkFilter::Other(f) if f.name == NETWORK_RBAC));
         control_chain(chain, access, &stat_prefix);
     }
 }
@@ -99,12 +152,17 @@ fn control_chain(chain: &mut Chain, access: &Access, stat_prefix: &str) {
         shadow_matcher: access.shadow_matcher.clone(),
         ..Default::default()
     };
-    let denied = access.denied.clone().map(|rules| HttpRbac { rules: Some(rules), ..Default::default() });
+    let denied = access.denied.clone().map(|rules| HttpRbac {
+        rules: Some(rules),
+        ..Default::default()
+    });
     // The last one that is put in front is the first that is asked.
     for http in std::iter::once(filter).chain(denied) {
         let mut is_http = false;
         for hcm in chain.hcms_mut() {
-            hcm.manager.http_filters.insert(0, http_filter(HTTP_RBAC, &http));
+            hcm.manager
+                .http_filters
+                .insert(0, http_filter(HTTP_RBAC, &http));
             if let Some(slashes) = access.paths {
                 requests::normalize_paths(hcm, slashes);
             }
@@ -119,7 +177,10 @@ fn control_chain(chain: &mut Chain, access: &Access, stat_prefix: &str) {
                 stat_prefix: stat_prefix.to_owned(),
                 ..Default::default()
             };
-            chain.filters.insert(0, NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &network))));
+            chain.filters.insert(
+                0,
+                NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &network))),
+            );
         }
     }
 }

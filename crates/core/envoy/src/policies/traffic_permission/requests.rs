@@ -1,7 +1,7 @@
 //! The conditions of a permission on the path and the method of a request.
 //!
-//! Servers disagree about some spellings of a path. A `deny` therefore matches if any server could take the request for its path, and an `allow`
-//! only if every server would.
+//! Servers disagree about some spellings of a path. A `deny` therefore matches if any server could
+//! take the request for its path, and an `allow` only if every server would.
 
 use super::matches::{extension, or, single};
 use crate::wire::{encode::pack, proto::boolv, resources::Hcm};
@@ -26,19 +26,29 @@ use serde_json::Value;
 
 /// The optional `;` parameters of a segment, which Java servers drop.
 const PARAMETERS: &str = "(?:(?:;|%3[Bb])[^/?]*)?";
-/// The optional query, which is part of the header `:path`. `\C` is any byte, whereas `.` would not match invalid UTF-8.
+/// The optional query, which is part of the header `:path`. `\C` is any byte, whereas `.` would not
+/// match invalid UTF-8.
 const QUERY: &str = r"(?:\?\C*)?";
 /// The same with any further segments.
 const BELOW: &str = r"(?:[/?]\C*)?";
-/// The paths whose segments depend on the server: they have an escaped slash, an empty segment, or a dot segment with parameters.
+/// The paths whose segments depend on the server: they have an escaped slash, an empty segment, or
+/// a dot segment with parameters.
 const AMBIGUOUS: &str = r"[^?]*(?:%2[Ff]|%5[Cc]|//|/(?:;|%3[Bb])[^/?]*/|/\.\.?(?:;|%3[Bb]))\C*";
 
 /// The predicates that a request must all meet. It is `None` if the conditions cannot be read.
 pub(super) fn predicates(item: &Value, denies: bool) -> Option<Vec<Predicate>> {
-    if ["path", "method", "methods"].iter().all(|field| item[field].is_null()) {
+    if ["path", "method", "methods"]
+        .iter()
+        .all(|field| item[field].is_null())
+    {
         return Some(Vec::new());
     }
-    let RequestMatch { method, methods, path, .. } = RequestMatch::deserialize(item).ok()?;
+    let RequestMatch {
+        method,
+        methods,
+        path,
+        ..
+    } = RequestMatch::deserialize(item).ok()?;
     let mut all = Vec::new();
     if let Some(mut methods) = methods.or(method.map(|method| vec![method])) {
         // Most servers answer HEAD by running the handler of GET.
@@ -47,12 +57,22 @@ pub(super) fn predicates(item: &Value, denies: bool) -> Option<Vec<Predicate>> {
         }
         methods.sort();
         methods.dedup();
-        all.push(or(methods.into_iter().map(|method| header(":method", MatchPattern::Exact(method))).collect())?);
+        all.push(or(methods
+            .into_iter()
+            .map(|method| header(":method", MatchPattern::Exact(method)))
+            .collect())?);
     }
     match path {
-        Some(path) if denies => all.push(path_matches(format!("{}|{AMBIGUOUS}", pattern(&path, true)))),
+        Some(path) if denies => all.push(path_matches(format!(
+            "{}|{AMBIGUOUS}",
+            pattern(&path, true)
+        ))),
         Some(path) => {
-            let is_unambiguous = Predicate { match_type: Some(MatchType::NotMatcher(Box::new(path_matches(AMBIGUOUS.to_owned())))) };
+            let is_unambiguous = Predicate {
+                match_type: Some(MatchType::NotMatcher(Box::new(path_matches(
+                    AMBIGUOUS.to_owned(),
+                )))),
+            };
             all.extend([path_matches(pattern(&path, false)), is_unambiguous]);
         }
         None => {}
@@ -61,20 +81,42 @@ pub(super) fn predicates(item: &Value, denies: bool) -> Option<Vec<Predicate>> {
 }
 
 fn header(name: &str, pattern: MatchPattern) -> Predicate {
-    single(extension("envoy.matching.inputs.request_headers", pack(&HttpRequestHeaderMatchInput { header_name: name.to_owned() })), pattern)
+    single(
+        extension(
+            "envoy.matching.inputs.request_headers",
+            pack(&HttpRequestHeaderMatchInput {
+                header_name: name.to_owned(),
+            }),
+        ),
+        pattern,
+    )
 }
 
 fn path_matches(regex: String) -> Predicate {
-    header(":path", MatchPattern::SafeRegex(RegexMatcher { regex, engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})) }))
+    header(
+        ":path",
+        MatchPattern::SafeRegex(RegexMatcher {
+            regex,
+            engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+        }),
+    )
 }
 
-/// The regular expression for a path. That of a denial also covers a trailing slash, and parameters in any segment.
+/// The regular expression for a path. That of a denial also covers a trailing slash, and parameters
+/// in any segment.
 fn pattern(PathMatch { kind, value }: &PathMatch, denies: bool) -> String {
-    let (mut parts, is_prefix) = (request_path::template(value), *kind == PathMatchType::PathPrefix);
+    let (mut parts, is_prefix) = (
+        request_path::template(value),
+        *kind == PathMatchType::PathPrefix,
+    );
     if is_prefix || denies {
         parts.pop_if(|last| *last == Part::Byte(b'/'));
     }
-    let (parameters, excluded) = if denies { (PARAMETERS, "?") } else { ("", "?;") };
+    let (parameters, excluded) = if denies {
+        (PARAMETERS, "?")
+    } else {
+        ("", "?;")
+    };
     let of_part = |(i, part): (usize, Part)| match part {
         Part::Byte(b'/') if i > 0 => format!("{parameters}/"),
         Part::Byte(byte) => spellings(byte),
@@ -89,9 +131,13 @@ fn pattern(PathMatch { kind, value }: &PathMatch, denies: bool) -> String {
     }
 }
 
-/// The regular expression for one byte of a normalized path. Envoy has decoded only the unreserved bytes.
+/// The regular expression for one byte of a normalized path. Envoy has decoded only the unreserved
+/// bytes.
 fn spellings(byte: u8) -> String {
-    let (plain, encoded) = (regex::escape(char::from(byte).encode_utf8(&mut [0; 4])), format!("(?i:%{byte:02X})"));
+    let (plain, encoded) = (
+        regex::escape(char::from(byte).encode_utf8(&mut [0; 4])),
+        format!("(?i:%{byte:02X})"),
+    );
     match byte {
         _ if byte == b'/' || request_path::is_unreserved(byte) => plain,
         _ if byte != b'?' && byte.is_ascii_graphic() => format!("(?:{plain}|{encoded})"),
@@ -99,11 +145,13 @@ fn spellings(byte: u8) -> String {
     }
 }
 
-/// Makes the proxy judge the path that the application acts on. Otherwise `/public/../admin` would pass a rule about `/admin`.
+/// Makes the proxy judge the path that the application acts on. Otherwise `/public/../admin` would
+/// pass a rule about `/admin`.
 pub(super) fn normalize_paths(hcm: &mut Hcm, slashes: AmbiguousSlashes) {
     hcm.manager.normalize_path = boolv(true);
     if slashes == AmbiguousSlashes::Normalize {
         hcm.manager.merge_slashes = true;
-        hcm.manager.path_with_escaped_slashes_action = PathWithEscapedSlashesAction::UnescapeAndRedirect as i32;
+        hcm.manager.path_with_escaped_slashes_action =
+            PathWithEscapedSlashesAction::UnescapeAndRedirect as i32;
     }
 }

@@ -1,10 +1,14 @@
-//! The control plane's part, in this process: admission, the controllers, certificates and generation.
+//! The control plane's part, in this process: admission, the controllers, certificates and
+//! generation.
 
 use super::meshes::{EGRESS, PROXIES, TRUST_DOMAIN};
 use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_api_types::{batch::BatchRequest, explain::Impact};
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_envoy::{EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared};
+use ikada_envoy::{
+    EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
+    generate_shared,
+};
 use ikada_explain::{
     Explainer, Scope,
     convert::{self, Plan},
@@ -50,17 +54,31 @@ pub struct Conversion {
 }
 
 fn apply(world: &World, ops: Vec<Op>) -> World {
-    // Each write is later than the one before, because the age of legacy policies decides between them.
+    // Each write is later than the one before, because the age of legacy policies decides between
+    // them.
     let index = world.index() + 1;
-    let entry = EntryMeta { index, time: Timestamp::from_millis(1000 * index) };
-    let (next, _, outcome) = world.apply(entry, &Command { id: u128::from(index).to_be_bytes(), ops });
+    let entry = EntryMeta {
+        index,
+        time: Timestamp::from_millis(1000 * index),
+    };
+    let (next, _, outcome) = world.apply(
+        entry,
+        &Command {
+            id: u128::from(index).to_be_bytes(),
+            ops,
+        },
+    );
     outcome.unwrap();
     next
 }
 
 fn key_of(body: &Value) -> Key {
     let kind = Kind::by_name(body["type"].as_str().unwrap()).unwrap();
-    Key::new(kind, if kind.is_mesh_scoped() { "default" } else { "" }, body["name"].as_str().unwrap())
+    Key::new(
+        kind,
+        if kind.is_mesh_scoped() { "default" } else { "" },
+        body["name"].as_str().unwrap(),
+    )
 }
 
 impl Control {
@@ -68,7 +86,9 @@ impl Control {
         let now = SystemTime::now();
         let mesh = ikada_pki::builtin_ca("default", 0, DEFAULT_CA_EXPIRY, now).unwrap();
         let identity = ikada_pki::identity_ca(TRUST_DOMAIN, now).unwrap();
-        let gateway = ikada_pki::self_signed_server(&["*.shop.test".to_owned()], &[], now).unwrap().bundle();
+        let gateway = ikada_pki::self_signed_server(&["*.shop.test".to_owned()], &[], now)
+            .unwrap()
+            .bundle();
         let secrets = [
             (builtin_ca_cert_secret("default", "ca"), &mesh.cert_pem),
             (builtin_ca_key_secret("default", "ca"), &mesh.key_pem),
@@ -76,10 +96,21 @@ impl Control {
             ("identity-key".to_owned(), &identity.key_pem),
             ("gateway".to_owned(), &gateway),
         ];
-        let secrets = secrets.map(|(name, pem)| (Key::new(Kind::Secret, "default", &name), secrets::spec(pem.as_bytes())));
-        let all = std::iter::once((Key::new(Kind::Mesh, "", "default"), Json::default())).chain(secrets);
-        let empty = apply(&World::empty(), all.map(|(key, spec)| Op::Put(Put::new(key, Labels::new(), spec))).collect());
-        // Envoy passes the header with the client's timeout on only for requests from internal addresses.
+        let secrets = secrets.map(|(name, pem)| {
+            (
+                Key::new(Kind::Secret, "default", &name),
+                secrets::spec(pem.as_bytes()),
+            )
+        });
+        let all =
+            std::iter::once((Key::new(Kind::Mesh, "", "default"), Json::default())).chain(secrets);
+        let empty = apply(
+            &World::empty(),
+            all.map(|(key, spec)| Op::Put(Put::new(key, Labels::new(), spec)))
+                .collect(),
+        );
+        // Envoy passes the header with the client's timeout on only for requests from internal
+        // addresses.
         let settings = Settings {
             known_internal_cidrs: vec!["0.0.0.0/1".into(), "128.0.0.0/1".into()],
             virtual_ip_pools: vec!["127.64.0.0/10".into()],
@@ -87,7 +118,11 @@ impl Control {
         };
         Control {
             runtime: Builder::new_current_thread().enable_all().build().unwrap(),
-            explainer: Explainer { settings: Arc::new(settings), time_limit: std::time::Duration::from_secs(600), ..Explainer::default() },
+            explainer: Explainer {
+                settings: Arc::new(settings),
+                time_limit: std::time::Duration::from_secs(600),
+                ..Explainer::default()
+            },
             empty,
             mesh_ca: (Ca::from_pair(&mesh).unwrap(), mesh.cert_pem),
             identity_ca: Ca::from_pair(&identity).unwrap(),
@@ -96,11 +131,18 @@ impl Control {
         }
     }
 
-    /// Gives the next case virtual IPs of its own, so that none of its services is in use yet. They are loopback addresses.
+    /// Gives the next case virtual IPs of its own, so that none of its services is in use yet. They
+    /// are loopback addresses.
     pub fn begin(&mut self) {
         self.cases = (self.cases + 1) % 4096;
-        let [legacy, cidr, external_cidr] = [64, 80, 96].map(|first| format!("127.{}.{}.0/24", first + self.cases / 256, self.cases % 256));
-        let options = ServiceOptions { legacy_cidr: Some(legacy), cidr, external_cidr, ..ServiceOptions::default() };
+        let [legacy, cidr, external_cidr] = [64, 80, 96]
+            .map(|first| format!("127.{}.{}.0/24", first + self.cases / 256, self.cases % 256));
+        let options = ServiceOptions {
+            legacy_cidr: Some(legacy),
+            cidr,
+            external_cidr,
+            ..ServiceOptions::default()
+        };
         self.explainer.settle = Arc::new(move |world: World, _: &str| settle(world, &options));
     }
 
@@ -112,76 +154,179 @@ impl Control {
     pub fn write(&self, world: &World, body: &Value) -> Result<World, String> {
         let key = key_of(body);
         if key.kind.descriptor().insight {
-            return Ok(apply(world, vec![Op::Put(Put::new(key, Labels::new(), Json::from_value(&body["spec"])))]));
+            return Ok(apply(
+                world,
+                vec![Op::Put(Put::new(
+                    key,
+                    Labels::new(),
+                    Json::from_value(&body["spec"]),
+                ))],
+            ));
         }
         let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;
-        let context = Context { world, now: ikada_model::now(), ..Context::offline() };
-        let admitted = self.runtime.block_on(admit(context, WriteRequest::decoded(Origin::Batch, &key, &decoded)));
-        Ok(apply(world, admitted.map_err(|error| error.to_string())?.into_ops()))
+        let context = Context {
+            world,
+            now: ikada_model::now(),
+            ..Context::offline()
+        };
+        let admitted = self.runtime.block_on(admit(
+            context,
+            WriteRequest::decoded(Origin::Batch, &key, &decoded),
+        ));
+        Ok(apply(
+            world,
+            admitted.map_err(|error| error.to_string())?.into_ops(),
+        ))
     }
 
     pub fn delete(&self, world: &World, body: &Value) -> World {
         let key = key_of(body);
-        if world.get(&key).is_none() { world.clone() } else { apply(world, vec![Op::Delete { key, expect: Expect::Any }]) }
+        if world.get(&key).is_none() {
+            world.clone()
+        } else {
+            apply(
+                world,
+                vec![Op::Delete {
+                    key,
+                    expect: Expect::Any,
+                }],
+            )
+        }
     }
 
     fn certificate(&mut self, world: &World, mesh: &Mesh, proxy: &Resource) -> (String, String) {
-        let (now, egress) = (SystemTime::now(), BTreeSet::from([EGRESS_SERVICE.to_owned()]));
-        let (services, tags) = match proxy.view::<Dataplane>().filter(|_| proxy.kind() == Kind::Dataplane) {
+        let (now, egress) = (
+            SystemTime::now(),
+            BTreeSet::from([EGRESS_SERVICE.to_owned()]),
+        );
+        let (services, tags) = match proxy
+            .view::<Dataplane>()
+            .filter(|_| proxy.kind() == Kind::Dataplane)
+        {
             Some(dataplane) => (dataplane.identities(&proxy.labels), dataplane.tag_set()),
-            None => (egress.clone(), BTreeMap::from([("kuma.io/service".to_owned(), egress)])),
+            None => (
+                egress.clone(),
+                BTreeMap::from([("kuma.io/service".to_owned(), egress)]),
+            ),
         };
         let id = match selected_identity(world, mesh, proxy, "default", true) {
-            Selected::Identity(identity, terms) => terms.spec.spiffe_id(identity, proxy, "default").ok(),
+            Selected::Identity(identity, terms) => {
+                terms.spec.spiffe_id(identity, proxy, "default").ok()
+            }
             _ => None,
         };
         let issue = || {
             let issued = match &id {
-                Some(id) => self.identity_ca.identity_certificate(id, DEFAULT_WORKLOAD_EXPIRY, now),
-                None => self.mesh_ca.0.workload_certificate("default", &services, &tags, DEFAULT_WORKLOAD_EXPIRY, now),
+                Some(id) => self
+                    .identity_ca
+                    .identity_certificate(id, DEFAULT_WORKLOAD_EXPIRY, now),
+                None => self.mesh_ca.0.workload_certificate(
+                    "default",
+                    &services,
+                    &tags,
+                    DEFAULT_WORKLOAD_EXPIRY,
+                    now,
+                ),
             };
-            issued.map(|issued| (issued.chain_pem, issued.key_pem)).unwrap()
+            issued
+                .map(|issued| (issued.chain_pem, issued.key_pem))
+                .unwrap()
         };
-        self.issued.entry(format!("{id:?} {services:?} {tags:?}")).or_insert_with(issue).clone()
+        self.issued
+            .entry(format!("{id:?} {services:?} {tags:?}"))
+            .or_insert_with(issue)
+            .clone()
     }
 
     pub fn configurations(&mut self, world: &World, memo: &Memo) -> Result<Configurations, String> {
-        let mesh = world.mesh("default").and_then(|mesh| mesh.view::<Mesh>()).unwrap();
+        let mesh = world
+            .mesh("default")
+            .and_then(|mesh| mesh.view::<Mesh>())
+            .unwrap();
         let of_proxy = |name: &&str| {
-            let found = if *name == EGRESS { world.find(Kind::ZoneEgress, "", name) } else { world.find(Kind::Dataplane, "default", name) };
-            let Some(dataplane) = found else { return Ok(Vec::new()) };
+            let found = if *name == EGRESS {
+                world.find(Kind::ZoneEgress, "", name)
+            } else {
+                world.find(Kind::Dataplane, "default", name)
+            };
+            let Some(dataplane) = found else {
+                return Ok(Vec::new());
+            };
             let insight = world.find(Kind::DataplaneInsight, "default", name);
-            let metadata = ProxyMetadata::from_json(insight.map_or(&Value::Null, |insight| &insight.spec.value()["metadata"]));
+            let metadata = ProxyMetadata::from_json(
+                insight.map_or(&Value::Null, |insight| &insight.spec.value()["metadata"]),
+            );
             let identity = Some(self.certificate(world, mesh, dataplane));
-            let mut secrets = ProxySecrets { identity, mesh_ca: mesh.mtls_enabled().then(|| self.mesh_ca.1.clone()), ..ProxySecrets::default() };
+            let mut secrets = ProxySecrets {
+                identity,
+                mesh_ca: mesh.mtls_enabled().then(|| self.mesh_ca.1.clone()),
+                ..ProxySecrets::default()
+            };
             if *name == EGRESS && mesh.mtls_enabled() {
                 secrets.meshes = [("default".to_owned(), secrets.clone())].into();
             }
             let settings = &self.explainer.settings;
-            let context = ProxyContext { world, dataplane, metadata: &metadata, settings, secrets: &secrets, include_shadow: false };
-            generate_shared(&context, memo).map_err(|error| format!("{name} cannot be configured: {error}"))
+            let context = ProxyContext {
+                world,
+                dataplane,
+                metadata: &metadata,
+                settings,
+                secrets: &secrets,
+                include_shadow: false,
+            };
+            generate_shared(&context, memo)
+                .map_err(|error| format!("{name} cannot be configured: {error}"))
         };
         PROXIES.iter().map(of_proxy).collect()
     }
 
     pub fn impact(&self, before: &World, after: &World) -> Impact {
-        self.explainer.impact(before, after, &Scope { includes: &|_| true, shows_content: &|_| true })
+        self.explainer.impact(
+            before,
+            after,
+            &Scope {
+                includes: &|_| true,
+                shows_content: &|_| true,
+            },
+        )
     }
 
-    /// Converts the legacy policies as `ikadactl convert --apply` does. The error says why a new policy is rejected.
+    /// Converts the legacy policies as `ikadactl convert --apply` does. The error says why a new
+    /// policy is rejected.
     pub fn convert(&self, world: &World, accepts_changes: bool) -> Result<Conversion, String> {
         let stored = convert::kinds().flat_map(|kind| world.list(kind));
-        let all: Vec<Resource> = stored.map(|resource| rest::from_value_verbatim(&rest::to_value(resource, &Value::Null)).unwrap()).collect();
+        let all: Vec<Resource> = stored
+            .map(|resource| {
+                rest::from_value_verbatim(&rest::to_value(resource, &Value::Null)).unwrap()
+            })
+            .collect();
         let written = |batch: &BatchRequest| {
-            let kept = batch.delete.iter().fold(world.clone(), |world, id| self.delete(&world, &json!(id)));
-            batch.resources.iter().try_fold(kept, |world, body| self.write(&world, body).map_err(|reason| format!("{reason}: {body}")))
+            let kept = batch
+                .delete
+                .iter()
+                .fold(world.clone(), |world, id| self.delete(&world, &json!(id)));
+            batch.resources.iter().try_fold(kept, |world, body| {
+                self.write(&world, body)
+                    .map_err(|reason| format!("{reason}: {body}"))
+            })
         };
-        let preview = async |batch: BatchRequest| written(&batch).map(|after| self.impact(world, &after));
-        let mesh = world.mesh("default").and_then(|mesh| mesh.view::<Mesh>()).unwrap();
+        let preview =
+            async |batch: BatchRequest| written(&batch).map(|after| self.impact(world, &after));
+        let mesh = world
+            .mesh("default")
+            .and_then(|mesh| mesh.view::<Mesh>())
+            .unwrap();
         // The previews block on the runtime, so the conversion is polled outside of it.
-        let polled = pin!(convert::verified(mesh, &all, accepts_changes, preview)).poll(&mut task::Context::from_waker(Waker::noop()));
-        let Poll::Ready(result) = polled else { panic!("a conversion waits for nothing but its previews") };
+        let polled = pin!(convert::verified(mesh, &all, accepts_changes, preview))
+            .poll(&mut task::Context::from_waker(Waker::noop()));
+        let Poll::Ready(result) = polled else {
+            panic!("a conversion waits for nothing but its previews")
+        };
         let (plan, impact) = result?;
-        Ok(Conversion { world: self.settled(written(&plan.batch())?), plan, impact })
+        Ok(Conversion {
+            world: self.settled(written(&plan.batch())?),
+            plan,
+            impact,
+        })
     }
 }

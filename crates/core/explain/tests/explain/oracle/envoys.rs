@@ -1,4 +1,5 @@
-//! The Envoys of a run, and the xDS server that gives them their configurations. Nothing else in the oracle knows how they are started.
+//! The Envoys of a run, and the xDS server that gives them their configurations. Nothing else in
+//! the oracle knows how they are started.
 
 use super::{
     control::Configurations,
@@ -9,7 +10,9 @@ use async_trait::async_trait;
 use axum::{Router, serve::ListenerExt};
 use ikada_envoy::{Generated, type_urls};
 use ikada_testkit::free_port;
-use ikada_xds::{Interner, Nack, Options, Resource, Session, Snapshot, SnapshotBuilder, Source, StreamOpen};
+use ikada_xds::{
+    Interner, Nack, Options, Resource, Session, Snapshot, SnapshotBuilder, Source, StreamOpen,
+};
 use serde_json::{Value, json};
 use std::{
     collections::HashMap,
@@ -82,23 +85,54 @@ impl Drop for Envoy {
 fn bootstrap(name: &str, xds_port: u16, admin_port: u16) -> Value {
     let address = |port: u16| json!({"socketAddress": {"address": "127.0.0.1", "portValue": port}});
     let ads = json!({"ads": {}, "resourceApiVersion": "V3", "initialFetchTimeout": "0s"});
-    let endpoints = json!({"clusterName": "ads", "endpoints": [{"lbEndpoints": [{"endpoint": {"address": address(xds_port)}}]}]});
+    let endpoints = json!({
+        "clusterName": "ads",
+        "endpoints": [{"lbEndpoints": [{"endpoint": {"address": address(xds_port)}}]}],
+    });
     json!({
         "node": {"id": name, "cluster": name},
         "admin": {"address": address(admin_port)},
-        "statsConfig": {"useAllDefaultTags": false,
-            "statsMatcher": {"inclusionList": {"patterns": [{"prefix": "listener_manager."}, {"prefix": "cluster_manager."}]}}},
-        "layeredRuntime": {"layers": [{"name": "limits", "staticLayer": {"re2.max_program_size.error_level": u32::MAX}}]},
-        "dynamicResources": {"ldsConfig": ads, "cdsConfig": ads, "adsConfig": {"apiType": "DELTA_GRPC", "transportApiVersion": "V3",
-            "setNodeOnFirstMessageOnly": true, "grpcServices": [{"envoyGrpc": {"clusterName": "ads"}}]}},
-        "staticResources": {"clusters": [{"name": "ads", "connectTimeout": "60s", "http2ProtocolOptions": {}, "loadAssignment": endpoints}]},
+        "statsConfig": {
+            "useAllDefaultTags": false,
+            "statsMatcher": {
+                "inclusionList": {
+                    "patterns": [{"prefix": "listener_manager."}, {"prefix": "cluster_manager."}],
+                },
+            },
+        },
+        "layeredRuntime": {
+            "layers": [{
+                "name": "limits",
+                "staticLayer": {"re2.max_program_size.error_level": u32::MAX},
+            }],
+        },
+        "dynamicResources": {
+            "ldsConfig": ads,
+            "cdsConfig": ads,
+            "adsConfig": {
+                "apiType": "DELTA_GRPC",
+                "transportApiVersion": "V3",
+                "setNodeOnFirstMessageOnly": true,
+                "grpcServices": [{"envoyGrpc": {"clusterName": "ads"}}],
+            },
+        },
+        "staticResources": {
+            "clusters": [{
+                "name": "ads",
+                "connectTimeout": "60s",
+                "http2ProtocolOptions": {},
+                "loadAssignment": endpoints,
+            }],
+        },
     })
 }
 
 /// The response to a GET, up to the bytes that end it. It is `None` if nothing listens.
 fn get(port: u16, path: &str, end: &[u8]) -> Option<String> {
     let mut connection = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    connection.write_all(format!("GET {path} HTTP/1.1\r\nhost: admin\r\n\r\n").as_bytes()).unwrap();
+    connection
+        .write_all(format!("GET {path} HTTP/1.1\r\nhost: admin\r\n\r\n").as_bytes())
+        .unwrap();
     let (mut page, mut chunk) = (Vec::new(), [0; 4096]);
     while !page.trim_ascii_end().ends_with(end) {
         let length = connection.read(&mut chunk).unwrap();
@@ -110,44 +144,104 @@ fn get(port: u16, path: &str, end: &[u8]) -> Option<String> {
 
 impl Envoy {
     fn spawn(mut command: Command, admin_port: u16, feed: Arc<Feed>) -> Envoy {
-        let mut envoy = Envoy { process: command.stdin(Stdio::null()).spawn().unwrap(), admin_port, feed, loaded: Vec::new() };
+        let mut envoy = Envoy {
+            process: command.stdin(Stdio::null()).spawn().unwrap(),
+            admin_port,
+            feed,
+            loaded: Vec::new(),
+        };
         envoy.publish(&[]);
         envoy
     }
 
     fn start(name: &str, xds_port: u16, feed: Arc<Feed>) -> Envoy {
-        let (mut command, admin_port) = (Command::new(ikada_testkit::envoy()), free_port().unwrap());
-        command.args(["--concurrency", "1", "--disable-hot-restart", "--drain-time-s", "0", "--drain-strategy", "immediate", "-l", "critical"]);
-        command.arg("--config-yaml").arg(bootstrap(name, xds_port, admin_port).to_string());
+        let (mut command, admin_port) =
+            (Command::new(ikada_testkit::envoy()), free_port().unwrap());
+        command.args([
+            "--concurrency",
+            "1",
+            "--disable-hot-restart",
+            "--drain-time-s",
+            "0",
+            "--drain-strategy",
+            "immediate",
+            "-l",
+            "critical",
+        ]);
+        command
+            .arg("--config-yaml")
+            .arg(bootstrap(name, xds_port, admin_port).to_string());
         Envoy::spawn(command, admin_port, feed)
     }
 
     fn publish(&mut self, resources: &[Generated]) {
         let interner = Interner::default();
         let mut builder = SnapshotBuilder::new(&interner);
-        for Generated { name, type_url, version, bytes } in resources.iter().cloned() {
-            builder.insert(Resource { name, type_url, version, body: bytes });
+        for Generated {
+            name,
+            type_url,
+            version,
+            bytes,
+        } in resources.iter().cloned()
+        {
+            builder.insert(Resource {
+                name,
+                type_url,
+                version,
+                body: bytes,
+            });
         }
         *self.feed.answer.lock().unwrap() = None;
-        self.feed.snapshot.send_replace(Some(Arc::new(builder.build().unwrap())));
+        self.feed
+            .snapshot
+            .send_replace(Some(Arc::new(builder.build().unwrap())));
         self.loaded = resources.to_vec();
     }
 
-    /// Whether the worker has all listeners and clusters, and none that they replace. An ACK says only that the main thread has them.
+    /// Whether the worker has all listeners and clusters, and none that they replace. An ACK says
+    /// only that the main thread has them.
     fn is_quiet(&self) -> bool {
-        let Some(page) = get(self.admin_port, "/stats", b"\r\n0") else { return false };
-        let idle = ["listeners_warming: 0", "listeners_draining: 0", "filter_chains_draining: 0", "warming_clusters: 0", "workers_started: 1"];
+        let Some(page) = get(self.admin_port, "/stats", b"\r\n0") else {
+            return false;
+        };
+        let idle = [
+            "listeners_warming: 0",
+            "listeners_draining: 0",
+            "filter_chains_draining: 0",
+            "warming_clusters: 0",
+            "workers_started: 1",
+        ];
         idle.iter().all(|line| page.contains(line))
     }
 
     /// Waits until requests meet the published configuration. The error is Envoy's NACK.
     fn settle(&mut self) -> Result<(), String> {
-        let (deadline, digest) = (Instant::now() + TIMEOUT, self.feed.snapshot.borrow().as_ref().map(|snapshot| snapshot.digest()));
-        let is_pending =
-            |answer: &mut Option<Result<u64, String>>| answer.as_ref().is_none_or(|answer| answer.as_ref().is_ok_and(|of| Some(*of) != digest));
+        let (deadline, digest) = (
+            Instant::now() + TIMEOUT,
+            self.feed
+                .snapshot
+                .borrow()
+                .as_ref()
+                .map(|snapshot| snapshot.digest()),
+        );
+        let is_pending = |answer: &mut Option<Result<u64, String>>| {
+            answer
+                .as_ref()
+                .is_none_or(|answer| answer.as_ref().is_ok_and(|of| Some(*of) != digest))
+        };
         loop {
-            let answer = self.feed.answered.wait_timeout_while(self.feed.answer.lock().unwrap(), TIMEOUT, is_pending).unwrap().0.clone();
-            assert!(Instant::now() < deadline, "an Envoy does not take its configuration; its exit status is {:?}", self.process.try_wait());
+            let answer = self
+                .feed
+                .answered
+                .wait_timeout_while(self.feed.answer.lock().unwrap(), TIMEOUT, is_pending)
+                .unwrap()
+                .0
+                .clone();
+            assert!(
+                Instant::now() < deadline,
+                "an Envoy does not take its configuration; its exit status is {:?}",
+                self.process.try_wait()
+            );
             answer.transpose()?;
             if self.is_quiet() {
                 return Ok(());
@@ -172,23 +266,68 @@ pub struct Envoys {
 
 impl Envoys {
     pub fn start() -> Envoys {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let feed = |name| (name, Arc::new(Feed { snapshot: watch::channel(None).0, answer: Mutex::default(), answered: Condvar::new() }));
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let feed = |name| {
+            (
+                name,
+                Arc::new(Feed {
+                    snapshot: watch::channel(None).0,
+                    answer: Mutex::default(),
+                    answered: Condvar::new(),
+                }),
+            )
+        };
         let feeds: HashMap<_, _> = PROXIES.into_iter().chain([SIDECAR]).map(feed).collect();
-        let (dir, admin_port, status_port) = (TempDir::new().unwrap(), free_port().unwrap(), free_port().unwrap());
+        let (dir, admin_port, status_port) = (
+            TempDir::new().unwrap(),
+            free_port().unwrap(),
+            free_port().unwrap(),
+        );
         let (port, command) = runtime.block_on(async {
-            let options = Options { warming_grace: TIMEOUT, warming_limit: TIMEOUT, nack_backoff: Duration::ZERO, ..Options::default() };
-            let router = Router::new().fallback_service(ikada_xds::service(Arc::new(Feeds(feeds.clone())), options));
-            let command = sidecar::serve(router.clone(), |port| bootstrap(SIDECAR, port, admin_port), &dir.path().join("work"), status_port).await;
+            let options = Options {
+                warming_grace: TIMEOUT,
+                warming_limit: TIMEOUT,
+                nack_backoff: Duration::ZERO,
+                ..Options::default()
+            };
+            let router = Router::new()
+                .fallback_service(ikada_xds::service(Arc::new(Feeds(feeds.clone())), options));
+            let command = sidecar::serve(
+                router.clone(),
+                |port| bootstrap(SIDECAR, port, admin_port),
+                &dir.path().join("work"),
+                status_port,
+            )
+            .await;
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = listener.local_addr().unwrap().port();
-            tokio::spawn(async move { axum::serve(listener.tap_io(|stream| stream.set_nodelay(true).unwrap()), router).await });
+            tokio::spawn(async move {
+                axum::serve(
+                    listener.tap_io(|stream| stream.set_nodelay(true).unwrap()),
+                    router,
+                )
+                .await
+            });
             (port, command)
         });
         let mut spare = Envoy::spawn(command, admin_port, feeds[SIDECAR].clone());
         let mut all = Vec::from(PROXIES.map(|name| Envoy::start(name, port, feeds[name].clone())));
-        all.iter_mut().chain([&mut spare]).try_for_each(Envoy::settle).unwrap();
-        Envoys { all, mode: Mode::All, spare, status_port, dir, _runtime: runtime }
+        all.iter_mut()
+            .chain([&mut spare])
+            .try_for_each(Envoy::settle)
+            .unwrap();
+        Envoys {
+            all,
+            mode: Mode::All,
+            spare,
+            status_port,
+            dir,
+            _runtime: runtime,
+        }
     }
 
     /// The socket that takes the requests of the client in the mode `on-first-use`.
@@ -199,29 +338,47 @@ impl Envoys {
     /// How many services `ikada-dp` has loaded while a connection waited.
     pub fn first_uses(&self) -> u64 {
         let page = get(self.status_port, "/services", b"}").unwrap();
-        serde_json::from_str::<Value>(page.split_once("\r\n\r\n").unwrap().1).unwrap()["loadsByConnection"].as_u64().unwrap()
+        serde_json::from_str::<Value>(page.split_once("\r\n\r\n").unwrap().1).unwrap()
+            ["loadsByConnection"]
+            .as_u64()
+            .unwrap()
     }
 
-    /// Prepares the client for a case. `ikada-dp` evicts nothing, so it must first lose the clusters of the previous one.
+    /// Prepares the client for a case. `ikada-dp` evicts nothing, so it must first lose the
+    /// clusters of the previous one.
     pub fn begin(&mut self, mode: Mode) {
         if (self.mode, mode) != (Mode::All, Mode::All) {
-            self.update(|at, _| (PROXIES[at] == CLIENT).then_some(&[][..])).unwrap();
+            self.update(|at, _| (PROXIES[at] == CLIENT).then_some(&[][..]))
+                .unwrap();
         }
         if std::mem::replace(&mut self.mode, mode) != mode {
             std::mem::swap(&mut self.all[0], &mut self.spare);
         }
     }
 
-    /// Gives each Envoy what `wanted` returns for it, and waits for those whose configuration changes.
-    fn update<'a>(&mut self, wanted: impl Fn(usize, &Envoy) -> Option<&'a [Generated]>) -> Result<(), String> {
+    /// Gives each Envoy what `wanted` returns for it, and waits for those whose configuration
+    /// changes.
+    fn update<'a>(
+        &mut self,
+        wanted: impl Fn(usize, &Envoy) -> Option<&'a [Generated]>,
+    ) -> Result<(), String> {
         let mut changed = Vec::new();
         for (at, envoy) in self.all.iter_mut().enumerate() {
-            if let Some(resources) = wanted(at, envoy).filter(|resources| **resources != *envoy.loaded) {
+            if let Some(resources) =
+                wanted(at, envoy).filter(|resources| **resources != *envoy.loaded)
+            {
                 envoy.publish(resources);
                 changed.push((PROXIES[at], envoy));
             }
         }
-        let answers: Vec<_> = changed.into_iter().map(|(name, envoy)| envoy.settle().map_err(|nack| format!("{name} rejects: {nack}"))).collect();
+        let answers: Vec<_> = changed
+            .into_iter()
+            .map(|(name, envoy)| {
+                envoy
+                    .settle()
+                    .map_err(|nack| format!("{name} rejects: {nack}"))
+            })
+            .collect();
         answers.into_iter().collect()
     }
 
@@ -230,10 +387,25 @@ impl Envoys {
     }
 
     pub fn load(&mut self, configurations: &Configurations) -> Result<(), String> {
-        // A connection keeps the certificates with which it was opened, so an Envoy whose secrets change closes all first.
-        let replaces = |old: &Generated, new: &Generated| old.type_url == type_urls::SECRET && old.name == new.name && old.version != new.version;
-        self.update(|at, envoy| envoy.loaded.iter().any(|old| configurations[at].iter().any(|new| replaces(old, new))).then_some(&[][..]))?;
+        // A connection keeps the certificates with which it was opened, so an Envoy whose secrets
+        // change closes all first.
+        let replaces = |old: &Generated, new: &Generated| {
+            old.type_url == type_urls::SECRET && old.name == new.name && old.version != new.version
+        };
+        self.update(|at, envoy| {
+            envoy
+                .loaded
+                .iter()
+                .any(|old| configurations[at].iter().any(|new| replaces(old, new)))
+                .then_some(&[][..])
+        })?;
         let client = sidecar::redirected(&configurations[0], &self.entrance());
-        self.update(|at, _| Some(if PROXIES[at] == CLIENT { &client[..] } else { &configurations[at][..] }))
+        self.update(|at, _| {
+            Some(if PROXIES[at] == CLIENT {
+                &client[..]
+            } else {
+                &configurations[at][..]
+            })
+        })
     }
 }

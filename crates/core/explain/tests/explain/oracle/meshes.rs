@@ -1,7 +1,7 @@
 //! Makes the case of a seed: a mesh with its proxies, the requests to send, and a change.
 //!
-//! `client` and the gateway `edge` call `web`, which has two versions, and `api`, whose proxy also has the TCP inbound `db`.
-//! The server `outside` is called directly or through an egress.
+//! `client` and the gateway `edge` call `web`, which has two versions, and `api`, whose proxy also
+//! has the TCP inbound `db`. The server `outside` is called directly or through an egress.
 
 use super::policies::Policies;
 use ikada_testkit::free_port;
@@ -42,8 +42,19 @@ pub struct Ports {
 impl Ports {
     pub fn claim() -> Ports {
         let port = |_| free_port().unwrap();
-        let (outbounds, gateway, applications) = (std::array::from_fn(port), std::array::from_fn(port), std::array::from_fn(port));
-        Ports { http: port(0), tcp: port(0), outbounds, redirects: std::array::from_fn(port), gateway, applications }
+        let (outbounds, gateway, applications) = (
+            std::array::from_fn(port),
+            std::array::from_fn(port),
+            std::array::from_fn(port),
+        );
+        Ports {
+            http: port(0),
+            tcp: port(0),
+            outbounds,
+            redirects: std::array::from_fn(port),
+            gateway,
+            applications,
+        }
     }
 }
 
@@ -79,12 +90,30 @@ pub struct Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (title, all) in [("mesh", &self.base), ("policies", &self.policies), ("written", &self.written), ("deleted", &self.deleted)] {
+        for (title, all) in [
+            ("mesh", &self.base),
+            ("policies", &self.policies),
+            ("written", &self.written),
+            ("deleted", &self.deleted),
+        ] {
             writeln!(f, "# {title}")?;
-            all.iter().try_for_each(|resource| writeln!(f, "{resource}"))?;
+            all.iter()
+                .try_for_each(|resource| writeln!(f, "{resource}"))?;
         }
-        self.conversion.iter().try_for_each(|accepts| writeln!(f, "# convert{}", if *accepts { " --accept-traffic-changes" } else { "" }))?;
-        self.probes.iter().try_for_each(|probe| writeln!(f, "# {probe:?}"))
+        self.conversion.iter().try_for_each(|accepts| {
+            writeln!(
+                f,
+                "# convert{}",
+                if *accepts {
+                    " --accept-traffic-changes"
+                } else {
+                    ""
+                }
+            )
+        })?;
+        self.probes
+            .iter()
+            .try_for_each(|probe| writeln!(f, "# {probe:?}"))
     }
 }
 
@@ -126,29 +155,51 @@ pub struct Shape {
 }
 
 fn mesh(shape: Shape, mtls: &str) -> Value {
-    let mut mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": shape.services}});
+    let mut mesh =
+        json!({"type": "Mesh", "name": "default", "meshServices": {"mode": shape.services}});
     mesh["routing"] = json!({"zoneEgress": shape.has_egress && !mtls.is_empty()});
     if !mtls.is_empty() {
-        mesh["mtls"] = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin", "mode": mtls}]});
+        mesh["mtls"] = json!({
+            "enabledBackend": "ca",
+            "backends": [{"name": "ca", "type": "builtin", "mode": mtls}],
+        });
     }
     mesh
 }
 
 fn identity(labels: Value) -> Value {
-    let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
+    let secret =
+        |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let bundled = json!({"insecureAllowSelfSigned": true, "meshTrustCreation": "Enabled",
         "ca": {"certificate": secret("identity-cert"), "privateKey": secret("identity-key")}});
-    json!({"type": "MeshIdentity", "mesh": "default", "name": "apps", "spec": {"selector": {"dataplane": {"matchLabels": labels}},
-        "spiffeID": {"trustDomain": TRUST_DOMAIN, "path": "/{{ label \"app\" }}"}, "provider": {"type": "Bundled", "bundled": bundled}}})
+    json!({
+        "type": "MeshIdentity",
+        "mesh": "default",
+        "name": "apps",
+        "spec": {
+            "selector": {"dataplane": {"matchLabels": labels}},
+            "spiffeID": {"trustDomain": TRUST_DOMAIN, "path": "/{{ label \"app\" }}"},
+            "provider": {"type": "Bundled", "bundled": bundled},
+        },
+    })
 }
 
 pub fn address_of(proxy: &str) -> String {
-    format!("127.0.0.{}", 1 + PROXIES.iter().position(|name| *name == proxy).unwrap())
+    format!(
+        "127.0.0.{}",
+        1 + PROXIES.iter().position(|name| *name == proxy).unwrap()
+    )
 }
 
 fn dataplane(name: &str, mut networking: Value) -> Value {
     networking["address"] = address_of(name).into();
-    json!({"type": "Dataplane", "mesh": "default", "name": name, "labels": {"app": name.split('-').next()}, "networking": networking})
+    json!({
+        "type": "Dataplane",
+        "mesh": "default",
+        "name": name,
+        "labels": {"app": name.split('-').next()},
+        "networking": networking,
+    })
 }
 
 fn inbound(port: u16, application: u16, service: &str, protocol: &str, version: &str) -> Value {
@@ -159,7 +210,12 @@ fn inbound(port: u16, application: u16, service: &str, protocol: &str, version: 
 /// Some outbounds of the client, each with its service and port.
 fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports) -> Vec<(&'static str, u16, Value)> {
     let tags = |service: &'static str| (service, json!({"tags": {"kuma.io/service": service}}));
-    let real = |service: &'static str, port: u16| (service, json!({"backendRef": {"kind": "MeshService", "name": service, "port": port}}));
+    let real = |service: &'static str, port: u16| {
+        (
+            service,
+            json!({"backendRef": {"kind": "MeshService", "name": service, "port": port}}),
+        )
+    };
     let (by_tags, by_reference) = match shape.services {
         "Disabled" => (100, 0),
         "Everywhere" => (70, 70),
@@ -167,20 +223,50 @@ fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports) -> Vec<(&'static str,
     };
     let all = [
         (by_tags, tags("web")),
-        (by_tags / 4, ("web", json!({"tags": {"kuma.io/service": "web", "version": "v2"}}))),
+        (
+            by_tags / 4,
+            (
+                "web",
+                json!({"tags": {"kuma.io/service": "web", "version": "v2"}}),
+            ),
+        ),
         (by_tags / 2, tags("api")),
         (by_tags / 3, tags("db")),
         (by_reference, real("web", ports.http)),
         (by_reference / 2, real("api", ports.http)),
         (by_reference / 3, real("db", ports.tcp)),
-        (if shape.external == "ExternalService" { 100 } else { 0 }, tags("outside")),
         (
-            if shape.external == "MeshExternalService" { 100 } else { 0 },
-            ("outside", json!({"backendRef": {"kind": shape.external, "name": "outside", "port": 80}})),
+            if shape.external == "ExternalService" {
+                100
+            } else {
+                0
+            },
+            tags("outside"),
         ),
-        (if shape.services == "Everywhere" { 100 } else { 0 }, real("api", ports.http)),
+        (
+            if shape.external == "MeshExternalService" {
+                100
+            } else {
+                0
+            },
+            (
+                "outside",
+                json!({"backendRef": {"kind": shape.external, "name": "outside", "port": 80}}),
+            ),
+        ),
+        (
+            if shape.services == "Everywhere" {
+                100
+            } else {
+                0
+            },
+            real("api", ports.http),
+        ),
     ];
-    let chosen = all.into_iter().zip(ports.outbounds).filter(|((chance, _), _)| dice.percent(*chance));
+    let chosen = all
+        .into_iter()
+        .zip(ports.outbounds)
+        .filter(|((chance, _), _)| dice.percent(*chance));
     let complete = |((_, (service, mut outbound)), port): ((usize, (&'static str, Value)), u16)| {
         outbound["port"] = port.into();
         (service, port, outbound)
@@ -192,22 +278,48 @@ fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports) -> Vec<(&'static str,
 fn gateway(dice: &mut Dice, ports: &Ports) -> (Value, Vec<(u16, bool)>) {
     let [http, https, tcp] = ports.gateway;
     let (mut listeners, mut open) = (Vec::new(), vec![(http, false); 3]);
-    for (at, hostname) in dice.one(&[&["*"][..], &["*"], &["*.shop.test", "*"], &["www.shop.test", "*.shop.test"]]).iter().enumerate() {
-        listeners.push(json!({"port": http, "protocol": "HTTP", "hostname": hostname, "tags": {"listener": format!("http-{at}")}}));
+    for (at, hostname) in dice
+        .one(&[
+            &["*"][..],
+            &["*"],
+            &["*.shop.test", "*"],
+            &["www.shop.test", "*.shop.test"],
+        ])
+        .iter()
+        .enumerate()
+    {
+        listeners.push(json!({
+            "port": http,
+            "protocol": "HTTP",
+            "hostname": hostname,
+            "tags": {"listener": format!("http-{at}")},
+        }));
     }
     if dice.percent(30) {
         let slashes = dice.one(&["KEEP_UNCHANGED", "UNESCAPE_AND_FORWARD", "REJECT_REQUEST"]);
         let underscores = dice.one(&["ALLOW", "DROP_HEADER"]);
         for listener in &mut listeners {
-            (listener["escapedSlashesAction"], listener["headersWithUnderscoresAction"]) = (slashes.into(), underscores.into());
+            (
+                listener["escapedSlashesAction"],
+                listener["headersWithUnderscoresAction"],
+            ) = (slashes.into(), underscores.into());
             listener["grpcWeb"] = true.into();
         }
     }
     if dice.percent(20) {
         let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "gateway"}]});
-        for (at, hostname) in dice.one(&[&["*"][..], &["www.shop.test", "*.shop.test"]]).iter().enumerate() {
-            listeners
-                .push(json!({"port": https, "protocol": "HTTPS", "hostname": hostname, "tls": tls, "tags": {"listener": format!("https-{at}")}}));
+        for (at, hostname) in dice
+            .one(&[&["*"][..], &["www.shop.test", "*.shop.test"]])
+            .iter()
+            .enumerate()
+        {
+            listeners.push(json!({
+                "port": https,
+                "protocol": "HTTPS",
+                "hostname": hostname,
+                "tls": tls,
+                "tags": {"listener": format!("https-{at}")},
+            }));
         }
         open.extend([(https, true); 2]);
     }
@@ -216,20 +328,71 @@ fn gateway(dice: &mut Dice, ports: &Ports) -> (Value, Vec<(u16, bool)>) {
         open.push((tcp, false));
     }
     let selectors = json!([{"match": {"kuma.io/service": "edge"}}]);
-    (json!({"type": "MeshGateway", "mesh": "default", "name": "edge", "selectors": selectors, "conf": {"listeners": listeners}}), open)
+    (
+        json!({
+            "type": "MeshGateway",
+            "mesh": "default",
+            "name": "edge",
+            "selectors": selectors,
+            "conf": {"listeners": listeners},
+        }),
+        open,
+    )
 }
 
 /// A path that the policies name, or one nearby, often in an odd spelling.
 fn path(dice: &mut Dice) -> String {
-    let plain = dice.one(&["/", "/a", "/a/", "/a/b", "/a/b/c", "/ab", "/admin", "/admin/keys", "/items/7", "/items/x", "/v2/a", "/A"]);
+    let plain = dice.one(&[
+        "/",
+        "/a",
+        "/a/",
+        "/a/b",
+        "/a/b/c",
+        "/ab",
+        "/admin",
+        "/admin/keys",
+        "/items/7",
+        "/items/x",
+        "/v2/a",
+        "/A",
+    ]);
     let mut path = plain.to_owned();
     while dice.percent(25) {
         path = match dice.below(4) {
             0 => {
-                dice.one(&["/", "/.", "/a/..", "/admin/%2e%2e", "/x/..;y", "/a/%2e%2e;y", "/a%2F..", "/a%5c..", "/a\\..", "/;x", "/.."]).to_owned()
+                dice.one(&[
+                    "/",
+                    "/.",
+                    "/a/..",
+                    "/admin/%2e%2e",
+                    "/x/..;y",
+                    "/a/%2e%2e;y",
+                    "/a%2F..",
+                    "/a%5c..",
+                    "/a\\..",
+                    "/;x",
+                    "/..",
+                ])
+                .to_owned()
                     + &path
             }
-            1 => path + dice.one(&["/", "//", "/.", "/..", ";v=1", "%2f", "%3B", "/{x}|", "/%", "/%%32e", "%00", "#top", "/../admin"]),
+            1 => {
+                path + dice.one(&[
+                    "/",
+                    "//",
+                    "/.",
+                    "/..",
+                    ";v=1",
+                    "%2f",
+                    "%3B",
+                    "/{x}|",
+                    "/%",
+                    "/%%32e",
+                    "%00",
+                    "#top",
+                    "/../admin",
+                ])
+            }
             2 => path.replacen('a', "%61", 1),
             _ => path.replacen("/b", dice.one(&["//b", "%2Fb", "/./b", "\\b"]), 1),
         };
@@ -237,83 +400,220 @@ fn path(dice: &mut Dice) -> String {
     path + dice.one(&["", "", "", "?q=1", "?q=12&q=1", "?r=/a//..%2f"])
 }
 
-fn probe(dice: &mut Dice, client: &'static str, (port, has_tls): (u16, bool), service: &'static str) -> Probe {
-    let hosts: &[&str] =
-        if client == GATEWAY { &["www.shop.test", "www.shop.test:80", "API.shop.test", "shop.test", "other.test"] } else { &["service:80"] };
+fn probe(
+    dice: &mut Dice,
+    client: &'static str,
+    (port, has_tls): (u16, bool),
+    service: &'static str,
+) -> Probe {
+    let hosts: &[&str] = if client == GATEWAY {
+        &[
+            "www.shop.test",
+            "www.shop.test:80",
+            "API.shop.test",
+            "shop.test",
+            "other.test",
+        ]
+    } else {
+        &["service:80"]
+    };
     let mut headers = vec![("host", dice.one(hosts))];
-    let optional =
-        [(40, dice.one(&[("x-canary", "yes"), ("x-canary", "yes"), ("X-Canary", "yesterday")])), (3, ("x-canary", "no")), (3, ("x_legacy", "1"))];
-    headers.extend(optional.into_iter().filter(|(chance, _)| dice.percent(*chance)).map(|(_, header)| header));
-    let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Probe { client, port, virtual_ip: None, has_tls, service, method: dice.one(&["GET", "GET", "GET", "POST", "HEAD"]), path: path(dice), headers }
+    let optional = [
+        (
+            40,
+            dice.one(&[
+                ("x-canary", "yes"),
+                ("x-canary", "yes"),
+                ("X-Canary", "yesterday"),
+            ]),
+        ),
+        (3, ("x-canary", "no")),
+        (3, ("x_legacy", "1")),
+    ];
+    headers.extend(
+        optional
+            .into_iter()
+            .filter(|(chance, _)| dice.percent(*chance))
+            .map(|(_, header)| header),
+    );
+    let headers = headers
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    Probe {
+        client,
+        port,
+        virtual_ip: None,
+        has_tls,
+        service,
+        method: dice.one(&["GET", "GET", "GET", "POST", "HEAD"]),
+        path: path(dice),
+        headers,
+    }
 }
 
 pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
     let mut dice = Dice(StdRng::seed_from_u64(seed));
-    let style = dice.one(&[Style::TargetRef, Style::TargetRef, Style::TargetRef, Style::Legacy, Style::Legacy, Style::Mixed]);
+    let style = dice.one(&[
+        Style::TargetRef,
+        Style::TargetRef,
+        Style::TargetRef,
+        Style::Legacy,
+        Style::Legacy,
+        Style::Mixed,
+    ]);
     let services = match style {
         Style::Legacy => "Disabled",
         Style::Mixed => dice.one(&["Disabled", "Everywhere"]),
-        Style::TargetRef => dice.one(&["Disabled", "Everywhere", "Exclusive", "Exclusive", "Exclusive"]),
+        Style::TargetRef => dice.one(&[
+            "Disabled",
+            "Everywhere",
+            "Exclusive",
+            "Exclusive",
+            "Exclusive",
+        ]),
     };
-    let (has_identity, has_gateway) = (services == "Exclusive" && dice.percent(55), dice.percent(55));
-    let kind = if services == "Disabled" { "ExternalService" } else { "MeshExternalService" };
+    let (has_identity, has_gateway) = (
+        services == "Exclusive" && dice.percent(55),
+        dice.percent(55),
+    );
+    let kind = if services == "Disabled" {
+        "ExternalService"
+    } else {
+        "MeshExternalService"
+    };
     let external = if dice.percent(15) { kind } else { "" };
-    let shape = Shape { style, services, has_identity, has_gateway, external, has_egress: !external.is_empty() && dice.percent(70) };
-    let modes: &[&str] = if shape.has_identity { &["", "", "STRICT"] } else { &["", "STRICT", "STRICT", "STRICT", "PERMISSIVE"] };
+    let shape = Shape {
+        style,
+        services,
+        has_identity,
+        has_gateway,
+        external,
+        has_egress: !external.is_empty() && dice.percent(70),
+    };
+    let modes: &[&str] = if shape.has_identity {
+        &["", "", "STRICT"]
+    } else {
+        &["", "STRICT", "STRICT", "STRICT", "PERMISSIVE"]
+    };
     let mut base = vec![mesh(shape, dice.one(modes))];
     if shape.has_identity {
-        base.push(identity(dice.one(&[json!({}), json!({}), json!({}), json!({"app": "web"}), json!({"app": "client"})])));
+        base.push(identity(dice.one(&[
+            json!({}),
+            json!({}),
+            json!({}),
+            json!({"app": "web"}),
+            json!({"app": "client"}),
+        ])));
     }
     let [web_1, web_2, api, outside] = ports.applications;
     if external == "ExternalService" {
         let tags = json!({"kuma.io/service": "outside", "kuma.io/protocol": "http"});
-        base.push(
-            json!({"type": external, "mesh": "default", "name": "outside", "networking": {"address": format!("127.0.0.1:{outside}")}, "tags": tags}),
-        );
+        base.push(json!({
+            "type": external,
+            "mesh": "default",
+            "name": "outside",
+            "networking": {"address": format!("127.0.0.1:{outside}")},
+            "tags": tags,
+        }));
     } else if !external.is_empty() {
-        let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "direct": dice.percent(25),
-            "endpoints": [{"address": "127.0.0.1", "port": outside}]});
+        let spec = json!({
+            "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
+            "direct": dice.percent(25),
+            "endpoints": [{"address": "127.0.0.1", "port": outside}],
+        });
         base.push(json!({"type": external, "mesh": "default", "name": "outside", "spec": spec}));
     }
     if shape.has_egress {
-        base.push(json!({"type": "ZoneEgress", "name": EGRESS, "networking": {"address": address_of(EGRESS), "port": ports.http}}));
+        base.push(json!({
+            "type": "ZoneEgress",
+            "name": EGRESS,
+            "networking": {"address": address_of(EGRESS), "port": ports.http},
+        }));
     }
     let outbounds = outbounds(&mut dice, shape, ports);
     let listed: Vec<&Value> = outbounds.iter().map(|(.., outbound)| outbound).collect();
-    let own = inbound(ports.http, outside, "client", "tcp", dice.one(&["v1", "v2"]));
-    let mut second = inbound(ports.http, web_2, "web", if dice.percent(5) { "tcp" } else { "http" }, "v2");
+    let own = inbound(
+        ports.http,
+        outside,
+        "client",
+        "tcp",
+        dice.one(&["v1", "v2"]),
+    );
+    let mut second = inbound(
+        ports.http,
+        web_2,
+        "web",
+        if dice.percent(5) { "tcp" } else { "http" },
+        "v2",
+    );
     if dice.percent(10) {
         second["health"] = json!({"ready": false});
     }
-    let redirects = json!({"redirectPortInbound": ports.redirects[0], "redirectPortOutbound": ports.redirects[1], "ipFamilyMode": "IPv4"});
+    let redirects = json!({
+        "redirectPortInbound": ports.redirects[0],
+        "redirectPortOutbound": ports.redirects[1],
+        "ipFamilyMode": "IPv4",
+    });
     let client = match mode {
         Mode::All => json!({"inbound": [own], "outbound": listed}),
         Mode::OnFirstUse => json!({"inbound": [own], "transparentProxying": redirects}),
     };
     base.extend([
         dataplane(CLIENT, client),
-        dataplane("web-1", json!({"inbound": [inbound(ports.http, web_1, "web", "http", "v1")]})),
+        dataplane(
+            "web-1",
+            json!({"inbound": [inbound(ports.http, web_1, "web", "http", "v1")]}),
+        ),
         dataplane("web-2", json!({"inbound": [second]})),
-        dataplane("api-1", json!({"inbound": [inbound(ports.http, api, "api", "http", "v1"), inbound(ports.tcp, api, "db", "tcp", "v1")]})),
+        dataplane(
+            "api-1",
+            json!({
+                "inbound": [
+                    inbound(ports.http, api, "api", "http", "v1"),
+                    inbound(ports.tcp, api, "db", "tcp", "v1"),
+                ],
+            }),
+        ),
     ]);
     let mut open = Vec::new();
     if shape.has_gateway {
         let (resource, ports) = gateway(&mut dice, ports);
-        base.extend([resource, dataplane(GATEWAY, json!({"gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}))]);
+        base.extend([
+            resource,
+            dataplane(
+                GATEWAY,
+                json!({"gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}),
+            ),
+        ]);
         open = ports;
     }
-    let naming = dice.percent(50).then_some("feature-unified-resource-naming");
+    let naming = dice
+        .percent(50)
+        .then_some("feature-unified-resource-naming");
     let subscriptions = json!([{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]);
-    for name in PROXIES.into_iter().filter(|name| *name != EGRESS && (has_gateway || *name != GATEWAY)) {
+    for name in PROXIES
+        .into_iter()
+        .filter(|name| *name != EGRESS && (has_gateway || *name != GATEWAY))
+    {
         // Clients in a permissive mesh use mTLS once all instances have reported a certificate.
         let mtls = json!({"issuedBackend": if dice.percent(85) { "ca" } else { "" }});
-        let features = Vec::from_iter(naming.into_iter().chain((name == CLIENT && mode == Mode::OnFirstUse).then_some(ikada_first_use::FEATURE)));
-        let spec = json!({"subscriptions": subscriptions, "mTLS": mtls, "metadata": {"features": features}});
+        let features = Vec::from_iter(naming.into_iter().chain(
+            (name == CLIENT && mode == Mode::OnFirstUse).then_some(ikada_first_use::FEATURE),
+        ));
+        let spec = json!({
+            "subscriptions": subscriptions,
+            "mTLS": mtls,
+            "metadata": {"features": features},
+        });
         base.push(json!({"type": "DataplaneInsight", "name": name, "spec": spec}));
     }
     if shape.has_egress {
-        base.push(json!({"type": "ZoneEgressInsight", "name": EGRESS, "spec": {"subscriptions": subscriptions}}));
+        base.push(json!({
+            "type": "ZoneEgressInsight",
+            "name": EGRESS,
+            "spec": {"subscriptions": subscriptions},
+        }));
     }
     let mut probes = Vec::new();
     for _ in 0..PROBES {
@@ -325,9 +625,18 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
         };
         probes.push(probe(&mut dice, client, listener, service));
     }
-    let upgrade = [("connection", "Upgrade"), ("upgrade", "websocket")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-    probes.push(Probe { headers: [&probes[0].headers[..], &upgrade].concat(), ..probes[0].clone() });
-    let mut make = Policies { dice, shape, ports, count: 0 };
+    let upgrade = [("connection", "Upgrade"), ("upgrade", "websocket")]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    probes.push(Probe {
+        headers: [&probes[0].headers[..], &upgrade].concat(),
+        ..probes[0].clone()
+    });
+    let mut make = Policies {
+        dice,
+        shape,
+        ports,
+        count: 0,
+    };
     let policies = make.initial();
     let (mut written, mut deleted) = (Vec::new(), Vec::new());
     // A case has a conversion or another change.
@@ -344,5 +653,13 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
         }
         _ => written.push(make.any()),
     }
-    Case { mode, base, policies, probes, written, deleted, conversion: converts.then(|| make.dice.percent(50)) }
+    Case {
+        mode,
+        base,
+        policies,
+        probes,
+        written,
+        deleted,
+        conversion: converts.then(|| make.dice.percent(50)),
+    }
 }

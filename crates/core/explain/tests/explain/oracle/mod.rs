@@ -1,11 +1,13 @@
 //! The oracle holds `why`, `diff` and `convert` against real Envoys.
 //!
-//! A seed makes a mesh, some requests and a change (`meshes`, `policies`). `control` admits the resources and generates the configurations, and
-//! `envoys` loads them, in the mode `on-first-use` through the real `ikada-dp` of `sidecar`. `traffic` sends the requests and knows nothing of policies. `judge` compares what it has seen with the predictions.
-//! `shrink` reduces a case that fails.
+//! A seed makes a mesh, some requests and a change (`meshes`, `policies`). `control` admits the
+//! resources and generates the configurations, and `envoys` loads them, in the mode `on-first-use`
+//! through the real `ikada-dp` of `sidecar`. `traffic` sends the requests and knows nothing of
+//! policies. `judge` compares what it has seen with the predictions. `shrink` reduces a case that
+//! fails.
 //!
-//! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on -- --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1`
-//! lists every one that fails.
+//! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on --
+//! --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1` lists every one that fails.
 
 mod control;
 mod envoys;
@@ -20,14 +22,25 @@ use judge::Oracle;
 use meshes::Mode;
 use std::{env, time::Instant};
 
-/// How often a seed that fails is run again on emptied Envoys. A starved Envoy can exceed a timeout, which no prediction covers.
+/// How often a seed that fails is run again on emptied Envoys. A starved Envoy can exceed a
+/// timeout, which no prediction covers.
 const REPETITIONS: usize = 3;
 
 /// `IKADA_ORACLE_SEEDS=7,500..2000` selects the seeds. Otherwise they begin at `IKADA_SEED`.
 fn seeds(count: u64) -> Vec<u64> {
-    let Ok(text) = env::var("IKADA_ORACLE_SEEDS") else { return Vec::from_iter(ikada_testkit::seed()..ikada_testkit::seed() + count) };
-    let number = |text: &str| text.parse::<u64>().expect("IKADA_ORACLE_SEEDS must have the form SEED,FIRST..END");
-    let range = |part: &str| part.split_once("..").map_or_else(|| number(part)..number(part) + 1, |(first, end)| number(first)..number(end));
+    let Ok(text) = env::var("IKADA_ORACLE_SEEDS") else {
+        return Vec::from_iter(ikada_testkit::seed()..ikada_testkit::seed() + count);
+    };
+    let number = |text: &str| {
+        text.parse::<u64>()
+            .expect("IKADA_ORACLE_SEEDS must have the form SEED,FIRST..END")
+    };
+    let range = |part: &str| {
+        part.split_once("..").map_or_else(
+            || number(part)..number(part) + 1,
+            |(first, end)| number(first)..number(end),
+        )
+    };
     text.split(',').flat_map(range).collect()
 }
 
@@ -54,27 +67,53 @@ fn run(seeds: &[u64]) {
                 }
                 Some(difference) => {
                     let (small, difference) = shrink::shrink(&mut oracle, case, difference);
-                    panic!("{}\n\n{small}\nRepeat it with IKADA_ORACLE_SEEDS={seed}", difference.text);
+                    panic!(
+                        "{}\n\n{small}\nRepeat it with IKADA_ORACLE_SEEDS={seed}",
+                        difference.text
+                    );
                 }
                 None => {
-                    eprintln!("seed {seed} had a difference that does not repeat: {}\n", first.text);
+                    eprintln!(
+                        "seed {seed} had a difference that does not repeat: {}\n",
+                        first.text
+                    );
                     oracle.count("differences that did not repeat");
                 }
             }
         }
         if done % 100 == 0 {
-            eprintln!("{done} seeds up to {seed} are done after {:.0?}", started.elapsed());
+            eprintln!(
+                "{done} seeds up to {seed} are done after {:.0?}",
+                started.elapsed()
+            );
         }
     }
     let first_uses = oracle.envoys.first_uses();
-    eprintln!("{} seeds with {first_uses} first uses took {:.0?}: {:#?}", seeds.len(), started.elapsed(), oracle.counts);
-    assert!(failed.is_empty(), "these seeds have differences: {failed:?}");
+    eprintln!(
+        "{} seeds with {first_uses} first uses took {:.0?}: {:#?}",
+        seeds.len(),
+        started.elapsed(),
+        oracle.counts
+    );
+    assert!(
+        failed.is_empty(),
+        "these seeds have differences: {failed:?}"
+    );
     let count = |name: &str| oracle.counts.get(name).copied().unwrap_or_default();
-    assert!(count("differences that did not repeat") <= 1 + seeds.len() as u64 / 1000, "too many differences come and go");
+    assert!(
+        count("differences that did not repeat") <= 1 + seeds.len() as u64 / 1000,
+        "too many differences come and go"
+    );
     let is_varied = count("calls that arrive") > 0 && count("calls that stop") > 0;
     assert!(is_varied || seeds.len() < 10, "the meshes are one-sided");
-    let lazy = seeds.iter().filter(|seed| mode(**seed) == Mode::OnFirstUse).count() as u64;
-    assert!(first_uses >= lazy / 4, "services are not loaded at their first use");
+    let lazy = seeds
+        .iter()
+        .filter(|seed| mode(**seed) == Mode::OnFirstUse)
+        .count() as u64;
+    assert!(
+        first_uses >= lazy / 4,
+        "services are not loaded at their first use"
+    );
 }
 
 #[test]

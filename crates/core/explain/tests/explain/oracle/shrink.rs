@@ -1,4 +1,5 @@
-//! Reduces a case that fails, by leaving out requests, policies and the items of their lists for as long as the same check fails.
+//! Reduces a case that fails, by leaving out requests, policies and the items of their lists for as
+//! long as the same check fails.
 
 use super::{
     judge::{Difference, Oracle},
@@ -18,29 +19,67 @@ fn shortened(value: &Value) -> Vec<Value> {
         }
     }
     if let Some(items) = value.as_array() {
-        let without = (0..items.len()).filter(|_| items.len() > 1).map(|at| [&items[..at], &items[at + 1..]].concat());
+        let without = (0..items.len())
+            .filter(|_| items.len() > 1)
+            .map(|at| [&items[..at], &items[at + 1..]].concat());
         all.extend(without.chain(with_shorter_item(items)).map(Value::Array));
     }
     all
 }
 
 fn with_shorter_item(items: &[Value]) -> Vec<Vec<Value>> {
-    let at = |at: usize| shortened(&items[at]).into_iter().map(move |shorter| [&items[..at], &[shorter], &items[at + 1..]].concat());
+    let at = |at: usize| {
+        shortened(&items[at])
+            .into_iter()
+            .map(move |shorter| [&items[..at], &[shorter], &items[at + 1..]].concat())
+    };
     (0..items.len()).flat_map(at).collect()
 }
 
 /// The smaller cases, with the largest steps first.
 fn smaller(case: &Case) -> Vec<Case> {
-    let single = case.probes.iter().filter(|_| case.probes.len() > 1).map(|probe| Case { probes: vec![probe.clone()], ..case.clone() });
-    let has_change = case.conversion.is_some() || !case.written.is_empty() || !case.deleted.is_empty();
-    let unchanged = has_change.then(|| Case { written: Vec::new(), deleted: Vec::new(), conversion: None, ..case.clone() });
-    let fewer = (0..case.policies.len()).map(|at| [&case.policies[..at], &case.policies[at + 1..]].concat());
-    let policies = fewer.chain(with_shorter_item(&case.policies)).map(|policies| Case { policies, ..case.clone() });
-    let written = with_shorter_item(&case.written).into_iter().map(|written| Case { written, ..case.clone() });
-    single.chain(unchanged).chain(policies).chain(written).collect()
+    let single = case
+        .probes
+        .iter()
+        .filter(|_| case.probes.len() > 1)
+        .map(|probe| Case {
+            probes: vec![probe.clone()],
+            ..case.clone()
+        });
+    let has_change =
+        case.conversion.is_some() || !case.written.is_empty() || !case.deleted.is_empty();
+    let unchanged = has_change.then(|| Case {
+        written: Vec::new(),
+        deleted: Vec::new(),
+        conversion: None,
+        ..case.clone()
+    });
+    let fewer = (0..case.policies.len())
+        .map(|at| [&case.policies[..at], &case.policies[at + 1..]].concat());
+    let policies = fewer
+        .chain(with_shorter_item(&case.policies))
+        .map(|policies| Case {
+            policies,
+            ..case.clone()
+        });
+    let written = with_shorter_item(&case.written)
+        .into_iter()
+        .map(|written| Case {
+            written,
+            ..case.clone()
+        });
+    single
+        .chain(unchanged)
+        .chain(policies)
+        .chain(written)
+        .collect()
 }
 
-pub fn shrink(oracle: &mut Oracle, mut case: Case, mut difference: Difference) -> (Case, Difference) {
+pub fn shrink(
+    oracle: &mut Oracle,
+    mut case: Case,
+    mut difference: Difference,
+) -> (Case, Difference) {
     let (mut position, mut has_shrunk) = (0, false);
     for _ in 0..MAX_RUNS {
         let Some(candidate) = smaller(&case).into_iter().nth(position) else {
@@ -52,7 +91,11 @@ pub fn shrink(oracle: &mut Oracle, mut case: Case, mut difference: Difference) -
         };
         match oracle.examine(&candidate) {
             Err(found) if found.check == difference.check => {
-                position = if candidate.probes.len() < case.probes.len() { 0 } else { position };
+                position = if candidate.probes.len() < case.probes.len() {
+                    0
+                } else {
+                    position
+                };
                 (case, difference, has_shrunk) = (candidate, found, true);
             }
             _ => position += 1,

@@ -1,4 +1,5 @@
-//! Sends real requests, and runs the applications that receive them. Both work on raw bytes, because HTTP libraries change odd paths.
+//! Sends real requests, and runs the applications that receive them. Both work on raw bytes,
+//! because HTTP libraries change odd paths.
 
 use super::meshes::{APPLICATIONS, GATEWAY, Ports, Probe, address_of};
 use ikada_pki::tls::{Trust, client_config};
@@ -21,10 +22,19 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// What has become of one request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Seen {
-    /// An application has received it. The timeout is what Envoy has announced in `x-envoy-expected-rq-timeout-ms`, in seconds.
-    Arrived { application: String, path: String, host: String, timeout: Option<u64> },
+    /// An application has received it. The timeout is what Envoy has announced in
+    /// `x-envoy-expected-rq-timeout-ms`, in seconds.
+    Arrived {
+        application: String,
+        path: String,
+        host: String,
+        timeout: Option<u64>,
+    },
     /// A proxy has answered it, or has closed the connection.
-    Stopped { status: Option<u16>, location: Option<String> },
+    Stopped {
+        status: Option<u16>,
+        location: Option<String>,
+    },
 }
 
 pub struct Traffic {
@@ -35,7 +45,8 @@ pub struct Traffic {
     entrance: PathBuf,
 }
 
-/// The lines of a request or a response up to its body. There are none if the connection closes first.
+/// The lines of a request or a response up to its body. There are none if the connection closes
+/// first.
 fn head(connection: &mut impl BufRead) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
@@ -49,7 +60,11 @@ fn head(connection: &mut impl BufRead) -> Vec<String> {
 }
 
 fn header<'a>(head: &'a [String], name: &str) -> Option<&'a str> {
-    head.iter().skip(1).filter_map(|line| line.split_once(": ")).find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    head.iter()
+        .skip(1)
+        .filter_map(|line| line.split_once(": "))
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value)
 }
 
 /// Answers each request with what it has received.
@@ -57,26 +72,50 @@ fn answer(name: &str, mut connection: TcpStream, received: &AtomicU64) {
     let mut requests = BufReader::new(connection.try_clone().unwrap());
     loop {
         let request = head(&mut requests);
-        let Some(path) = request.first().and_then(|line| line.strip_suffix(" HTTP/1.1")?.split(' ').nth(1)) else { return };
+        let Some(path) = request
+            .first()
+            .and_then(|line| line.strip_suffix(" HTTP/1.1")?.split(' ').nth(1))
+        else {
+            return;
+        };
         received.fetch_add(1, Ordering::SeqCst);
-        let status = if header(&request, "x-fail").is_some() { 503 } else { 200 };
-        let [host, timeout] = ["host", "x-envoy-expected-rq-timeout-ms"].map(|name| header(&request, name).unwrap_or("none"));
-        let seen = format!("x-application: {name}\r\nx-path: {path}\r\nx-host: {host}\r\nx-timeout: {timeout}");
-        if connection.write_all(format!("HTTP/1.1 {status} Seen\r\n{seen}\r\ncontent-length: 0\r\n\r\n").as_bytes()).is_err() {
+        let status = if header(&request, "x-fail").is_some() {
+            503
+        } else {
+            200
+        };
+        let [host, timeout] = ["host", "x-envoy-expected-rq-timeout-ms"]
+            .map(|name| header(&request, name).unwrap_or("none"));
+        let seen = format!(
+            "x-application: {name}\r\nx-path: {path}\r\nx-host: {host}\r\nx-timeout: {timeout}"
+        );
+        if connection
+            .write_all(
+                format!("HTTP/1.1 {status} Seen\r\n{seen}\r\ncontent-length: 0\r\n\r\n").as_bytes(),
+            )
+            .is_err()
+        {
             return;
         }
     }
 }
 
 fn exchange(mut connection: impl Read + Write, request: &str) -> Vec<String> {
-    if connection.write_all(request.as_bytes()).is_err() { Vec::new() } else { head(&mut BufReader::new(connection)) }
+    if connection.write_all(request.as_bytes()).is_err() {
+        Vec::new()
+    } else {
+        head(&mut BufReader::new(connection))
+    }
 }
 
 impl Traffic {
     pub fn start(ports: &Ports, entrance: PathBuf) -> Traffic {
         let received = Arc::new(AtomicU64::new(0));
         for (name, port) in APPLICATIONS.into_iter().zip(ports.applications) {
-            let (listener, received) = (TcpListener::bind(("127.0.0.1", port)).unwrap(), received.clone());
+            let (listener, received) = (
+                TcpListener::bind(("127.0.0.1", port)).unwrap(),
+                received.clone(),
+            );
             thread::spawn(move || {
                 for connection in listener.incoming().flatten() {
                     let received = received.clone();
@@ -86,39 +125,91 @@ impl Traffic {
         }
         let mut tls = client_config(Trust::Anything).unwrap();
         (tls.alpn_protocols, tls.resumption) = (Vec::new(), rustls::client::Resumption::disabled());
-        Traffic { received, tls: Arc::new(tls), entrance }
+        Traffic {
+            received,
+            tls: Arc::new(tls),
+            entrance,
+        }
     }
 
     fn response(&self, probe: &Probe, more_headers: &str) -> Vec<String> {
-        let headers: String = probe.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-        // With one address in this header, a server's proxy takes the request for an internal one. A gateway adds the address itself.
-        let origin = if probe.client == GATEWAY { "" } else { "x-forwarded-for: 127.0.0.1\r\n" };
-        let request = format!("{} {} HTTP/1.1\r\n{headers}{origin}{more_headers}content-length: 0\r\n\r\n", probe.method, probe.path);
+        let headers: String = probe
+            .headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\r\n"))
+            .collect();
+        // With one address in this header, a server's proxy takes the request for an internal one.
+        // A gateway adds the address itself.
+        let origin = if probe.client == GATEWAY {
+            ""
+        } else {
+            "x-forwarded-for: 127.0.0.1\r\n"
+        };
+        let request = format!(
+            "{} {} HTTP/1.1\r\n{headers}{origin}{more_headers}content-length: 0\r\n\r\n",
+            probe.method, probe.path
+        );
         if let Some(address) = probe.virtual_ip {
             let connection = UnixStream::connect(&self.entrance).unwrap();
             connection.set_read_timeout(Some(TIMEOUT)).unwrap();
-            return exchange(connection, &format!("PROXY TCP4 127.0.0.1 {} 1 {}\r\n{request}", address.ip(), address.port()));
+            return exchange(
+                connection,
+                &format!(
+                    "PROXY TCP4 127.0.0.1 {} 1 {}\r\n{request}",
+                    address.ip(),
+                    address.port()
+                ),
+            );
         }
-        let address = if probe.client == GATEWAY { address_of(GATEWAY) } else { "127.0.0.1".to_owned() };
-        let Ok(connection) = TcpStream::connect((address.as_str(), probe.port)) else { return Vec::new() };
+        let address = if probe.client == GATEWAY {
+            address_of(GATEWAY)
+        } else {
+            "127.0.0.1".to_owned()
+        };
+        let Ok(connection) = TcpStream::connect((address.as_str(), probe.port)) else {
+            return Vec::new();
+        };
         connection.set_read_timeout(Some(TIMEOUT)).unwrap();
         connection.set_nodelay(true).unwrap();
         if !probe.has_tls {
             return exchange(connection, &request);
         }
-        let name = probe.headers[0].1.split(':').next().unwrap().to_ascii_lowercase();
-        exchange(StreamOwned::new(ClientConnection::new(self.tls.clone(), name.try_into().unwrap()).unwrap(), connection), &request)
+        let name = probe.headers[0]
+            .1
+            .split(':')
+            .next()
+            .unwrap()
+            .to_ascii_lowercase();
+        exchange(
+            StreamOwned::new(
+                ClientConnection::new(self.tls.clone(), name.try_into().unwrap()).unwrap(),
+                connection,
+            ),
+            &request,
+        )
     }
 
     pub fn send(&self, probe: &Probe) -> Seen {
         let response = self.response(probe, "");
         let text = |name: &str| header(&response, name).map(str::to_owned);
         let Some(application) = text("x-application") else {
-            return Seen::Stopped { status: response.first().and_then(|line| line.split(' ').nth(1)?.parse().ok()), location: text("location") };
+            return Seen::Stopped {
+                status: response
+                    .first()
+                    .and_then(|line| line.split(' ').nth(1)?.parse().ok()),
+                location: text("location"),
+            };
         };
         // A retry announces what is left of the timeout.
-        let timeout = text("x-timeout").and_then(|millis| millis.parse::<u64>().ok()).map(|millis| millis.div_ceil(1000));
-        Seen::Arrived { application, path: text("x-path").unwrap(), host: text("x-host").unwrap(), timeout }
+        let timeout = text("x-timeout")
+            .and_then(|millis| millis.parse::<u64>().ok())
+            .map(|millis| millis.div_ceil(1000));
+        Seen::Arrived {
+            application,
+            path: text("x-path").unwrap(),
+            host: text("x-host").unwrap(),
+            timeout,
+        }
     }
 
     /// How often applications receive a request that they answer with status 503.

@@ -28,7 +28,8 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a question waits for its turn, and then for its answer. A zone waits up to 2 s for its own nodes.
+/// How long a question waits for its turn, and then for its answer. A zone waits up to 2 s for its
+/// own nodes.
 const ANSWER: Duration = Duration::from_secs(5);
 /// The limit of a zone's answer, in bytes.
 const MAX_ANSWER: usize = 1024 * 1024;
@@ -44,7 +45,8 @@ pub struct GlobalRollouts {
     turns: Arc<Turns>,
 }
 
-/// Each zone gets one question at a time, so that clients who poll do not multiply its work. A zone that hangs delays no other.
+/// Each zone gets one question at a time, so that clients who poll do not multiply its work. A zone
+/// that hangs delays no other.
 #[derive(Default)]
 struct Turns(parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>);
 
@@ -61,7 +63,12 @@ impl Turns {
 
 impl GlobalRollouts {
     pub fn new(store: Arc<dyn Replicator>, zones: Arc<RemoteEnvoys>) -> Arc<GlobalRollouts> {
-        Arc::new(GlobalRollouts { store, zones, sync: OnceLock::new(), turns: Arc::default() })
+        Arc::new(GlobalRollouts {
+            store,
+            zones,
+            sync: OnceLock::new(),
+            turns: Arc::default(),
+        })
     }
 
     /// Learns from this KDS server which writes are sent to zones. Without one, all count as sent.
@@ -78,18 +85,31 @@ impl GlobalRollouts {
 }
 
 fn without_proxies(name: &str, state: ZoneRolloutState, reason: &str) -> ZoneRollout {
-    ZoneRollout { name: name.to_owned(), state, acknowledged: 0, pending: 0, reason: Some(reason.to_owned()) }
+    ZoneRollout {
+        name: name.to_owned(),
+        state,
+        acknowledged: 0,
+        pending: 0,
+        reason: Some(reason.to_owned()),
+    }
 }
 
 fn is_online(insight: &Value) -> bool {
-    let last = insight["subscriptions"].as_array().and_then(|all| all.last());
+    let last = insight["subscriptions"]
+        .as_array()
+        .and_then(|all| all.last());
     last.is_some_and(|last| last["connectTime"].is_string() && last["disconnectTime"].is_null())
 }
 
 /// Names a resource that the zone lacks although it is in sync.
 fn unsynced(insight: &Value) -> Option<String> {
-    let example = |field: &str, what: &str| insight["sync"][field][0].as_str().map(|text| format!("{what}: {text}"));
-    example("refusedByPeer", "it has refused a resource").or_else(|| example("notSent", "a resource is not sent to it"))
+    let example = |field: &str, what: &str| {
+        insight["sync"][field][0]
+            .as_str()
+            .map(|text| format!("{what}: {text}"))
+    };
+    example("refusedByPeer", "it has refused a resource")
+        .or_else(|| example("notSent", "a resource is not sent to it"))
 }
 
 /// Why a zone did not report.
@@ -109,11 +129,25 @@ enum ZoneError {
     Admin(#[from] AdminError),
 }
 
-async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, turns: &Turns, zone: &str, request: AdminRequest) -> Result<A, ZoneError> {
+async fn ask<A: DeserializeOwned>(
+    zones: &RemoteEnvoys,
+    turns: &Turns,
+    zone: &str,
+    request: AdminRequest,
+) -> Result<A, ZoneError> {
     let _turn = turns.take(zone, ANSWER).await.ok_or(ZoneError::Busy)?;
-    let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), ..request };
-    let asked = Forwarded { zone: zone.to_owned(), operation: OPERATION.to_owned(), request };
-    let answer = timeout(ANSWER, zones.call(&asked)).await.map_err(|_| ZoneError::Timeout)?;
+    let request = AdminRequest {
+        id: uuid::Uuid::new_v4().to_string(),
+        ..request
+    };
+    let asked = Forwarded {
+        zone: zone.to_owned(),
+        operation: OPERATION.to_owned(),
+        request,
+    };
+    let answer = timeout(ANSWER, zones.call(&asked))
+        .await
+        .map_err(|_| ZoneError::Timeout)?;
     let answer = answer.ok_or(ZoneError::NoStream)??;
     if answer.len() > MAX_ANSWER {
         return Err(ZoneError::TooLarge);
@@ -121,16 +155,37 @@ async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, turns: &Turns, zone: &st
     serde_json::from_slice(&answer).map_err(|_| ZoneError::Unreadable)
 }
 
-fn add(rollout: &mut Rollout, name: &str, warning: Option<String>, answer: Result<Answer, ZoneError>) {
+fn add(
+    rollout: &mut Rollout,
+    name: &str,
+    warning: Option<String>,
+    answer: Result<Answer, ZoneError>,
+) {
     let zone = match answer {
         Err(why) => without_proxies(name, ZoneRolloutState::Unreachable, &why.to_string()),
-        Ok(Answer::Syncing) => without_proxies(name, ZoneRolloutState::Syncing, "it has not stored the change yet"),
-        Ok(Answer::Frozen) => without_proxies(name, ZoneRolloutState::Held, "it is frozen until you run `ikadactl zone confirm`"),
+        Ok(Answer::Syncing) => without_proxies(
+            name,
+            ZoneRolloutState::Syncing,
+            "it has not stored the change yet",
+        ),
+        Ok(Answer::Frozen) => without_proxies(
+            name,
+            ZoneRolloutState::Held,
+            "it is frozen until you run `ikadactl zone confirm`",
+        ),
         Ok(Answer::Applied(mut own)) => {
             let (acknowledged, pending) = (own.acknowledged, own.pending);
-            own.proxies.iter_mut().for_each(|proxy| name.clone_into(&mut proxy.zone));
+            own.proxies
+                .iter_mut()
+                .for_each(|proxy| name.clone_into(&mut proxy.zone));
             rollout.merge(own);
-            ZoneRollout { name: name.to_owned(), state: ZoneRolloutState::Applied, acknowledged, pending, reason: warning }
+            ZoneRollout {
+                name: name.to_owned(),
+                state: ZoneRolloutState::Applied,
+                acknowledged,
+                pending,
+                reason: warning,
+            }
         }
     };
     rollout.zones.push(zone);
@@ -141,18 +196,44 @@ impl RolloutSource for GlobalRollouts {
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
         let is_sent = self.may_sync(revision).await;
         let question = serde_json::to_vec(&Question { revision, meshes }).unwrap_or_default();
-        let (world, mut rollout, mut calls) = (self.store.world(), Rollout::default(), JoinSet::new());
+        let (world, mut rollout, mut calls) =
+            (self.store.world(), Rollout::default(), JoinSet::new());
         for zone in world.list(Kind::Zone) {
             let name = zone.name().to_owned();
-            let insight = world.find(Kind::ZoneInsight, "", &name).map(|insight| insight.spec.parsed()).unwrap_or_default();
+            let insight = world
+                .find(Kind::ZoneInsight, "", &name)
+                .map(|insight| insight.spec.parsed())
+                .unwrap_or_default();
             if insight["sync"]["protocol"] == "kuma" {
-                rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unsupported, "it runs Kuma, which does not report rollouts"));
+                rollout.zones.push(without_proxies(
+                    &name,
+                    ZoneRolloutState::Unsupported,
+                    "it runs Kuma, which does not report rollouts",
+                ));
             } else if is_sent && is_online(&insight) {
-                let (zones, turns, question, warning) = (self.zones.clone(), self.turns.clone(), question.clone(), unsynced(&insight));
-                let request = AdminRequest { rollout: question, ..AdminRequest::default() };
-                calls.spawn(async move { (ask::<Answer>(&zones, &turns, &name, request).await, name, warning) });
+                let (zones, turns, question, warning) = (
+                    self.zones.clone(),
+                    self.turns.clone(),
+                    question.clone(),
+                    unsynced(&insight),
+                );
+                let request = AdminRequest {
+                    rollout: question,
+                    ..AdminRequest::default()
+                };
+                calls.spawn(async move {
+                    (
+                        ask::<Answer>(&zones, &turns, &name, request).await,
+                        name,
+                        warning,
+                    )
+                });
             } else if is_sent {
-                rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unreachable, "it is offline, and gets the change when it reconnects"));
+                rollout.zones.push(without_proxies(
+                    &name,
+                    ZoneRolloutState::Unreachable,
+                    "it is offline, and gets the change when it reconnects",
+                ));
             }
         }
         for (answer, name, warning) in calls.join_all().await {
@@ -162,18 +243,37 @@ impl RolloutSource for GlobalRollouts {
         rollout
     }
 
-    async fn propagation(&self, zone: &str, last: Option<usize>) -> Result<PropagationReport, PropagationError> {
-        let insight = self.store.world().find(Kind::ZoneInsight, "", zone).map(|insight| insight.spec.parsed()).unwrap_or_default();
+    async fn propagation(
+        &self,
+        zone: &str,
+        last: Option<usize>,
+    ) -> Result<PropagationReport, PropagationError> {
+        let insight = self
+            .store
+            .world()
+            .find(Kind::ZoneInsight, "", zone)
+            .map(|insight| insight.spec.parsed())
+            .unwrap_or_default();
         if insight["sync"]["protocol"] == "kuma" {
             return Err(PropagationError::KumaZone);
         }
         if !is_online(&insight) {
             return Err(PropagationError::Offline);
         }
-        let propagation = u32::try_from(last.unwrap_or(PROPAGATED_CHANGES)).unwrap_or(u32::MAX).max(1);
-        ask(&self.zones, &self.turns, zone, AdminRequest { propagation, ..AdminRequest::default() })
-            .await
-            .map_err(|error| PropagationError::Request(error.to_string()))
+        let propagation = u32::try_from(last.unwrap_or(PROPAGATED_CHANGES))
+            .unwrap_or(u32::MAX)
+            .max(1);
+        ask(
+            &self.zones,
+            &self.turns,
+            zone,
+            AdminRequest {
+                propagation,
+                ..AdminRequest::default()
+            },
+        )
+        .await
+        .map_err(|error| PropagationError::Request(error.to_string()))
     }
 }
 
@@ -195,12 +295,40 @@ mod tests {
 
     #[test]
     fn a_zone_reports_only_on_itself() {
-        let proxy = json!({"state": "rejected", "mesh": "default", "name": "web", "node": "cp-1", "zone": "east"});
+        let proxy = json!({
+            "state": "rejected",
+            "mesh": "default",
+            "name": "web",
+            "node": "cp-1",
+            "zone": "east",
+        });
         let other = json!({"name": "east", "state": "applied", "acknowledged": 1, "pending": 0});
-        let answer = json!({"applied": {"acknowledged": usize::MAX, "pending": 1, "proxies": [proxy], "zones": [other]}});
-        let mut rollout = Rollout { acknowledged: 3, ..Rollout::default() };
-        add(&mut rollout, "west", None, Ok(serde_json::from_value(answer).unwrap()));
-        assert_eq!((rollout.proxies[0].zone.as_str(), rollout.zones.len(), rollout.acknowledged), ("west", 1, usize::MAX));
+        let answer = json!({
+            "applied": {
+                "acknowledged": usize::MAX,
+                "pending": 1,
+                "proxies": [proxy],
+                "zones": [other],
+            },
+        });
+        let mut rollout = Rollout {
+            acknowledged: 3,
+            ..Rollout::default()
+        };
+        add(
+            &mut rollout,
+            "west",
+            None,
+            Ok(serde_json::from_value(answer).unwrap()),
+        );
+        assert_eq!(
+            (
+                rollout.proxies[0].zone.as_str(),
+                rollout.zones.len(),
+                rollout.acknowledged
+            ),
+            ("west", 1, usize::MAX)
+        );
     }
 
     #[test]
@@ -210,7 +338,12 @@ mod tests {
             add(&mut rollout, "west", None, answer);
             rollout.is_complete()
         };
-        let answers = [Ok(Answer::Applied(Rollout::default())), Ok(Answer::Syncing), Ok(Answer::Frozen), Err(ZoneError::Timeout)];
+        let answers = [
+            Ok(Answer::Applied(Rollout::default())),
+            Ok(Answer::Syncing),
+            Ok(Answer::Frozen),
+            Err(ZoneError::Timeout),
+        ];
         assert_eq!(answers.map(is_complete), [true, false, false, false]);
     }
 }

@@ -1,4 +1,5 @@
-//! `GET /_rollout` on a global. The global asks each zone, which finds the revision that stored the global's write, and asks its own nodes.
+//! `GET /_rollout` on a global. The global asks each zone, which finds the revision that stored the
+//! global's write, and asks its own nodes.
 
 mod global;
 mod zone;

@@ -26,7 +26,8 @@ const MAX_REASON: usize = 2000;
 /// Maps the global's revisions to this zone's.
 #[derive(Default)]
 struct Batches {
-    /// For each batch, oldest first, its index in the global's log and the revision that stored it. A batch that changed no policy has none.
+    /// For each batch, oldest first, its index in the global's log and the revision that stored it.
+    /// A batch that changed no policy has none.
     stored: VecDeque<(u64, Option<u64>)>,
 }
 
@@ -40,7 +41,8 @@ enum Stored {
 
 impl Batches {
     fn push(&mut self, index: u64, revision: Option<u64>) {
-        // The index goes back if the zone joins another global, or if the global's disk was set back.
+        // The index goes back if the zone joins another global, or if the global's disk was set
+        // back.
         if self.stored.back().is_some_and(|(last, _)| *last > index) {
             self.stored.clear();
         }
@@ -70,10 +72,15 @@ pub struct ZoneRollouts {
 
 impl ZoneRollouts {
     pub fn new(store: Arc<dyn Replicator>, local: Arc<Rollouts>) -> Arc<ZoneRollouts> {
-        Arc::new(ZoneRollouts { store, local, batches: Mutex::default() })
+        Arc::new(ZoneRollouts {
+            store,
+            local,
+            batches: Mutex::default(),
+        })
     }
 
-    /// Notes each batch from the global, until the store closes. Every node does so, because any may become the leader.
+    /// Notes each batch from the global, until the store closes. Every node does so, because any
+    /// may become the leader.
     pub async fn follow(self: Arc<Self>) {
         loop {
             let mut changes = self.store.subscribe();
@@ -84,8 +91,13 @@ impl ZoneRollouts {
             loop {
                 match changes.recv().await {
                     Ok(set) => {
-                        if let Some(index) = ikada_kds::applied_index_in(&set).filter(|_| set.index > start) {
-                            self.batches.lock().push(index, (!set.policy.is_empty() && !set.from_snapshot).then_some(set.index));
+                        if let Some(index) =
+                            ikada_kds::applied_index_in(&set).filter(|_| set.index > start)
+                        {
+                            self.batches.lock().push(
+                                index,
+                                (!set.policy.is_empty() && !set.from_snapshot).then_some(set.index),
+                            );
                         }
                     }
                     Err(RecvError::Lagged(_)) => break,
@@ -98,13 +110,18 @@ impl ZoneRollouts {
     /// Answers the global's questions one at a time, until the stream ends.
     pub(in crate::envoy_admin) async fn answer_global(&self, mut pipe: Pipe) {
         while let Ok(Some(message)) = pipe.rx.message().await {
-            let Ok(request) = AdminRequest::decode(message) else { return };
+            let Ok(request) = AdminRequest::decode(message) else {
+                return;
+            };
             let answer = match serde_json::from_slice(&request.rollout) {
-                _ if request.propagation > 0 => serde_json::to_vec(&self.propagation(request.propagation)),
+                _ if request.propagation > 0 => {
+                    serde_json::to_vec(&self.propagation(request.propagation))
+                }
                 Ok(question) => serde_json::to_vec(&self.answer(question).await),
                 Err(error) => Err(error),
             };
-            let response = AdminResponse::of(request.id, answer.map_err(AdminError::UnreadableQuestion));
+            let response =
+                AdminResponse::of(request.id, answer.map_err(AdminError::UnreadableQuestion));
             if pipe.tx.send(response.encode_to_vec().into()).await.is_err() {
                 return;
             }
@@ -114,7 +131,12 @@ impl ZoneRollouts {
     fn propagation(&self, last: u32) -> PropagationReport {
         let mut report = self.local.propagation(last as usize);
         // Envoy's errors are long, and a hundred changes may each name the same proxies.
-        for reason in report.changes.iter_mut().flat_map(|change| &mut change.waiting.proxies).filter_map(|proxy| proxy.reason.as_mut()) {
+        for reason in report
+            .changes
+            .iter_mut()
+            .flat_map(|change| &mut change.waiting.proxies)
+            .filter_map(|proxy| proxy.reason.as_mut())
+        {
             *reason = reason.chars().take(MAX_REASON / 10).collect();
         }
         report
@@ -123,16 +145,26 @@ impl ZoneRollouts {
     async fn answer(&self, Question { revision, meshes }: Question) -> Answer {
         let stored = self.batches.lock().find(revision);
         let world = self.store.world();
-        if Peer::read(&world, None).and_then(|global| global.hold).is_some_and(|hold| hold.freezes()) {
+        if Peer::read(&world, None)
+            .and_then(|global| global.hold)
+            .is_some_and(|hold| hold.freezes())
+        {
             return Answer::Frozen;
         }
         let mut rollout = match stored {
             Stored::NotYet => return Answer::Syncing,
             Stored::At(local) => self.local.rollout(local, meshes).await,
             // A proxy that has the latest revision has this one too.
-            Stored::Earlier => Rollout { acknowledged: 0, ..self.local.rollout(world.revision(), meshes).await },
+            Stored::Earlier => Rollout {
+                acknowledged: 0,
+                ..self.local.rollout(world.revision(), meshes).await
+            },
         };
-        for reason in rollout.proxies.iter_mut().filter_map(|proxy| proxy.reason.as_mut()) {
+        for reason in rollout
+            .proxies
+            .iter_mut()
+            .filter_map(|proxy| proxy.reason.as_mut())
+        {
             *reason = reason.chars().take(MAX_REASON).collect();
         }
         Answer::Applied(rollout)
@@ -145,7 +177,8 @@ mod tests {
 
     fn batches(all: impl IntoIterator<Item = (u64, Option<u64>)>) -> Batches {
         let mut batches = Batches::default();
-        all.into_iter().for_each(|(index, revision)| batches.push(index, revision));
+        all.into_iter()
+            .for_each(|(index, revision)| batches.push(index, revision));
         batches
     }
 
@@ -153,14 +186,30 @@ mod tests {
     fn a_revision_of_the_global_is_stored_by_the_first_batch_that_reaches_it() {
         let batches = batches([(10, None), (20, Some(7)), (25, None), (30, Some(9))]);
         let found = [10, 11, 20, 21, 30, 31].map(|revision| batches.find(revision));
-        assert_eq!(found, [Stored::Earlier, Stored::At(7), Stored::At(7), Stored::Earlier, Stored::At(9), Stored::NotYet]);
+        assert_eq!(
+            found,
+            [
+                Stored::Earlier,
+                Stored::At(7),
+                Stored::At(7),
+                Stored::Earlier,
+                Stored::At(9),
+                Stored::NotYet
+            ]
+        );
     }
 
     #[test]
     fn forgotten_batches_are_not_mistaken_for_later_ones() {
         let full = batches((1..=1000).map(|index| (index, Some(index))));
-        assert_eq!((full.stored.len(), full.find(5), full.find(999)), (BATCHES, Stored::Earlier, Stored::At(999)));
+        assert_eq!(
+            (full.stored.len(), full.find(5), full.find(999)),
+            (BATCHES, Stored::Earlier, Stored::At(999))
+        );
         let set_back = batches([(10, None), (20, Some(7)), (12, Some(8))]);
-        assert_eq!((set_back.find(12), set_back.find(20)), (Stored::Earlier, Stored::NotYet));
+        assert_eq!(
+            (set_back.find(12), set_back.find(20)),
+            (Stored::Earlier, Stored::NotYet)
+        );
     }
 }

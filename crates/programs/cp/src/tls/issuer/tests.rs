@@ -10,7 +10,11 @@ use std::{fs, path::Path};
 fn accepted(trust: &str, identity: &Identity, host: &'static str) -> bool {
     let client = Arc::new(ikada_pki::tls::client_config(Trust::Bundle(trust)).unwrap());
     let mut client = ClientConnection::new(client, ServerName::try_from(host).unwrap()).unwrap();
-    let rules = Config::load(None, [], &Flags::default()).unwrap().0.api.tls_rules;
+    let rules = Config::load(None, [], &Flags::default())
+        .unwrap()
+        .0
+        .api
+        .tls_rules;
     let mut server = ServerConnection::new(identity.server(&rules).unwrap()).unwrap();
     while client.is_handshaking() || server.is_handshaking() {
         let mut wire = Vec::new();
@@ -38,13 +42,24 @@ fn node(store: &Arc<RaftStore>, dir: &Path, names: &[&str]) -> Node {
     crate::tls::tests::init();
     let (shown, identity) = Identity::pending();
     let names = names.iter().map(|n| (*n).to_owned()).collect();
-    Node { issuer: Issuer::start(store.clone(), dir.to_path_buf(), names, shown).unwrap(), identity }
+    Node {
+        issuer: Issuer::start(store.clone(), dir.to_path_buf(), names, shown).unwrap(),
+        identity,
+    }
 }
 
 impl Node {
     fn renew_in(&self, days: u64) -> String {
-        self.issuer.renew(SystemTime::now() + Duration::from_secs(days * 24 * 3600)).unwrap();
-        self.identity.current().unwrap().info.clone().unwrap().serial
+        self.issuer
+            .renew(SystemTime::now() + Duration::from_secs(days * 24 * 3600))
+            .unwrap();
+        self.identity
+            .current()
+            .unwrap()
+            .info
+            .clone()
+            .unwrap()
+            .serial
     }
 }
 
@@ -55,10 +70,22 @@ fn file(dir: &Path) -> String {
 #[tokio::test]
 async fn the_file_of_one_node_opens_every_other_one() {
     let tmp = tempfile::tempdir().unwrap();
-    let (first, second, later) = (tmp.path().join("1"), tmp.path().join("2"), tmp.path().join("3"));
-    let store = RaftStore::open(Options::new(tmp.path().join("data"))).await.unwrap();
-    let nodes = [node(&store, &first, &["cp-1", "cp.example.org"]), node(&store, &second, &["cp-2", "", "0.0.0.0", "[2001:db8::7]"])];
-    assert!(nodes.iter().all(|n| n.identity.current().is_none()), "there is no CA yet");
+    let (first, second, later) = (
+        tmp.path().join("1"),
+        tmp.path().join("2"),
+        tmp.path().join("3"),
+    );
+    let store = RaftStore::open(Options::new(tmp.path().join("data")))
+        .await
+        .unwrap();
+    let nodes = [
+        node(&store, &first, &["cp-1", "cp.example.org"]),
+        node(&store, &second, &["cp-2", "", "0.0.0.0", "[2001:db8::7]"]),
+    ];
+    assert!(
+        nodes.iter().all(|n| n.identity.current().is_none()),
+        "there is no CA yet"
+    );
     // Nodes that start together make one.
     let made = tokio::join!(authority::ensure(&*store), authority::ensure(&*store));
     made.0.and(made.1).unwrap();
@@ -70,8 +97,13 @@ async fn the_file_of_one_node_opens_every_other_one() {
     assert_eq!(file(&first), file(&later));
     assert!(!first.join("kuma-cp.key").exists());
     let trust = file(&first);
-    for (node, host) in [(&nodes[0], "cp.example.org"), (&nodes[1], "127.0.0.1"), (&nodes[1], "2001:db8::7"), (&third, "cp-3"), (&third, "localhost")]
-    {
+    for (node, host) in [
+        (&nodes[0], "cp.example.org"),
+        (&nodes[1], "127.0.0.1"),
+        (&nodes[1], "2001:db8::7"),
+        (&third, "cp-3"),
+        (&third, "localhost"),
+    ] {
         assert!(accepted(&trust, &node.identity, host), "{host}");
     }
     assert!(!accepted(&trust, &nodes[1].identity, "cp-1"));
@@ -86,26 +118,49 @@ async fn the_file_of_one_node_opens_every_other_one() {
 async fn a_certificate_of_a_former_version_stays_until_the_change_which_locks_nobody_out() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("tls");
-    let old = self_signed_server(&["old-name".to_owned(), "localhost".to_owned()], &[], SystemTime::now()).unwrap();
+    let old = self_signed_server(
+        &["old-name".to_owned(), "localhost".to_owned()],
+        &[],
+        SystemTime::now(),
+    )
+    .unwrap();
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("kuma-cp.crt"), &old.cert_pem).unwrap();
     fs::write(dir.join("kuma-cp.key"), &old.key_pem).unwrap();
-    let store = RaftStore::open(Options::new(tmp.path().join("data"))).await.unwrap();
+    let store = RaftStore::open(Options::new(tmp.path().join("data")))
+        .await
+        .unwrap();
     authority::ensure(&*store).await.unwrap();
     let before = node(&store, &dir, &["cp-1"]);
-    assert_eq!((file(&dir), before.identity.current().unwrap().anchor_pem.clone()), (old.cert_pem.clone(), old.cert_pem.clone()));
+    assert_eq!(
+        (
+            file(&dir),
+            before.identity.current().unwrap().anchor_pem.clone()
+        ),
+        (old.cert_pem.clone(), old.cert_pem.clone())
+    );
     assert!(accepted(&old.cert_pem, &before.identity, "old-name"));
 
     let ca = adopt(&*store).await.unwrap();
-    assert_eq!(adopt(&*store).await.unwrap(), ca, "once is enough, twice does no harm");
+    assert_eq!(
+        adopt(&*store).await.unwrap(),
+        ca,
+        "once is enough, twice does no harm"
+    );
     before.issuer.renew(SystemTime::now()).unwrap();
     let after = node(&store, &dir, &["cp-1"]);
     for node in [&before, &after] {
         for trust in [&old.cert_pem, &ca] {
-            assert!(accepted(trust, &node.identity, "old-name") && accepted(trust, &node.identity, "cp-1"));
+            assert!(
+                accepted(trust, &node.identity, "old-name")
+                    && accepted(trust, &node.identity, "cp-1")
+            );
         }
     }
-    assert_eq!((file(&dir), dir.join("kuma-cp.key").exists()), (ca.clone(), false));
+    assert_eq!(
+        (file(&dir), dir.join("kuma-cp.key").exists()),
+        (ca.clone(), false)
+    );
     // Cut off between two steps of the change.
     for key_is_there in [true, false] {
         fs::write(dir.join("kuma-cp.crt"), &old.cert_pem).unwrap();
@@ -113,8 +168,15 @@ async fn a_certificate_of_a_former_version_stays_until_the_change_which_locks_no
             fs::write(dir.join("kuma-cp.key"), &old.key_pem).unwrap();
         }
         let again = node(&store, &dir, &[]);
-        assert!(accepted(&old.cert_pem, &again.identity, "old-name") && accepted(&ca, &again.identity, "old-name"), "{key_is_there}");
-        assert_eq!((file(&dir), dir.join("kuma-cp.key").exists()), (ca.clone(), false));
+        assert!(
+            accepted(&old.cert_pem, &again.identity, "old-name")
+                && accepted(&ca, &again.identity, "old-name"),
+            "{key_is_there}"
+        );
+        assert_eq!(
+            (file(&dir), dir.join("kuma-cp.key").exists()),
+            (ca.clone(), false)
+        );
     }
     store.shutdown().await.unwrap();
 }
@@ -124,11 +186,16 @@ async fn a_certificate_of_the_operator_stays() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("tls");
     let theirs = server_ca("theirs", SystemTime::now()).unwrap();
-    let leaf = Ca::from_pair(&theirs).unwrap().server_certificate(&["cp.example.org".to_owned()], &[], LIFE, SystemTime::now()).unwrap();
+    let leaf = Ca::from_pair(&theirs)
+        .unwrap()
+        .server_certificate(&["cp.example.org".to_owned()], &[], LIFE, SystemTime::now())
+        .unwrap();
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("kuma-cp.crt"), &leaf.cert_pem).unwrap();
     fs::write(dir.join("kuma-cp.key"), &leaf.key_pem).unwrap();
-    let store = RaftStore::open(Options::new(tmp.path().join("data"))).await.unwrap();
+    let store = RaftStore::open(Options::new(tmp.path().join("data")))
+        .await
+        .unwrap();
     adopt(&*store).await.unwrap();
     let node = node(&store, &dir, &["cp-1"]);
     node.issuer.renew(SystemTime::now()).unwrap();

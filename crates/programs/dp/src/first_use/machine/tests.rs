@@ -1,4 +1,5 @@
-//! The machine between models of Envoy and of the control plane. Each message may be late, and each stream may break.
+//! The machine between models of Envoy and of the control plane. Each message may be late, and each
+//! stream may break.
 
 use super::*;
 use crate::first_use::wire::{Any, Cluster, EdsConfig, Resource, Status};
@@ -25,7 +26,12 @@ struct Service {
     is_health_checked: bool,
 }
 
-const PLAIN: Service = Service { is_marked: true, mirror: 0, is_invalid: false, is_health_checked: false };
+const PLAIN: Service = Service {
+    is_marked: true,
+    mirror: 0,
+    is_invalid: false,
+    is_health_checked: false,
+};
 
 /// The model's listener.
 #[derive(Clone, PartialEq, Message)]
@@ -58,7 +64,17 @@ struct ControlPlane {
 impl ControlPlane {
     fn resources(&self, type_url: &str) -> BTreeMap<String, Resource> {
         let resource = |name: String, version: String, value: Vec<u8>| {
-            (name.clone(), Resource { name, version, resource: Some(Any { type_url: type_url.to_owned(), value: value.into() }) })
+            (
+                name.clone(),
+                Resource {
+                    name,
+                    version,
+                    resource: Some(Any {
+                        type_url: type_url.to_owned(),
+                        value: value.into(),
+                    }),
+                },
+            )
         };
         if type_url == SECRET {
             return [resource(CA.to_owned(), "1".to_owned(), Vec::new())].into();
@@ -67,26 +83,59 @@ impl ControlPlane {
             let clusters = vec![format!("c{n}"), format!("c{}", service.mirror)];
             let (kind, body, needs, is_marked) = match type_url {
                 LISTENER => {
-                    let body = Listener { clusters: clusters.clone(), is_invalid: service.is_invalid }.encode_to_vec();
-                    ('l', body, Needs { addresses: vec![format!("{}:80", ip(*n))], clusters, secrets: Vec::new() }, service.is_marked)
+                    let body = Listener {
+                        clusters: clusters.clone(),
+                        is_invalid: service.is_invalid,
+                    }
+                    .encode_to_vec();
+                    (
+                        'l',
+                        body,
+                        Needs {
+                            addresses: vec![format!("{}:80", ip(*n))],
+                            clusters,
+                            secrets: Vec::new(),
+                        },
+                        service.is_marked,
+                    )
                 }
                 CLUSTER => {
-                    let cluster = Cluster { eds: Some(EdsConfig::default()), health_checks: vec![Vec::new(); service.is_health_checked.into()] };
-                    ('c', cluster.encode_to_vec(), Needs { secrets: vec![CA.to_owned()], ..Default::default() }, service.is_marked)
+                    let cluster = Cluster {
+                        eds: Some(EdsConfig::default()),
+                        health_checks: vec![Vec::new(); service.is_health_checked.into()],
+                    };
+                    (
+                        'c',
+                        cluster.encode_to_vec(),
+                        Needs {
+                            secrets: vec![CA.to_owned()],
+                            ..Default::default()
+                        },
+                        service.is_marked,
+                    )
                 }
                 _ => ('c', Vec::new(), Needs::default(), false),
             };
-            resource(format!("{kind}{n}"), version.to_string(), if is_marked { mark(&body, &needs) } else { body })
+            resource(
+                format!("{kind}{n}"),
+                version.to_string(),
+                if is_marked { mark(&body, &needs) } else { body },
+            )
         };
         self.services.iter().map(of).collect()
     }
 
     fn on_request(&mut self, request: Request) {
         let stream = self.stream.as_mut().unwrap();
-        assert_eq!(stream.is_empty(), !request.node.is_empty(), "only the first request has the node");
+        assert_eq!(
+            stream.is_empty(),
+            !request.node.is_empty(),
+            "only the first request has the node"
+        );
         let is_first = !stream.contains_key(&request.type_url);
         let own = stream.entry(request.type_url).or_default();
-        // As in ikada-xds, a name that is requested again is answered with the resource or with its removal.
+        // As in ikada-xds, a name that is requested again is answered with the resource or with its
+        // removal.
         for name in request.subscribe {
             own.known.insert(name.clone(), "requested".to_owned());
             own.names.insert(name);
@@ -96,26 +145,63 @@ impl ControlPlane {
             own.names.remove(&name);
         }
         if is_first {
-            (own.awaits_first, own.known) = (request.initial_versions.is_empty() && own.names.is_empty(), request.initial_versions);
+            (own.awaits_first, own.known) = (
+                request.initial_versions.is_empty() && own.names.is_empty(),
+                request.initial_versions,
+            );
         }
-        if let Some(response) = own.unanswered.take_if(|response| response.nonce == request.nonce).filter(|_| request.error.is_some()) {
-            self.rejected.extend(response.resources.into_iter().map(|resource| (resource.name, resource.version)));
+        if let Some(response) = own
+            .unanswered
+            .take_if(|response| response.nonce == request.nonce)
+            .filter(|_| request.error.is_some())
+        {
+            self.rejected.extend(
+                response
+                    .resources
+                    .into_iter()
+                    .map(|resource| (resource.name, resource.version)),
+            );
         }
     }
 
     fn respond(&mut self, type_url: &str) -> Option<Response> {
-        let (all, is_wildcard) = (self.resources(type_url), matches!(type_url, CLUSTER | LISTENER));
-        let own = self.stream.as_mut()?.get_mut(type_url).filter(|own| own.unanswered.is_none())?;
-        let removed: Vec<String> = own.known.keys().filter(|name| is_wildcard && !all.contains_key(*name)).cloned().collect();
-        let is_due = |r: &Resource| (is_wildcard || own.names.contains(&r.name)) && own.known.get(&r.name) != Some(&r.version);
+        let (all, is_wildcard) = (
+            self.resources(type_url),
+            matches!(type_url, CLUSTER | LISTENER),
+        );
+        let own = self
+            .stream
+            .as_mut()?
+            .get_mut(type_url)
+            .filter(|own| own.unanswered.is_none())?;
+        let removed: Vec<String> = own
+            .known
+            .keys()
+            .filter(|name| is_wildcard && !all.contains_key(*name))
+            .cloned()
+            .collect();
+        let is_due = |r: &Resource| {
+            (is_wildcard || own.names.contains(&r.name))
+                && own.known.get(&r.name) != Some(&r.version)
+        };
         let resources: Vec<Resource> = all.into_values().filter(is_due).collect();
         if !std::mem::take(&mut own.awaits_first) && resources.is_empty() && removed.is_empty() {
             return None;
         }
         own.known.retain(|name, _| !removed.contains(name));
-        own.known.extend(resources.iter().map(|resource| (resource.name.clone(), resource.version.clone())));
+        own.known.extend(
+            resources
+                .iter()
+                .map(|resource| (resource.name.clone(), resource.version.clone())),
+        );
         self.clock += 1;
-        let response = Response { type_url: type_url.to_owned(), nonce: self.clock.to_string(), resources, removed, ..Default::default() };
+        let response = Response {
+            type_url: type_url.to_owned(),
+            nonce: self.clock.to_string(),
+            resources,
+            removed,
+            ..Default::default()
+        };
         Some(own.unanswered.insert(response).clone())
     }
 }
@@ -142,7 +228,13 @@ impl Envoy {
 
     fn subscribe(&mut self, type_url: &str, subscribe: Vec<String>) {
         let initial_versions = self.of(type_url).clone();
-        self.out.push_back(Request { node: "node".into(), type_url: type_url.to_owned(), subscribe, initial_versions, ..Default::default() });
+        self.out.push_back(Request {
+            node: "node".into(),
+            type_url: type_url.to_owned(),
+            subscribe,
+            initial_versions,
+            ..Default::default()
+        });
     }
 
     fn connect(&mut self) {
@@ -159,34 +251,83 @@ impl Envoy {
         }
     }
 
-    fn on_response(&mut self, Response { type_url, resources, removed, nonce, .. }: Response) {
+    fn on_response(
+        &mut self,
+        Response {
+            type_url,
+            resources,
+            removed,
+            nonce,
+            ..
+        }: Response,
+    ) {
         let body = |resource: &Resource| resource.resource.clone().unwrap().value;
-        assert!(resources.iter().all(|resource| ikada_first_use::unmark(&body(resource)).is_none()), "Envoy gets no mark");
-        let is_invalid = |resource: &&Resource| type_url == LISTENER && Listener::decode(body(resource)).unwrap().is_invalid;
-        let invalid: Vec<&str> = resources.iter().filter(is_invalid).map(|resource| &*resource.name).collect();
-        let message =
-            if self.names_no_culprit { "bad".to_owned() } else { format!("Error adding/updating listener(s) {}: bad", invalid.join(": bad, ")) };
+        assert!(
+            resources
+                .iter()
+                .all(|resource| ikada_first_use::unmark(&body(resource)).is_none()),
+            "Envoy gets no mark"
+        );
+        let is_invalid = |resource: &&Resource| {
+            type_url == LISTENER && Listener::decode(body(resource)).unwrap().is_invalid
+        };
+        let invalid: Vec<&str> = resources
+            .iter()
+            .filter(is_invalid)
+            .map(|resource| &*resource.name)
+            .collect();
+        let message = if self.names_no_culprit {
+            "bad".to_owned()
+        } else {
+            format!(
+                "Error adding/updating listener(s) {}: bad",
+                invalid.join(": bad, ")
+            )
+        };
         let error = (!invalid.is_empty()).then_some(Status { code: 13, message });
         let is_applied = error.is_none() || !self.rejects_whole_responses;
         for name in removed.iter().filter(|_| is_applied) {
             if self.of(&type_url).remove(name).is_some() && type_url == CLUSTER {
                 self.warming.remove(name);
                 self.of(ENDPOINTS).remove(name);
-                self.out.push_back(Request { type_url: ENDPOINTS.to_owned(), unsubscribe: vec![name.clone()], ..Default::default() });
+                self.out.push_back(Request {
+                    type_url: ENDPOINTS.to_owned(),
+                    unsubscribe: vec![name.clone()],
+                    ..Default::default()
+                });
             }
         }
-        for resource in resources.iter().filter(|resource| is_applied && !invalid.contains(&&*resource.name)) {
+        for resource in resources
+            .iter()
+            .filter(|resource| is_applied && !invalid.contains(&&*resource.name))
+        {
             if type_url == ENDPOINTS && !self.of(CLUSTER).contains_key(&resource.name) {
                 continue;
             }
-            if self.of(&type_url).insert(resource.name.clone(), resource.version.clone()).is_none() && type_url == CLUSTER {
-                self.warming.insert(resource.name.clone(), !Cluster::decode(body(resource)).unwrap().health_checks.is_empty());
+            if self
+                .of(&type_url)
+                .insert(resource.name.clone(), resource.version.clone())
+                .is_none()
+                && type_url == CLUSTER
+            {
+                self.warming.insert(
+                    resource.name.clone(),
+                    !Cluster::decode(body(resource))
+                        .unwrap()
+                        .health_checks
+                        .is_empty(),
+                );
                 self.subscribe(ENDPOINTS, vec![resource.name.clone()]);
                 self.subscribe(SECRET, vec![CA.to_owned()]);
             }
         }
         self.has_accepted_listeners |= type_url == LISTENER && error.is_none();
-        let answer = Request { type_url: type_url.clone(), nonce, error, ..Default::default() };
+        let answer = Request {
+            type_url: type_url.clone(),
+            nonce,
+            error,
+            ..Default::default()
+        };
         if type_url == CLUSTER {
             self.has_received_clusters = true;
             self.withheld.push(answer)
@@ -194,7 +335,9 @@ impl Envoy {
             self.out.push_back(answer)
         }
         let (endpoints, has_ca) = (self.of(ENDPOINTS).clone(), self.of(SECRET).contains_key(CA));
-        self.warming.retain(|name, is_health_checked| *is_health_checked || !has_ca || !endpoints.contains_key(name));
+        self.warming.retain(|name, is_health_checked| {
+            *is_health_checked || !has_ca || !endpoints.contains_key(name)
+        });
         self.release();
     }
 
@@ -241,9 +384,22 @@ struct Bed {
 
 impl Bed {
     fn new(events: impl IntoIterator<Item = Event>) -> Bed {
-        let (machine, envoy, server) = (Machine::new(BTreeSet::new(), Vec::new()), Envoy::default(), ControlPlane::default());
+        let (machine, envoy, server) = (
+            Machine::new(BTreeSet::new(), Vec::new()),
+            Envoy::default(),
+            ControlPlane::default(),
+        );
         let (to_envoy, to_server, from_server, used, allowed) = Default::default();
-        let mut bed = Bed { machine, envoy, server, to_envoy, to_server, from_server, used, allowed };
+        let mut bed = Bed {
+            machine,
+            envoy,
+            server,
+            to_envoy,
+            to_server,
+            from_server,
+            used,
+            allowed,
+        };
         bed.envoy.connect();
         bed.play([Event::ControlPlaneReturns]);
         bed.play(events);
@@ -259,28 +415,78 @@ impl Bed {
 
     fn poll(&mut self) {
         for (name, held) in &self.machine.listeners.held {
-            if held.needs.is_none() || self.used.contains(&ip(name[1..].parse().unwrap())) || self.allowed.contains(&**name) {
-                self.allowed.extend(held.clusters().iter().cloned().chain([name.to_string()]));
+            if held.needs.is_none()
+                || self.used.contains(&ip(name[1..].parse().unwrap()))
+                || self.allowed.contains(&**name)
+            {
+                self.allowed
+                    .extend(held.clusters().iter().cloned().chain([name.to_string()]));
             }
         }
-        self.allowed.extend(self.machine.clusters.held.iter().filter(|(_, held)| held.needs.is_none()).map(|(name, _)| name.to_string()));
+        self.allowed.extend(
+            self.machine
+                .clusters
+                .held
+                .iter()
+                .filter(|(_, held)| held.needs.is_none())
+                .map(|(name, _)| name.to_string()),
+        );
         let output = self.machine.poll();
-        for response in output.to_envoy.iter().filter(|response| response.type_url != SECRET) {
+        for response in output
+            .to_envoy
+            .iter()
+            .filter(|response| response.type_url != SECRET)
+        {
             for Resource { name, .. } in &response.resources {
-                assert!(self.allowed.contains(name), "{name} is loaded without a use");
-                let needed = self.machine.listeners.held.get(&**name).into_iter().flat_map(Held::clusters);
-                for cluster in needed.filter(|cluster| self.machine.clusters.held.contains_key(cluster.as_str())) {
-                    assert!(self.envoy.of(CLUSTER).contains_key(cluster), "{name} comes before {cluster}");
+                assert!(
+                    self.allowed.contains(name),
+                    "{name} is loaded without a use"
+                );
+                let needed = self
+                    .machine
+                    .listeners
+                    .held
+                    .get(&**name)
+                    .into_iter()
+                    .flat_map(Held::clusters);
+                for cluster in needed
+                    .filter(|cluster| self.machine.clusters.held.contains_key(cluster.as_str()))
+                {
+                    assert!(
+                        self.envoy.of(CLUSTER).contains_key(cluster),
+                        "{name} comes before {cluster}"
+                    );
                 }
             }
         }
-        for ack in output.to_control_plane.iter().filter(|request| !request.nonce.is_empty() && request.error.is_none()) {
-            let sent = self.server.stream.as_ref().unwrap()[&ack.type_url].unanswered.as_ref().unwrap();
+        for ack in output
+            .to_control_plane
+            .iter()
+            .filter(|request| !request.nonce.is_empty() && request.error.is_none())
+        {
+            let sent = self.server.stream.as_ref().unwrap()[&ack.type_url]
+                .unanswered
+                .as_ref()
+                .unwrap();
             // Envoy may have a subscription on its way, and then gets the resource after it.
-            let is_subscribed = |name: &str| self.machine.endpoints.envoy.as_ref().is_some_and(|envoy| envoy.subscribed.contains(name));
-            for resource in sent.resources.iter().filter(|resource| ack.type_url != ENDPOINTS || is_subscribed(&resource.name)) {
+            let is_subscribed = |name: &str| {
+                self.machine
+                    .endpoints
+                    .envoy
+                    .as_ref()
+                    .is_some_and(|envoy| envoy.subscribed.contains(name))
+            };
+            for resource in sent
+                .resources
+                .iter()
+                .filter(|resource| ack.type_url != ENDPOINTS || is_subscribed(&resource.name))
+            {
                 let has = self.envoy.of(&ack.type_url).get(&resource.name).cloned();
-                assert!(has.is_none_or(|has| has == resource.version) || !self.envoy.has_accepted_listeners, "{resource:?} is ACKed too early");
+                assert!(
+                    has.is_none_or(|has| has == resource.version)
+                        || !self.envoy.has_accepted_listeners,
+                    "{resource:?} is ACKed too early"
+                );
             }
         }
         self.to_envoy.extend(output.to_envoy);
@@ -311,10 +517,27 @@ impl Bed {
                 self.machine.load(ip(n));
             }
             Event::Respond(type_url) => self.from_server.extend(self.server.respond(type_url)),
-            Event::Deliver(0) => self.from_server.pop_front().into_iter().for_each(|response| self.machine.on_response(response)),
-            Event::Deliver(1) => self.to_envoy.pop_front().into_iter().for_each(|response| self.envoy.on_response(response)),
-            Event::Deliver(2) => self.envoy.out.pop_front().into_iter().for_each(|request| self.machine.on_request(request)),
-            Event::Deliver(_) => self.to_server.pop_front().into_iter().for_each(|request| self.server.on_request(request)),
+            Event::Deliver(0) => self
+                .from_server
+                .pop_front()
+                .into_iter()
+                .for_each(|response| self.machine.on_response(response)),
+            Event::Deliver(1) => self
+                .to_envoy
+                .pop_front()
+                .into_iter()
+                .for_each(|response| self.envoy.on_response(response)),
+            Event::Deliver(2) => self
+                .envoy
+                .out
+                .pop_front()
+                .into_iter()
+                .for_each(|request| self.machine.on_request(request)),
+            Event::Deliver(_) => self
+                .to_server
+                .pop_front()
+                .into_iter()
+                .for_each(|request| self.server.on_request(request)),
             Event::Timeout => {
                 self.envoy.warming.clear();
                 self.envoy.release();
@@ -331,13 +554,21 @@ impl Bed {
             }
             Event::Reload => self.restart(),
             Event::EnvoyCrashes => {
-                self.envoy = Envoy { rejects_whole_responses: self.envoy.rejects_whole_responses, ..Envoy::default() };
+                self.envoy = Envoy {
+                    rejects_whole_responses: self.envoy.rejects_whole_responses,
+                    ..Envoy::default()
+                };
                 self.restart();
             }
             Event::Settle => {
                 for _ in 0..1000 {
                     self.play([CLUSTER, ENDPOINTS, SECRET, LISTENER].map(Event::Respond));
-                    if self.from_server.len() + self.to_envoy.len() + self.envoy.out.len() + self.to_server.len() == 0 {
+                    if self.from_server.len()
+                        + self.to_envoy.len()
+                        + self.envoy.out.len()
+                        + self.to_server.len()
+                        == 0
+                    {
                         return;
                     }
                     self.play((0..4).map(Event::Deliver));
@@ -354,14 +585,37 @@ impl Bed {
     }
 
     fn names(&mut self, type_url: &str) -> String {
-        self.envoy.of(type_url).keys().cloned().collect::<Vec<_>>().join(" ")
+        self.envoy
+            .of(type_url)
+            .keys()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
 fn events() -> impl Strategy<Value = Vec<Event>> {
-    let service = (prop::bool::weighted(0.8), 0..SERVICES, prop::bool::weighted(0.15), prop::bool::weighted(0.2))
-        .prop_map(|(is_marked, mirror, is_invalid, is_health_checked)| Service { is_marked, mirror, is_invalid, is_health_checked });
-    let faults = vec![Event::ControlPlaneDies, Event::ControlPlaneReturns, Event::ControlPlaneReturns, Event::Reload, Event::EnvoyCrashes];
+    let service = (
+        prop::bool::weighted(0.8),
+        0..SERVICES,
+        prop::bool::weighted(0.15),
+        prop::bool::weighted(0.2),
+    )
+        .prop_map(
+            |(is_marked, mirror, is_invalid, is_health_checked)| Service {
+                is_marked,
+                mirror,
+                is_invalid,
+                is_health_checked,
+            },
+        );
+    let faults = vec![
+        Event::ControlPlaneDies,
+        Event::ControlPlaneReturns,
+        Event::ControlPlaneReturns,
+        Event::Reload,
+        Event::EnvoyCrashes,
+    ];
     let event = prop_oneof![
         6 => (0..SERVICES, service).prop_map(|(n, service)| Event::Put(n, service)),
         1 => (0..SERVICES).prop_map(Event::Delete),
@@ -414,52 +668,146 @@ proptest! {
 }
 
 fn mesh(services: &[Service]) -> Bed {
-    Bed::new((0..).zip(services).map(|(n, service)| Event::Put(n, *service)).chain([Event::Settle]))
+    Bed::new(
+        (0..)
+            .zip(services)
+            .map(|(n, service)| Event::Put(n, *service))
+            .chain([Event::Settle]),
+    )
 }
 
 #[test]
 fn a_slow_health_check_delays_only_the_listeners_that_need_it() {
-    let mut bed = mesh(&[PLAIN, Service { is_health_checked: true, ..PLAIN }, PLAIN, PLAIN]);
+    let mut bed = mesh(&[
+        PLAIN,
+        Service {
+            is_health_checked: true,
+            ..PLAIN
+        },
+        PLAIN,
+        PLAIN,
+    ]);
     bed.play([Event::Use(1), Event::Settle, Event::Use(2), Event::Settle]);
-    assert_eq!((bed.names(LISTENER), bed.machine.progress(ip(1), None)), ("l2".to_owned(), Progress::Pending));
+    assert_eq!(
+        (bed.names(LISTENER), bed.machine.progress(ip(1), None)),
+        ("l2".to_owned(), Progress::Pending)
+    );
     bed.play([Event::Timeout, Event::Settle]);
     let report = bed.machine.report();
-    assert_eq!([report.listeners, report.clusters, report.endpoints].map(|names| names.join(" ")), ["l1 l2", "c0 c1 c2", "c0 c1 c2"]);
-    assert_eq!((bed.machine.counts(), bed.machine.is_held_back("l3"), bed.machine.is_held_back("c0")), ((4, 2), true, false));
+    assert_eq!(
+        [report.listeners, report.clusters, report.endpoints].map(|names| names.join(" ")),
+        ["l1 l2", "c0 c1 c2", "c0 c1 c2"]
+    );
+    assert_eq!(
+        (
+            bed.machine.counts(),
+            bed.machine.is_held_back("l3"),
+            bed.machine.is_held_back("c0")
+        ),
+        ((4, 2), true, false)
+    );
     assert_eq!(bed.machine.progress(ip(1), Some(81)), Progress::Absent);
 }
 
 #[test]
 fn a_rejection_without_a_name_spares_the_services_that_were_loaded_with_it() {
-    let mut bed = mesh(&[PLAIN, Service { is_invalid: true, ..PLAIN }, PLAIN]);
-    (bed.envoy.rejects_whole_responses, bed.envoy.names_no_culprit) = (true, true);
+    let mut bed = mesh(&[
+        PLAIN,
+        Service {
+            is_invalid: true,
+            ..PLAIN
+        },
+        PLAIN,
+    ]);
+    (
+        bed.envoy.rejects_whole_responses,
+        bed.envoy.names_no_culprit,
+    ) = (true, true);
     // The health check makes the three listeners wait for each other.
-    bed.play([Event::Put(0, Service { is_health_checked: true, ..PLAIN }), Event::Settle]);
-    bed.play((0..3).map(Event::Use).chain([Event::Settle, Event::Timeout, Event::Settle]));
-    assert_eq!((bed.names(LISTENER), bed.machine.progress(ip(1), Some(80))), ("l0 l2".to_owned(), Progress::Rejected));
-    assert_eq!(bed.server.rejected.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["l1"]);
+    bed.play([
+        Event::Put(
+            0,
+            Service {
+                is_health_checked: true,
+                ..PLAIN
+            },
+        ),
+        Event::Settle,
+    ]);
+    bed.play(
+        (0..3)
+            .map(Event::Use)
+            .chain([Event::Settle, Event::Timeout, Event::Settle]),
+    );
+    assert_eq!(
+        (bed.names(LISTENER), bed.machine.progress(ip(1), Some(80))),
+        ("l0 l2".to_owned(), Progress::Rejected)
+    );
+    assert_eq!(
+        bed.server
+            .rejected
+            .iter()
+            .map(|(name, _)| name)
+            .collect::<Vec<_>>(),
+        ["l1"]
+    );
 }
 
 #[test]
 fn a_first_use_does_not_make_a_proxy_ready_whose_listeners_are_rejected() {
-    let mut bed = mesh(&[Service { is_marked: false, is_invalid: true, ..PLAIN }, PLAIN]);
+    let mut bed = mesh(&[
+        Service {
+            is_marked: false,
+            is_invalid: true,
+            ..PLAIN
+        },
+        PLAIN,
+    ]);
     bed.play([Event::Use(1), Event::Settle]);
-    assert_eq!((bed.names(LISTENER), bed.machine.progress(ip(1), None)), ("l1".to_owned(), Progress::Loaded));
+    assert_eq!(
+        (bed.names(LISTENER), bed.machine.progress(ip(1), None)),
+        ("l1".to_owned(), Progress::Loaded)
+    );
     assert!(!bed.envoy.has_accepted_listeners);
 }
 
 #[test]
 fn two_invalid_listeners_of_a_new_envoy_are_each_reported_and_the_messages_end() {
-    let invalid = Service { is_marked: false, is_invalid: true, ..PLAIN };
+    let invalid = Service {
+        is_marked: false,
+        is_invalid: true,
+        ..PLAIN
+    };
     let mut bed = mesh(&[invalid]);
     bed.play([Event::Put(1, invalid), Event::Settle]);
-    assert_eq!(bed.server.rejected.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["l0", "l1"]);
+    assert_eq!(
+        bed.server
+            .rejected
+            .iter()
+            .map(|(name, _)| name)
+            .collect::<Vec<_>>(),
+        ["l0", "l1"]
+    );
 }
 
 #[test]
 fn an_invalid_listener_that_is_deleted_while_it_is_requested_again_does_not_block_a_new_envoy() {
-    let unmarked = Service { is_marked: false, ..PLAIN };
-    let mut bed = mesh(&[Service { is_invalid: true, ..unmarked }]);
-    bed.play([Event::Put(1, unmarked), Event::Respond(LISTENER), Event::Delete(0), Event::Settle]);
-    assert_eq!((bed.names(LISTENER), bed.envoy.has_accepted_listeners), ("l1".to_owned(), true));
+    let unmarked = Service {
+        is_marked: false,
+        ..PLAIN
+    };
+    let mut bed = mesh(&[Service {
+        is_invalid: true,
+        ..unmarked
+    }]);
+    bed.play([
+        Event::Put(1, unmarked),
+        Event::Respond(LISTENER),
+        Event::Delete(0),
+        Event::Settle,
+    ]);
+    assert_eq!(
+        (bed.names(LISTENER), bed.envoy.has_accepted_listeners),
+        ("l1".to_owned(), true)
+    );
 }

@@ -22,17 +22,30 @@ const SNAPSHOT_INDEX: &str = "ikada-snapshot-index";
 const SNAPSHOT_TYPE: &str = "application/vnd.ikada.snapshot";
 
 fn node(id: &str) -> Result<u64, ApiError> {
-    id.parse().map_err(|_| ApiError::invalid(TITLE, vec![Parameter::new("id", format!("{id:?} is not the id of a node"))]))
+    id.parse().map_err(|_| {
+        ApiError::invalid(
+            TITLE,
+            vec![Parameter::new(
+                "id",
+                format!("{id:?} is not the id of a node"),
+            )],
+        )
+    })
 }
 
 fn life(text: &str) -> Result<Duration, ApiError> {
     let invalid = |why: String| ApiError::invalid(TITLE, vec![Parameter::new("validFor", why)]);
     let nanos = go::parse_duration(text).map_err(|e| invalid(format!("is invalid: {e}")))?;
-    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| invalid("must not be negative".to_owned()))
+    u64::try_from(nanos)
+        .map(Duration::from_nanos)
+        .map_err(|_| invalid("must not be negative".to_owned()))
 }
 
 fn admin(call: &Call) -> Result<&dyn ClusterAdmin, ApiError> {
-    call.state.cluster.as_deref().ok_or_else(|| ApiError::not_implemented(TITLE, "the administration of a cluster"))
+    call.state
+        .cluster
+        .as_deref()
+        .ok_or_else(|| ApiError::not_implemented(TITLE, "the administration of a cluster"))
 }
 
 pub async fn status(call: Call) -> Result<Json<ClusterStatus>, ApiError> {
@@ -47,34 +60,63 @@ pub async fn join_tokens(call: Call) -> Result<Json<Items<TokenInfo>>, ApiError>
     Ok(Json(admin(&call)?.join_tokens().await?.into()))
 }
 
-pub async fn create_join_token(call: Call, Json(request): Json<JoinTokenRequest>) -> Result<Created<NewToken>, ApiError> {
-    Ok(Created(admin(&call)?.create_join_token(life(&request.valid_for)?, request.voter, request.uses).await?))
+pub async fn create_join_token(
+    call: Call,
+    Json(request): Json<JoinTokenRequest>,
+) -> Result<Created<NewToken>, ApiError> {
+    Ok(Created(
+        admin(&call)?
+            .create_join_token(life(&request.valid_for)?, request.voter, request.uses)
+            .await?,
+    ))
 }
 
 pub async fn revoke_join_token(call: Call) -> Result<Json<Empty>, ApiError> {
-    admin(&call)?.revoke_join_token(call.target.param("id")).await?;
+    admin(&call)?
+        .revoke_join_token(call.target.param("id"))
+        .await?;
     Ok(Json(Empty {}))
 }
 
-pub async fn promote(call: Call, Json(request): Json<ForceRequest>) -> Result<Json<Empty>, ApiError> {
-    admin(&call)?.promote(node(call.target.param("id"))?, request.force).await?;
+pub async fn promote(
+    call: Call,
+    Json(request): Json<ForceRequest>,
+) -> Result<Json<Empty>, ApiError> {
+    admin(&call)?
+        .promote(node(call.target.param("id"))?, request.force)
+        .await?;
     Ok(Json(Empty {}))
 }
 
-pub async fn remove(call: Call, Json(request): Json<ForceRequest>) -> Result<Json<Empty>, ApiError> {
-    admin(&call)?.remove(node(call.target.param("id"))?, request.force).await?;
+pub async fn remove(
+    call: Call,
+    Json(request): Json<ForceRequest>,
+) -> Result<Json<Empty>, ApiError> {
+    admin(&call)?
+        .remove(node(call.target.param("id"))?, request.force)
+        .await?;
     Ok(Json(Empty {}))
 }
 
-pub async fn transfer_leader(call: Call, Json(request): Json<TransferRequest>) -> Result<Json<Leader>, ApiError> {
-    Ok(Json(Leader { leader: admin(&call)?.transfer_leader(request.to).await? }))
+pub async fn transfer_leader(
+    call: Call,
+    Json(request): Json<TransferRequest>,
+) -> Result<Json<Leader>, ApiError> {
+    Ok(Json(Leader {
+        leader: admin(&call)?.transfer_leader(request.to).await?,
+    }))
 }
 
 pub async fn adopt_ca(call: Call, _: Unparsed<Json<Empty>>) -> Result<Json<ServerCa>, ApiError> {
-    Ok(Json(ServerCa { ca: admin(&call)?.adopt_ca().await? }))
+    Ok(Json(ServerCa {
+        ca: admin(&call)?.adopt_ca().await?,
+    }))
 }
 
-pub async fn tune(call: Call, Json(request): Json<TuneRequest>) -> Result<Json<TuneReport>, ApiError> {
+pub async fn tune(
+    call: Call,
+    Json(request): Json<TuneRequest>,
+) -> Result<Json<TuneReport>, ApiError> {
     Ok(Json(admin(&call)?.tune(request.apply).await?))
 }
 
@@ -100,7 +142,10 @@ pub async fn snapshot(call: Call) -> Result<Prepared<Archive>, ApiError> {
     };
     let mut response = Response::new(Body::from_stream(ReceiverStream::new(snapshot.bytes)));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(SNAPSHOT_TYPE));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(SNAPSHOT_TYPE),
+    );
     headers.insert(SNAPSHOT_INDEX, HeaderValue::from(snapshot.index));
     if let Some(size) = snapshot.size {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(size));

@@ -36,21 +36,40 @@ fn listed(items: Vec<Value>) -> Value {
 
 /// An attachment as Kuma writes it. The proxy as a whole has no name and no service.
 fn attachment(at: &Attachment) -> Value {
-    if *at == Attachment::WHOLE { json!({"type": at.part}) } else { json!({"type": at.part, "name": at.name, "service": at.service}) }
+    if *at == Attachment::WHOLE {
+        json!({"type": at.part})
+    } else {
+        json!({"type": at.part, "name": at.name, "service": at.service})
+    }
 }
 
-/// `GET …/dataplanes/{name}/policies`: the policies that select a proxy. TargetRef policies belong to the proxy as a whole.
+/// `GET …/dataplanes/{name}/policies`: the policies that select a proxy. TargetRef policies belong
+/// to the proxy as a whole.
 pub fn of_dataplane(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     let (r, mesh) = (find(call, world)?, call.target.mesh());
     if let Some(gateway) = Gateway::of(world, r) {
         return Ok(Json(gateway.policies()));
     }
     let matched = match_policies(world, r, &MatchOptions::default());
-    let (older, unset) = (OlderPolicies::of(world, mesh, call.state.options.service_names.1), Dataplane::default());
-    let of_older = OlderPolicies::KINDS.into_iter().flat_map(|kind| older.attached(kind, r.name(), r.view().unwrap_or(&unset)));
+    let (older, unset) = (
+        OlderPolicies::of(world, mesh, call.state.options.service_names.1),
+        Dataplane::default(),
+    );
+    let of_older = OlderPolicies::KINDS
+        .into_iter()
+        .flat_map(|kind| older.attached(kind, r.name(), r.view().unwrap_or(&unset)));
     let mut all: BTreeMap<Attachment, BTreeMap<&str, Vec<_>>> = BTreeMap::new();
-    for (at, policy) in matched.iter().flat_map(|(_, t)| &t.policies).map(|policy| (Attachment::WHOLE, &**policy)).chain(of_older) {
-        all.entry(at).or_default().entry(policy.kind().name()).or_default().push(charged(Value::Object(rest::meta(policy))));
+    for (at, policy) in matched
+        .iter()
+        .flat_map(|(_, t)| &t.policies)
+        .map(|policy| (Attachment::WHOLE, &**policy))
+        .chain(of_older)
+    {
+        all.entry(at)
+            .or_default()
+            .entry(policy.kind().name())
+            .or_default()
+            .push(charged(Value::Object(rest::meta(policy))));
     }
     let item = |(at, policies): (Attachment, BTreeMap<&str, Vec<Value>>)| {
         let mut item = attachment(&at);
@@ -62,11 +81,14 @@ pub fn of_dataplane(call: &Call, world: &World) -> Result<Json<Value>, ApiError>
     Ok(Json(out))
 }
 
-/// `GET …/{policies}/{name}/dataplanes`: the proxies that a policy selects. A policy that is not there selects none, as in Kuma.
+/// `GET …/{policies}/{name}/dataplanes`: the proxies that a policy selects. A policy that is not
+/// there selects none, as in Kuma.
 pub fn of_policy(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     let (kind, mesh, name) = call.target.id();
     crate::base::require::require_mesh(world, kind, mesh)?;
-    let Some(policy) = world.find(kind, mesh, name) else { return Ok(Json(listed(Vec::new()))) };
+    let Some(policy) = world.find(kind, mesh, name) else {
+        return Ok(Json(listed(Vec::new())));
+    };
     let older = OlderPolicies::of(world, mesh, call.state.options.service_names.1);
     let shown = |dp: &Arc<Resource>| {
         let view = dp.view::<Dataplane>()?;
@@ -76,30 +98,66 @@ pub fn of_policy(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
             }
             let selects = !selection(world, dp, policy).is_empty();
             let gateway = selected_gateway(world, dp, view).filter(|_| selects)?;
-            let [dataplane, gateway] = [dp, gateway].map(|r| json!({"mesh": mesh, "name": r.name()}));
-            return Some(json!({"kind": "MeshGatewayDataplane", "dataplane": dataplane, "gateway": gateway, "listeners": []}));
+            let [dataplane, gateway] =
+                [dp, gateway].map(|r| json!({"mesh": mesh, "name": r.name()}));
+            return Some(json!({
+                "kind": "MeshGatewayDataplane",
+                "dataplane": dataplane,
+                "gateway": gateway,
+                "listeners": [],
+            }));
         }
         let mut parts: Vec<Attachment> = if kind.is_target_ref_policy() {
-            (!selection(world, dp, policy).is_empty()).then_some(Attachment::WHOLE).into_iter().collect()
+            (!selection(world, dp, policy).is_empty())
+                .then_some(Attachment::WHOLE)
+                .into_iter()
+                .collect()
         } else {
-            older.attached(kind, dp.name(), view).into_iter().filter(|(_, winner)| winner.key == policy.key).map(|(at, _)| at).collect()
+            older
+                .attached(kind, dp.name(), view)
+                .into_iter()
+                .filter(|(_, winner)| winner.key == policy.key)
+                .map(|(at, _)| at)
+                .collect()
         };
         parts.sort();
         let attachments: Vec<Value> = parts.iter().map(attachment).collect();
-        (!parts.is_empty()).then(|| json!({"kind": "SidecarDataplane", "dataplane": {"mesh": mesh, "name": dp.name()}, "attachments": attachments}))
+        (!parts.is_empty()).then(|| {
+            json!({
+                "kind": "SidecarDataplane",
+                "dataplane": {"mesh": mesh, "name": dp.name()},
+                "attachments": attachments,
+            })
+        })
     };
-    Ok(Json(listed(world.list_in(Kind::Dataplane, mesh).filter(|dp| call.caller.reads(&dp.key)).filter_map(shown).collect())))
+    Ok(Json(listed(
+        world
+            .list_in(Kind::Dataplane, mesh)
+            .filter(|dp| call.caller.reads(&dp.key))
+            .filter_map(shown)
+            .collect(),
+    )))
 }
 
 /// `GET …/meshgateways/{name}/dataplanes`: the proxies that serve a builtin gateway.
 pub fn of_gateway(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     let (gateway, mesh) = (find(call, world)?, call.target.mesh());
     let serves = |dp: &&Arc<Resource>| {
-        let found = dp.view::<Dataplane>().filter(|d| d.is_builtin_gateway()).and_then(|d| selected_gateway(world, dp, d));
+        let found = dp
+            .view::<Dataplane>()
+            .filter(|d| d.is_builtin_gateway())
+            .and_then(|d| selected_gateway(world, dp, d));
         found.is_some_and(|g| g.key == gateway.key)
     };
-    let dataplanes = world.list_in(Kind::Dataplane, mesh).filter(serves).filter(|dp| call.caller.reads(&dp.key));
-    Ok(Json(listed(dataplanes.map(|dp| json!({"dataplane": {"mesh": mesh, "name": dp.name()}})).collect())))
+    let dataplanes = world
+        .list_in(Kind::Dataplane, mesh)
+        .filter(serves)
+        .filter(|dp| call.caller.reads(&dp.key));
+    Ok(Json(listed(
+        dataplanes
+            .map(|dp| json!({"dataplane": {"mesh": mesh, "name": dp.name()}}))
+            .collect(),
+    )))
 }
 
 /// What of a proxy a rule speaks about.
@@ -111,10 +169,32 @@ struct RuleSubject<'a> {
 }
 
 fn entry(kind: Kind, what: &str, place: &RuleSubject<'_>, rule: &SubsetRule) -> Value {
-    let subset: BTreeMap<&str, String> =
-        rule.subset.iter().map(|t| (t.key.as_str(), if t.not { format!("!{}", t.value) } else { t.value.clone() })).collect();
-    let origins: Vec<_> = rule.origins.iter().map(|o| json!({"mesh": o.mesh(), "name": o.name()})).collect();
-    let mut v = json!({"type": what, "policyType": kind.name(), "subset": subset, "conf": *rule.conf, "origins": origins});
+    let subset: BTreeMap<&str, String> = rule
+        .subset
+        .iter()
+        .map(|t| {
+            (
+                t.key.as_str(),
+                if t.not {
+                    format!("!{}", t.value)
+                } else {
+                    t.value.clone()
+                },
+            )
+        })
+        .collect();
+    let origins: Vec<_> = rule
+        .origins
+        .iter()
+        .map(|o| json!({"mesh": o.mesh(), "name": o.name()}))
+        .collect();
+    let mut v = json!({
+        "type": what,
+        "policyType": kind.name(),
+        "subset": subset,
+        "conf": *rule.conf,
+        "origins": origins,
+    });
     if !place.name.is_empty() {
         v["name"] = place.name.as_str().into();
     }
@@ -123,7 +203,10 @@ fn entry(kind: Kind, what: &str, place: &RuleSubject<'_>, rule: &SubsetRule) -> 
     }
     if let Some(tags) = place.tags {
         v["tags"] = json!(tags);
-        v["service"] = tags.get(ikada_model::labels::TAG_SERVICE).map_or("", String::as_str).into();
+        v["service"] = tags
+            .get(ikada_model::labels::TAG_SERVICE)
+            .map_or("", String::as_str)
+            .into();
     }
     charged(v)
 }
@@ -131,19 +214,38 @@ fn entry(kind: Kind, what: &str, place: &RuleSubject<'_>, rule: &SubsetRule) -> 
 /// Rules by clients, one entry each.
 fn inbound_rules(kind: Kind, t: &TypedMatch, n: &Networking, out: &mut Vec<Value>) {
     for (key, rules) in &t.from {
-        let inbound = n.inbound.iter().find(|i| *key == InboundKey { address: n.inbound_address(i).to_owned(), port: i.port });
+        let inbound = n.inbound.iter().find(|i| {
+            *key == InboundKey {
+                address: n.inbound_address(i).to_owned(),
+                port: i.port,
+            }
+        });
         let tags = inbound.map(|i| &i.tags);
-        let place = RuleSubject { name: tags.map(cluster_of_tags).unwrap_or_default(), addresses: [key.to_string()].into(), tags };
-        out.extend(rules.subsets.iter().map(|rule| entry(kind, "ClientSubset", &place, rule)));
+        let place = RuleSubject {
+            name: tags.map(cluster_of_tags).unwrap_or_default(),
+            addresses: [key.to_string()].into(),
+            tags,
+        };
+        out.extend(
+            rules
+                .subsets
+                .iter()
+                .map(|rule| entry(kind, "ClientSubset", &place, rule)),
+        );
     }
 }
 
-/// Rules by destination: outbounds to one destination are one entry. Those to resources are seen with `_rules`.
+/// Rules by destination: outbounds to one destination are one entry. Those to resources are seen
+/// with `_rules`.
 fn outbound_rules(kind: Kind, t: &TypedMatch, outbounds: &[(String, &Tags)], out: &mut Vec<Value>) {
     let mut places: BTreeMap<String, RuleSubject<'_>> = BTreeMap::new();
     for (address, tags) in outbounds {
         let name = cluster_of_tags(tags);
-        let place = places.entry(name.clone()).or_insert_with(|| RuleSubject { name, tags: Some(*tags), ..RuleSubject::default() });
+        let place = places.entry(name.clone()).or_insert_with(|| RuleSubject {
+            name,
+            tags: Some(*tags),
+            ..RuleSubject::default()
+        });
         place.addresses.insert(address.clone());
     }
     for place in places.values() {
@@ -156,15 +258,25 @@ fn outbound_rules(kind: Kind, t: &TypedMatch, outbounds: &[(String, &Tags)], out
 /// What the listeners of a builtin gateway do with the traffic that they forward.
 fn listener_rules(kind: Kind, t: &TypedMatch, out: &mut Vec<Value>) {
     for (key, rules) in &t.gateway.by_listener {
-        let place = RuleSubject { addresses: [key.to_string()].into(), ..RuleSubject::default() };
-        out.extend(rules.subset.iter().map(|rule| entry(kind, "DestinationSubset", &place, rule)));
+        let place = RuleSubject {
+            addresses: [key.to_string()].into(),
+            ..RuleSubject::default()
+        };
+        out.extend(
+            rules
+                .subset
+                .iter()
+                .map(|rule| entry(kind, "DestinationSubset", &place, rule)),
+        );
     }
 }
 
-/// Most rules that are written in this form, each with its conf; `_rules` writes what inbounds have in common once.
+/// Most rules that are written in this form, each with its conf; `_rules` writes what inbounds have
+/// in common once.
 const MAX_RULES: usize = 10_000;
 
-/// `GET …/dataplanes/{name}/rules`: what policies say about a proxy whose destinations are known by tags.
+/// `GET …/dataplanes/{name}/rules`: what policies say about a proxy whose destinations are known by
+/// tags.
 pub fn rules(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     let r = find(call, world)?;
     let unset = Dataplane::default();
@@ -173,23 +285,54 @@ pub fn rules(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     let (n, outbounds) = (&dataplane.networking, older.outbounds(r.name(), dataplane));
     let mut items = Vec::new();
     let matched = match_policies(world, r, &MatchOptions::default());
-    let by_clients: usize = matched.iter().flat_map(|(_, t)| t.from.values()).map(|r| r.subsets.len()).sum();
+    let by_clients: usize = matched
+        .iter()
+        .flat_map(|(_, t)| t.from.values())
+        .map(|r| r.subsets.len())
+        .sum();
     if by_clients > MAX_RULES {
-        let detail = format!("policies make {by_clients} rules for it, which is too much for this form (at most {MAX_RULES}): see _rules");
-        return Err(ApiError::new(http::StatusCode::PAYLOAD_TOO_LARGE, title::GET, detail));
+        let detail = format!(
+            "policies make {by_clients} rules for it, which is too much for this form (at most \
+             {MAX_RULES}): see _rules"
+        );
+        return Err(ApiError::new(
+            http::StatusCode::PAYLOAD_TOO_LARGE,
+            title::GET,
+            detail,
+        ));
     }
     // This form repeats the confs for each inbound.
-    let confs = matched.iter().flat_map(|(_, t)| t.from.values()).flat_map(|r| r.subsets.iter());
-    if budget::run(budget::Limits::PROXY, || confs.for_each(|rule| budget::copy(&rule.conf))).is_err() {
-        return Err(ApiError::new(http::StatusCode::PAYLOAD_TOO_LARGE, title::GET, "its rules are too large for this form: see _rules"));
+    let confs = matched
+        .iter()
+        .flat_map(|(_, t)| t.from.values())
+        .flat_map(|r| r.subsets.iter());
+    if budget::run(budget::Limits::PROXY, || {
+        confs.for_each(|rule| budget::copy(&rule.conf))
+    })
+    .is_err()
+    {
+        return Err(ApiError::new(
+            http::StatusCode::PAYLOAD_TOO_LARGE,
+            title::GET,
+            "its rules are too large for this form: see _rules",
+        ));
     }
     for (kind, t) in matched.iter() {
         inbound_rules(kind, t, n, &mut items);
         outbound_rules(kind, t, &outbounds, &mut items);
         listener_rules(kind, t, &mut items);
-        items.extend(t.single.as_ref().map(|rule| entry(kind, "SingleItem", &RuleSubject::default(), rule)));
+        items.extend(
+            t.single
+                .as_ref()
+                .map(|rule| entry(kind, "SingleItem", &RuleSubject::default(), rule)),
+        );
     }
-    let text = |v: &Value, field: &str| v.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let text = |v: &Value, field: &str| {
+        v.get(field)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
     items.sort_by_cached_key(|v| (text(v, "name"), text(v, "type")));
     Ok(Json(listed(items)))
 }

@@ -1,7 +1,8 @@
-//! `GET /meshes/{mesh}/{policies}/{name}/_effect`: whether a policy does nothing, and why. Not in Kuma.
+//! `GET /meshes/{mesh}/{policies}/{name}/_effect`: whether a policy does nothing, and why. Not in
+//! Kuma.
 //!
-//! The answer also names each part that has no effect. It does so for Dataplanes and services too. `GET /meshes/{mesh}/_effects`
-//! lists the policies for which there is something to say.
+//! The answer also names each part that has no effect. It does so for Dataplanes and services too.
+//! `GET /meshes/{mesh}/_effects` lists the policies for which there is something to say.
 
 use crate::{
     base::{
@@ -38,10 +39,14 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
     let world = call.world();
     require_mesh(&world, Kind::Dataplane, call.target.mesh())?;
     let wanted = call.query.get("type").filter(|name| !name.is_empty());
-    let is_wanted = |kind: &Kind| kind.descriptor().policy.is_some() && wanted.is_none_or(|name| name == kind.name());
+    let is_wanted = |kind: &Kind| {
+        kind.descriptor().policy.is_some() && wanted.is_none_or(|name| name == kind.name())
+    };
     let kinds: Vec<Kind> = Kind::all().filter(is_wanted).collect();
     if kinds.is_empty() {
-        return Err(ApiError::bad_request("bad request: \"type\" must be a type of policy, such as MeshTimeout"));
+        return Err(ApiError::bad_request(
+            "bad request: \"type\" must be a type of policy, such as MeshTimeout",
+        ));
     }
     let turn = LISTING.acquire().await;
     let work = move || {
@@ -49,14 +54,21 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
         let _turn = turn;
         ineffective(&call, &world, kinds)
     };
-    tokio::task::spawn_blocking(work).await.map(Json).map_err(|e| ApiError::internal(title::GET, e))
+    tokio::task::spawn_blocking(work)
+        .await
+        .map(Json)
+        .map_err(|e| ApiError::internal(title::GET, e))
 }
 
 fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectivePolicies {
     kinds.retain(|kind| no_effect::is_checked(*kind));
     kinds.sort_by_key(|kind| kind.name());
     let (start, mut list) = (Instant::now(), IneffectivePolicies::default());
-    for policy in kinds.into_iter().flat_map(|kind| world.list_in(kind, call.target.mesh())).filter(|policy| call.caller.sees(policy)) {
+    for policy in kinds
+        .into_iter()
+        .flat_map(|kind| world.list_in(kind, call.target.mesh()))
+        .filter(|policy| call.caller.sees(policy))
+    {
         if start.elapsed() > LIST_TIME {
             list.unchecked += 1;
             continue;
@@ -64,8 +76,20 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
         list.checked += 1;
         let effect = effect(call, world, policy);
         if effect != Effect::default() {
-            let (kind, mesh, name) = (policy.kind().name().to_owned(), policy.mesh().to_owned(), policy.name().to_owned());
-            list.items.push(IneffectivePolicy { policy: ResourceMeta { labels: Labels::clone(&policy.labels), mesh, name, r#type: kind }, effect });
+            let (kind, mesh, name) = (
+                policy.kind().name().to_owned(),
+                policy.mesh().to_owned(),
+                policy.name().to_owned(),
+            );
+            list.items.push(IneffectivePolicy {
+                policy: ResourceMeta {
+                    labels: Labels::clone(&policy.labels),
+                    mesh,
+                    name,
+                    r#type: kind,
+                },
+                effect,
+            });
         }
     }
     list
@@ -73,10 +97,20 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
 
 fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
     let mut effect = Effect::default();
-    for Warning { kind, message, .. } in shown_to(&call.caller, stored_warnings(world, call.state.options.mode, resource)) {
+    for Warning { kind, message, .. } in shown_to(
+        &call.caller,
+        stored_warnings(world, call.state.options.mode, resource),
+    ) {
         match kind {
             WarningKind::NoEffect => effect.warnings.push(message),
-            WarningKind::Idle(idle) => effect = Effect { idle: true, reason: Some(reason(&idle).to_owned()), message: Some(message), ..effect },
+            WarningKind::Idle(idle) => {
+                effect = Effect {
+                    idle: true,
+                    reason: Some(reason(&idle).to_owned()),
+                    message: Some(message),
+                    ..effect
+                }
+            }
             _ => {}
         }
     }

@@ -1,4 +1,5 @@
-//! `GET …/_ports`, `…/_effective` and `…/_routes`: the ports of a proxy, what configures each, and the routes of a gateway.
+//! `GET …/_ports`, `…/_effective` and `…/_routes`: the ports of a proxy, what configures each, and
+//! the routes of a gateway.
 
 use crate::{
     base::{
@@ -26,19 +27,40 @@ fn error(e: EffectiveError) -> ApiError {
 pub async fn ports(call: Call) -> Result<Json<ProxyPorts>, ApiError> {
     let world = call.world();
     let proxy = find(&call, &world)?.clone();
-    compute(call, move |_, explainer| explainer.ports(&world, &proxy)).await?.map(Json).map_err(error)
+    compute(call, move |_, explainer| explainer.ports(&world, &proxy))
+        .await?
+        .map(Json)
+        .map_err(error)
 }
 
 /// `GET …/dataplanes/{name}/_effective`
 pub async fn configuration(call: Call) -> Result<Json<EffectiveConfig>, ApiError> {
-    let (world, port) = (call.world(), call.query.get("port").filter(|port| !port.is_empty()).map(str::to_owned));
+    let (world, port) = (
+        call.world(),
+        call.query
+            .get("port")
+            .filter(|port| !port.is_empty())
+            .map(str::to_owned),
+    );
     let proxy = find(&call, &world)?.clone();
-    compute(call, move |_, explainer| explainer.effective(&world, &proxy, port.as_deref())).await?.map(Json).map_err(error)
+    compute(call, move |_, explainer| {
+        explainer.effective(&world, &proxy, port.as_deref())
+    })
+    .await?
+    .map(Json)
+    .map_err(error)
 }
 
 /// `GET …/meshgateways/{name}/_routes`
 pub fn gateway_routes(call: &Call, world: &World) -> Result<Json<GatewayRoutes>, ApiError> {
     let gateway = find(call, world)?;
-    let routes = proxy_of(gateway).and_then(|proxy| ikada_explain::gateway_routes(world, gateway, &proxy));
-    routes.map(Json).ok_or_else(|| ApiError::new(StatusCode::CONFLICT, title::GET, format!("{} has no selector", gateway.key)))
+    let routes =
+        proxy_of(gateway).and_then(|proxy| ikada_explain::gateway_routes(world, gateway, &proxy));
+    routes.map(Json).ok_or_else(|| {
+        ApiError::new(
+            StatusCode::CONFLICT,
+            title::GET,
+            format!("{} has no selector", gateway.key),
+        )
+    })
 }

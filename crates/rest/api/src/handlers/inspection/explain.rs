@@ -38,80 +38,173 @@ static QUEUE: FairQueue = FairQueue::new(2, 64);
 /// An explainer with the settings of this node.
 pub(crate) fn explainer(state: &ApiState) -> Explainer {
     let is_global = state.options.mode == Mode::Global;
-    Explainer { settings: state.inspector.settings(), settle: state.settle.clone(), is_global, ..Explainer::default() }
+    Explainer {
+        settings: state.inspector.settings(),
+        settle: state.settle.clone(),
+        is_global,
+        ..Explainer::default()
+    }
 }
 
 /// Computes an answer away from the threads that serve requests.
-pub(crate) async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
-    QUEUE.run(call.caller.queue_name(), move |_| answer(&call, &explainer(&call.state))).await
+pub(crate) async fn compute<T: Send + 'static>(
+    call: Call,
+    answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    QUEUE
+        .run(call.caller.queue_name(), move |_| {
+            answer(&call, &explainer(&call.state))
+        })
+        .await
 }
 
 /// The same for a handler that still needs its call afterwards.
-pub(crate) async fn queued<T: Send + 'static>(call: &Call, work: impl FnOnce(&Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
+pub(crate) async fn queued<T: Send + 'static>(
+    call: &Call,
+    work: impl FnOnce(&Explainer) -> T + Send + 'static,
+) -> Result<T, ApiError> {
     let explainer = explainer(&call.state);
-    QUEUE.run(call.caller.queue_name(), move |_| work(&explainer)).await
+    QUEUE
+        .run(call.caller.queue_name(), move |_| work(&explainer))
+        .await
 }
 
 /// `POST /_preview`
-pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result<Json<Preview>, ApiError> {
+pub async fn preview(
+    call: Call,
+    body: Unparsed<Json<PreviewRequest>>,
+) -> Result<Json<Preview>, ApiError> {
     let (state, bytes) = (call.state.clone(), body.0.clone());
     let check = Box::pin(async move {
         let before = call.fresh_world().await?;
-        let Json(PreviewRequest { batch, rollback, proxy, skip_impact }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
+        let Json(PreviewRequest {
+            batch,
+            rollback,
+            proxy,
+            skip_impact,
+        }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
         let checked = match (batch, rollback) {
             (Some(request), None) => batch::check(&call, &before, &request, true).await?,
             (None, Some(request)) => rollback::check(&call, &before, &request).await?,
-            _ => return Err(ApiError::bad_request("bad request: a preview needs exactly one of batch and rollback")),
+            _ => {
+                return Err(ApiError::bad_request(
+                    "bad request: a preview needs exactly one of batch and rollback",
+                ));
+            }
         };
         Ok((call, before, checked, proxy, skip_impact))
     });
-    let (call, before, Checked { after, result, .. }, proxy, skip_impact) = state.load.work(&bytes, check).await.map_err(ApiError::busy)??;
+    let (call, before, Checked { after, result, .. }, proxy, skip_impact) = state
+        .load
+        .work(&bytes, check)
+        .await
+        .map_err(ApiError::busy)??;
     let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| Preview {
-        resources: result.items.into_iter().map(|item| compared(&call, [&*before, &after], item)).collect(),
-        impact: if skip_impact { Impact::default() } else { impact(&call, [&*before, &after], &proxy, abandoned) },
+        resources: result
+            .items
+            .into_iter()
+            .map(|item| compared(&call, [&*before, &after], item))
+            .collect(),
+        impact: if skip_impact {
+            Impact::default()
+        } else {
+            impact(&call, [&*before, &after], &proxy, abandoned)
+        },
     });
     answer.await.map(Json)
 }
 
-fn impact(call: &Call, [before, after]: [&World; 2], name: &str, abandoned: &CancellationToken) -> Impact {
-    let may_inspect = |mesh: &str| call.caller.may(Action::Inspect { mesh: Some(mesh).filter(|mesh| !mesh.is_empty()) });
+fn impact(
+    call: &Call,
+    [before, after]: [&World; 2],
+    name: &str,
+    abandoned: &CancellationToken,
+) -> Impact {
+    let may_inspect = |mesh: &str| {
+        call.caller.may(Action::Inspect {
+            mesh: Some(mesh).filter(|mesh| !mesh.is_empty()),
+        })
+    };
     let (hides_meshes, hides_zone_proxies) = (Cell::new(false), Cell::new(false));
     let includes = |proxy: &Key| {
-        let (is_allowed, is_hiding) = (may_inspect(&proxy.mesh), if proxy.mesh.is_empty() { &hides_zone_proxies } else { &hides_meshes });
+        let (is_allowed, is_hiding) = (
+            may_inspect(&proxy.mesh),
+            if proxy.mesh.is_empty() {
+                &hides_zone_proxies
+            } else {
+                &hides_meshes
+            },
+        );
         is_hiding.set(is_hiding.get() || !is_allowed);
         is_allowed && proxy.name.contains(name) && !abandoned.is_cancelled()
     };
-    let shows_content = |proxy: &Key| call.caller.may(Action::ConfigDump { mesh: &proxy.mesh, name: &proxy.name });
-    let mut impact = explainer(&call.state).impact(before, after, &Scope { includes: &includes, shows_content: &shows_content });
-    // Zone proxies serve every mesh, so a user of one mesh is told only whether a permission changes on them.
+    let shows_content = |proxy: &Key| {
+        call.caller.may(Action::ConfigDump {
+            mesh: &proxy.mesh,
+            name: &proxy.name,
+        })
+    };
+    let mut impact = explainer(&call.state).impact(
+        before,
+        after,
+        &Scope {
+            includes: &includes,
+            shows_content: &shows_content,
+        },
+    );
+    // Zone proxies serve every mesh, so a user of one mesh is told only whether a permission
+    // changes on them.
     let zone_proxies_matter = || {
-        let scope = Scope { includes: &|proxy| proxy.mesh.is_empty() && !abandoned.is_cancelled(), shows_content: &|_| false };
-        explainer(&call.state).impact(before, after, &scope).permissions_outcome != PermissionsOutcome::Unchanged
+        let scope = Scope {
+            includes: &|proxy| proxy.mesh.is_empty() && !abandoned.is_cancelled(),
+            shows_content: &|_| false,
+        };
+        explainer(&call.state)
+            .impact(before, after, &scope)
+            .permissions_outcome
+            != PermissionsOutcome::Unchanged
     };
     if hides_meshes.get() || (hides_zone_proxies.get() && zone_proxies_matter()) {
-        impact.incomplete.push("Some proxies were not compared, because you may not inspect them.".to_owned());
+        impact
+            .incomplete
+            .push("Some proxies were not compared, because you may not inspect them.".to_owned());
     }
     match impact.concluded() {
         // The proxies that the caller has left out may have changes.
-        impact if !name.is_empty() && impact.permissions.is_empty() => Impact { permissions_outcome: PermissionsOutcome::Unknown, ..impact },
+        impact if !name.is_empty() && impact.permissions.is_empty() => Impact {
+            permissions_outcome: PermissionsOutcome::Unknown,
+            ..impact
+        },
         impact => impact,
     }
 }
 
 fn compared(call: &Call, worlds: [&World; 2], item: BatchItem) -> PreviewedResource {
-    let key = batch::key_of(&item.id).ok().filter(|key| !key.kind.descriptor().admin_only && item.outcome != ItemOutcome::Unchanged);
+    let key = batch::key_of(&item.id)
+        .ok()
+        .filter(|key| !key.kind.descriptor().admin_only && item.outcome != ItemOutcome::Unchanged);
     let [before, after] = worlds.map(|world| {
-        let resource = world.get(key.as_ref()?).filter(|resource| call.caller.sees(resource))?;
+        let resource = world
+            .get(key.as_ref()?)
+            .filter(|resource| call.caller.sees(resource))?;
         let mut shown = rest::to_value(resource, &Value::Null);
-        shown.as_object_mut()?.retain(|field, _| !["creationTime", "modificationTime", "kri", "snis", "status"].contains(&field.as_str()));
+        shown.as_object_mut()?.retain(|field, _| {
+            !["creationTime", "modificationTime", "kri", "snis", "status"].contains(&field.as_str())
+        });
         Some(shown)
     });
-    PreviewedResource { item, before, after }
+    PreviewedResource {
+        item,
+        before,
+        after,
+    }
 }
 
 /// The answer is derived from the whole mesh.
 pub fn permission(target: &Target) -> Vec<Action<'_>> {
-    vec![Action::Inspect { mesh: Some(target.mesh()) }]
+    vec![Action::Inspect {
+        mesh: Some(target.mesh()),
+    }]
 }
 
 /// `GET /meshes/{mesh}/_why`
@@ -119,35 +212,102 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
     let (world, question) = (call.world(), question(&call)?);
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
     let vantage = Some(health::survey(&call).await?.vantage.clone());
-    let why = move |explainer: &Explainer| Explainer { vantage, ..explainer.clone() }.why(&world, &question).map_err(|e| (e.suggestion(&world), e));
-    compute(call, move |_, explainer| why(explainer)).await?.map(Json).map_err(|(suggestion, e)| {
-        let status = if matches!(e, WhyError::Generation(_)) { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
-        ApiError::new(status, "Could not explain the call", format!("{e}{suggestion}"))
-    })
+    let why = move |explainer: &Explainer| {
+        Explainer {
+            vantage,
+            ..explainer.clone()
+        }
+        .why(&world, &question)
+        .map_err(|e| (e.suggestion(&world), e))
+    };
+    compute(call, move |_, explainer| why(explainer))
+        .await?
+        .map(Json)
+        .map_err(|(suggestion, e)| {
+            let status = if matches!(e, WhyError::Generation(_)) {
+                StatusCode::CONFLICT
+            } else {
+                StatusCode::NOT_FOUND
+            };
+            ApiError::new(
+                status,
+                "Could not explain the call",
+                format!("{e}{suggestion}"),
+            )
+        })
 }
 
 /// `POST /meshes/{mesh}/_reachable`
-pub async fn reachable(call: Call, Json(request): Json<ReachableRequest>) -> Result<Json<ReachableProposals>, ApiError> {
+pub async fn reachable(
+    call: Call,
+    Json(request): Json<ReachableRequest>,
+) -> Result<Json<ReachableProposals>, ApiError> {
     let (world, mesh) = (call.world(), call.target.mesh().to_owned());
     require_mesh(&world, Kind::Dataplane, &mesh)?;
-    compute(call, move |_, explainer| ReachableProposals { items: explainer.reachable(&world, &mesh, &request.workloads) }).await.map(Json)
+    compute(call, move |_, explainer| ReachableProposals {
+        items: explainer.reachable(&world, &mesh, &request.workloads),
+    })
+    .await
+    .map(Json)
 }
 
 fn question(call: &Call) -> Result<Question, ApiError> {
     let invalid = |what: String| ApiError::bad_request(format!("bad request: {what}"));
-    let text = |name| call.query.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
-    let required = |name| text(name).ok_or_else(|| invalid(format!("the query parameter {name} is required")));
-    let number = |name| text(name).map(|port| port.parse::<u16>().map(u32::from).map_err(|_| invalid(format!("{port:?} is not a port")))).transpose();
+    let text = |name| {
+        call.query
+            .get(name)
+            .filter(|value| !value.is_empty())
+            .map(str::to_owned)
+    };
+    let required =
+        |name| text(name).ok_or_else(|| invalid(format!("the query parameter {name} is required")));
+    let number = |name| {
+        text(name)
+            .map(|port| {
+                port.parse::<u16>()
+                    .map(u32::from)
+                    .map_err(|_| invalid(format!("{port:?} is not a port")))
+            })
+            .transpose()
+    };
     let (port, listener, any_path) = (number("port")?, number("listener")?, text("path").is_none());
-    let header = |header: &str| header.split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
-    let headers = call.query.all("header").map(|h| header(h).ok_or_else(|| invalid(format!("the header {h:?} must have the form NAME:VALUE"))));
+    let header = |header: &str| {
+        header
+            .split_once(':')
+            .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
+    };
+    let headers = call.query.all("header").map(|h| {
+        header(h).ok_or_else(|| invalid(format!("the header {h:?} must have the form NAME:VALUE")))
+    });
     let Request { method, path, .. } = Request::default();
-    let (method, path) = (text("method").unwrap_or(method).to_uppercase(), text("path").unwrap_or(path));
+    let (method, path) = (
+        text("method").unwrap_or(method).to_uppercase(),
+        text("path").unwrap_or(path),
+    );
     if !path.starts_with('/') {
-        return Err(invalid(format!("the path {path:?} must begin with a slash")));
+        return Err(invalid(format!(
+            "the path {path:?} must begin with a slash"
+        )));
     }
-    let request = Request { method, path, headers: headers.collect::<Result<_, _>>()? };
-    let (mesh, zone) = (call.target.mesh().to_owned(), text("zone").unwrap_or_default());
+    let request = Request {
+        method,
+        path,
+        headers: headers.collect::<Result<_, _>>()?,
+    };
+    let (mesh, zone) = (
+        call.target.mesh().to_owned(),
+        text("zone").unwrap_or_default(),
+    );
     let service_zone = text("serviceZone").unwrap_or_default();
-    Ok(Question { mesh, zone, client: required("client")?, service: required("service")?, service_zone, port, request, any_path, listener })
+    Ok(Question {
+        mesh,
+        zone,
+        client: required("client")?,
+        service: required("service")?,
+        service_zone,
+        port,
+        request,
+        any_path,
+        listener,
+    })
 }

@@ -10,7 +10,9 @@ use crate::{
     },
     handlers::inspection::gateway_policies::Gateway,
 };
-use ikada_api_types::health::{HealthState, HealthStatus, MeshHealth, PolicyHealth, ResourceHealth};
+use ikada_api_types::health::{
+    HealthState, HealthStatus, MeshHealth, PolicyHealth, ResourceHealth,
+};
 use ikada_health::{Survey, policy::Rollout};
 use ikada_model::{Dataplane, Key, Kind, Resource};
 use ikada_policy::{legacy::OlderPolicies, selection};
@@ -28,11 +30,18 @@ const LIST_TIME: Duration = Duration::from_secs(3);
 static QUEUE: FairQueue = FairQueue::new(1, 64);
 
 pub(crate) async fn survey(call: &Call) -> Result<Arc<Survey>, ApiError> {
-    call.state.survey().await.ok_or_else(|| ApiError::internal(title::GET, "computing the health has panicked"))
+    call.state
+        .survey()
+        .await
+        .ok_or_else(|| ApiError::internal(title::GET, "computing the health has panicked"))
 }
 
 fn item(key: &Key, health: HealthStatus) -> ResourceHealth {
-    ResourceHealth { r#type: key.kind.name().to_owned(), name: key.name.to_string(), health }
+    ResourceHealth {
+        r#type: key.kind.name().to_owned(),
+        name: key.name.to_string(),
+        health,
+    }
 }
 
 /// `GET /meshes/{mesh}/_health`
@@ -51,10 +60,22 @@ async fn surveyed(call: Call, mesh: String) -> Result<Json<MeshHealth>, ApiError
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.queue_name(), move |_| {
         let mesh = survey.meshes.get(&mesh)?;
-        let mut unhealthy = Vec::from_iter(mesh.unhealthy.iter().filter(|(proxy, _)| call.caller.reads(proxy)));
+        let mut unhealthy = Vec::from_iter(
+            mesh.unhealthy
+                .iter()
+                .filter(|(proxy, _)| call.caller.reads(proxy)),
+        );
         unhealthy.sort_by_key(|(_, health)| Reverse(health.state()));
-        let proxies = unhealthy.iter().take(MAX_PROXIES).map(|(proxy, health)| item(proxy, health.status())).collect();
-        Some(MeshHealth { services: mesh.services.clone(), proxies, omitted_proxies: unhealthy.len().saturating_sub(MAX_PROXIES) })
+        let proxies = unhealthy
+            .iter()
+            .take(MAX_PROXIES)
+            .map(|(proxy, health)| item(proxy, health.status()))
+            .collect();
+        Some(MeshHealth {
+            services: mesh.services.clone(),
+            proxies,
+            omitted_proxies: unhealthy.len().saturating_sub(MAX_PROXIES),
+        })
     });
     Ok(Json(answer.await?.unwrap_or_default()))
 }
@@ -65,7 +86,10 @@ fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &
     }
     match (Gateway::of(world, proxy), proxy.view::<Dataplane>()) {
         (Some(gateway), _) => gateway.affected_by(policy).is_some(),
-        (None, Some(dataplane)) => older.attached(policy.kind(), proxy.name(), dataplane).iter().any(|(_, winner)| winner.key == policy.key),
+        (None, Some(dataplane)) => older
+            .attached(policy.kind(), proxy.name(), dataplane)
+            .iter()
+            .any(|(_, winner)| winner.key == policy.key),
         (None, None) => false,
     }
 }
@@ -76,14 +100,31 @@ pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| {
         let (world, mesh, start) = (call.world(), call.target.mesh(), Instant::now());
-        let is_wanted = |parameter: &str, value: &str| call.query.get(parameter).is_none_or(|wanted| wanted.is_empty() || wanted == value);
-        let (rollout, older) = (Rollout::of(&world, &survey.vantage, mesh), OlderPolicies::of(&world, mesh, call.state.options.service_names.1));
-        let kinds = Kind::all().filter(|kind| kind.descriptor().policy.is_some() && is_wanted("type", kind.name()));
+        let is_wanted = |parameter: &str, value: &str| {
+            call.query
+                .get(parameter)
+                .is_none_or(|wanted| wanted.is_empty() || wanted == value)
+        };
+        let (rollout, older) = (
+            Rollout::of(&world, &survey.vantage, mesh),
+            OlderPolicies::of(&world, mesh, call.state.options.service_names.1),
+        );
+        let kinds = Kind::all()
+            .filter(|kind| kind.descriptor().policy.is_some() && is_wanted("type", kind.name()));
         let is_late = || start.elapsed() > LIST_TIME || abandoned.is_cancelled();
         let mut items = Vec::new();
-        for policy in kinds.flat_map(|kind| world.list_in(kind, mesh)).filter(|policy| is_wanted("name", policy.name()) && call.caller.sees(policy)) {
-            let health = (!is_late()).then(|| rollout.policy(policy, |proxy| !is_late() && selects(&world, &older, policy, proxy)));
-            let health = health.filter(|_| !is_late()).unwrap_or_else(|| HealthState::Unknown.because("it was not checked in time"));
+        for policy in kinds
+            .flat_map(|kind| world.list_in(kind, mesh))
+            .filter(|policy| is_wanted("name", policy.name()) && call.caller.sees(policy))
+        {
+            let health = (!is_late()).then(|| {
+                rollout.policy(policy, |proxy| {
+                    !is_late() && selects(&world, &older, policy, proxy)
+                })
+            });
+            let health = health
+                .filter(|_| !is_late())
+                .unwrap_or_else(|| HealthState::Unknown.because("it was not checked in time"));
             items.extend((health.state != HealthState::Healthy).then(|| item(&policy.key, health)));
         }
         PolicyHealth { items }

@@ -9,29 +9,43 @@ use crate::base::{
     require::require_mesh,
 };
 use ikada_api_types::inspection::{
-    InboundPolicies, InboundPolicy, InboundPolicyRule, MergedPolicies, MergedPolicy, MergedRoutes, OutboundRoutes, PolicyOrigin, ResourceMeta,
-    RouteRule, SelectedDataplanes,
+    InboundPolicies, InboundPolicy, InboundPolicyRule, MergedPolicies, MergedPolicy, MergedRoutes,
+    OutboundRoutes, PolicyOrigin, ResourceMeta, RouteRule, SelectedDataplanes,
 };
-use ikada_model::{Dataplane, Kind, Kri, Labels, Mesh, MeshService, Resource, mesh::MeshServicesMode};
-use ikada_policy::{InboundKey, MatchOptions, Matched, ResourceRule, http_route::matches_hash, legacy::Selectors, match_policies, selection};
+use ikada_model::{
+    Dataplane, Kind, Kri, Labels, Mesh, MeshService, Resource, mesh::MeshServicesMode,
+};
+use ikada_policy::{
+    InboundKey, MatchOptions, Matched, ResourceRule, http_route::matches_hash, legacy::Selectors,
+    match_policies, selection,
+};
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// `Meta` of inspection: no times, labels always.
 pub(crate) fn meta(r: &Resource) -> Value {
-    charged(json!({"type": r.kind().name(), "mesh": r.mesh(), "name": r.name(), "labels": r.labels}))
+    charged(
+        json!({"type": r.kind().name(), "mesh": r.mesh(), "name": r.name(), "labels": r.labels}),
+    )
 }
 
 /// The resource that the path names.
 pub(crate) fn find<'a>(call: &Call, world: &'a World) -> Result<&'a Arc<Resource>, ApiError> {
     let (kind, mesh, name) = call.target.id();
     require_mesh(world, kind, mesh)?;
-    let title = if kind.descriptor().policy.is_some() { title::POLICY } else { title::GET };
-    world.find(kind, mesh, name).ok_or_else(|| ApiError::not_found(title))
+    let title = if kind.descriptor().policy.is_some() {
+        title::POLICY
+    } else {
+        title::GET
+    };
+    world
+        .find(kind, mesh, name)
+        .ok_or_else(|| ApiError::not_found(title))
 }
 
-/// `GET …/{policies or meshservices}/{name}/_resources/dataplanes`: the dataplanes that a policy or MeshService selects.
+/// `GET …/{policies or meshservices}/{name}/_resources/dataplanes`: the dataplanes that a policy or
+/// MeshService selects.
 pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>, ApiError> {
     let (r, query) = (find(call, world)?, &call.query);
     let page = Page::parse(query)?;
@@ -42,31 +56,49 @@ pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>
             && match r.view::<MeshService>() {
                 Some(service) => service.selector.inbounds(dp).is_some(),
                 None => match &older {
-                    Some(selectors) => dp.view::<Dataplane>().is_some_and(|dataplane| selectors.select(dataplane)),
+                    Some(selectors) => dp
+                        .view::<Dataplane>()
+                        .is_some_and(|dataplane| selectors.select(dataplane)),
                     None => !selection(world, dp, r).is_empty(),
                 },
             }
     };
     let (mut total, mut items) = (0usize, Vec::new());
-    for dp in world.list_in(Kind::Dataplane, r.mesh()).filter(selected).filter(|dp| call.caller.reads(&dp.key)) {
+    for dp in world
+        .list_in(Kind::Dataplane, r.mesh())
+        .filter(selected)
+        .filter(|dp| call.caller.reads(&dp.key))
+    {
         if page.holds(total) {
             let (mesh, name) = (dp.mesh().to_owned(), dp.name().to_owned());
-            items.push(ResourceMeta { labels: Labels::clone(&dp.labels), mesh, name, r#type: dp.kind().name().to_owned() });
+            items.push(ResourceMeta {
+                labels: Labels::clone(&dp.labels),
+                mesh,
+                name,
+                r#type: dp.kind().name().to_owned(),
+            });
         }
         total += 1;
     }
-    Ok(Json(SelectedDataplanes { items, next: page.next(total).map(|offset| offset.to_string()), total }))
+    Ok(Json(SelectedDataplanes {
+        items,
+        next: page.next(total).map(|offset| offset.to_string()),
+        total,
+    }))
 }
 
 fn parse_kri(text: &str) -> Result<Kri, ApiError> {
-    text.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))
+    text.parse()
+        .map_err(|e| ApiError::bad_request(format!("bad request: {e}")))
 }
 
 /// Distinct policies as `origins`.
 fn kris<'a>(policies: impl IntoIterator<Item = &'a Arc<Resource>>) -> Vec<PolicyOrigin> {
     let mut all = Vec::new();
     for p in policies {
-        let origin = PolicyOrigin { kri: Kri::of(p).to_string() };
+        let origin = PolicyOrigin {
+            kri: Kri::of(p).to_string(),
+        };
         if !all.contains(&origin) {
             all.push(origin);
         }
@@ -82,55 +114,105 @@ fn is_route(kind: Kind) -> bool {
 fn section_key(dp: &Dataplane, section: &str) -> Option<InboundKey> {
     let n = &dp.networking;
     let inbound = n.inbound.iter().find(|i| i.section() == section);
-    let listener = n.listeners.iter().find(|l| if l.name.is_empty() { l.port.to_string() == section } else { l.name == section });
+    let listener = n.listeners.iter().find(|l| {
+        if l.name.is_empty() {
+            l.port.to_string() == section
+        } else {
+            l.name == section
+        }
+    });
     inbound
-        .map(|i| InboundKey { address: n.inbound_address(i).to_owned(), port: i.port })
-        .or_else(|| listener.map(|l| InboundKey { address: l.address.clone(), port: l.port }))
+        .map(|i| InboundKey {
+            address: n.inbound_address(i).to_owned(),
+            port: i.port,
+        })
+        .or_else(|| {
+            listener.map(|l| InboundKey {
+                address: l.address.clone(),
+                port: l.port,
+            })
+        })
 }
 
 /// The Dataplane of the path, and its policies.
 fn matched<'w>(call: &Call, world: &'w World) -> Result<(&'w Arc<Resource>, Matched), ApiError> {
     let r = find(call, world)?;
-    let exclusive = world.mesh(r.mesh()).and_then(|m| m.view::<Mesh>()).is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
+    let exclusive = world
+        .mesh(r.mesh())
+        .and_then(|m| m.view::<Mesh>())
+        .is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
     if !exclusive {
-        return Err(ApiError::bad_request("bad request: can't use _policies endpoint without meshService enabled"));
+        return Err(ApiError::bad_request(
+            "bad request: can't use _policies endpoint without meshService enabled",
+        ));
     }
     Ok((r, match_policies(world, r, &MatchOptions::default())))
 }
 
 fn merged(rule: &ResourceRule, kind: Kind) -> MergedPolicy {
     let conf = rule.conf.iter().map(|c| (**c).clone()).collect();
-    MergedPolicy { conf, kind: kind.name().to_owned(), origins: kris(rule.origins.iter().map(|o| &o.policy)) }
+    MergedPolicy {
+        conf,
+        kind: kind.name().to_owned(),
+        origins: kris(rule.origins.iter().map(|o| &o.policy)),
+    }
 }
 
 /// `GET …/dataplanes/{name}/_policies`
 pub fn of_proxy(call: &Call, world: &World) -> Result<Json<MergedPolicies>, ApiError> {
     let (_, matched) = matched(call, world)?;
-    let rules = matched.iter().filter_map(|(kind, t)| Some((kind, t.single.as_ref()?)));
-    let policies = rules.map(|(kind, s)| MergedPolicy { conf: (*s.conf).clone(), kind: kind.name().to_owned(), origins: kris(s.origins.iter()) });
-    Ok(Json(MergedPolicies { policies: policies.collect() }))
+    let rules = matched
+        .iter()
+        .filter_map(|(kind, t)| Some((kind, t.single.as_ref()?)));
+    let policies = rules.map(|(kind, s)| MergedPolicy {
+        conf: (*s.conf).clone(),
+        kind: kind.name().to_owned(),
+        origins: kris(s.origins.iter()),
+    });
+    Ok(Json(MergedPolicies {
+        policies: policies.collect(),
+    }))
 }
 
 /// `GET …/_inbounds/{inbound}/_policies`
 pub fn of_inbound(call: &Call, world: &World) -> Result<Json<InboundPolicies>, ApiError> {
     let (r, matched) = matched(call, world)?;
     let section = parse_kri(call.target.param("inbound"))?.section;
-    let key = r.view::<Dataplane>().and_then(|dp| section_key(dp, &section));
-    let key = key.ok_or_else(|| ApiError::new(http::StatusCode::NOT_FOUND, title::GET, "inbound not found"))?;
-    let rules = matched.iter().filter_map(|(kind, t)| Some((kind, t.inbound.get(&key).filter(|r| !r.is_empty())?)));
+    let key = r
+        .view::<Dataplane>()
+        .and_then(|dp| section_key(dp, &section));
+    let key = key.ok_or_else(|| {
+        ApiError::new(http::StatusCode::NOT_FOUND, title::GET, "inbound not found")
+    })?;
+    let rules = matched
+        .iter()
+        .filter_map(|(kind, t)| Some((kind, t.inbound.get(&key).filter(|r| !r.is_empty())?)));
     let policies = rules.map(|(kind, rules)| InboundPolicy {
         kind: kind.name().to_owned(),
         origins: kris(rules.iter().map(|r| &r.origin.policy)),
-        rules: rules.iter().map(|r| InboundPolicyRule { conf: (*r.conf).clone(), kri: Kri::of(&r.origin.policy).to_string() }).collect(),
+        rules: rules
+            .iter()
+            .map(|r| InboundPolicyRule {
+                conf: (*r.conf).clone(),
+                kri: Kri::of(&r.origin.policy).to_string(),
+            })
+            .collect(),
     });
-    Ok(Json(InboundPolicies { policies: policies.collect() }))
+    Ok(Json(InboundPolicies {
+        policies: policies.collect(),
+    }))
 }
 
 /// `GET …/_outbounds/{outbound}/_policies`
 pub fn of_outbound(call: &Call, world: &World) -> Result<Json<MergedPolicies>, ApiError> {
     let (_, matched) = matched(call, world)?;
     let outbound = parse_kri(call.target.param("outbound"))?;
-    Ok(Json(MergedPolicies { policies: matched.iter().filter_map(|(kind, t)| Some(merged(t.to.compute(&outbound)?, kind))).collect() }))
+    Ok(Json(MergedPolicies {
+        policies: matched
+            .iter()
+            .filter_map(|(kind, t)| Some(merged(t.to.compute(&outbound)?, kind)))
+            .collect(),
+    }))
 }
 
 /// `GET …/_outbounds/{outbound}/_routes`
@@ -138,38 +220,70 @@ pub fn routes_of_outbound(call: &Call, world: &World) -> Result<Json<OutboundRou
     let (_, matched) = matched(call, world)?;
     let outbound = parse_kri(call.target.param("outbound"))?;
     let kinds = matched.iter().filter(|(kind, _)| is_route(*kind));
-    Ok(Json(OutboundRoutes { routes: kinds.filter_map(|(kind, t)| Some(routes(t.to.compute(&outbound)?, kind))).collect() }))
+    Ok(Json(OutboundRoutes {
+        routes: kinds
+            .filter_map(|(kind, t)| Some(routes(t.to.compute(&outbound)?, kind)))
+            .collect(),
+    }))
 }
 
 /// `GET …/_outbounds/{outbound}/_routes/{route}/_policies`
 pub fn of_route(call: &Call, world: &World) -> Result<Json<MergedPolicies>, ApiError> {
     let (r, matched) = matched(call, world)?;
-    let (outbound, route) = (parse_kri(call.target.param("outbound"))?, parse_kri(call.target.param("route"))?);
+    let (outbound, route) = (
+        parse_kri(call.target.param("outbound"))?,
+        parse_kri(call.target.param("route"))?,
+    );
     let kinds = matched.iter().filter(|(kind, _)| !is_route(*kind));
-    let policies = kinds.filter_map(|(kind, t)| Some(merged(t.to.resource_context(Some(&route), Some(&outbound), r.mesh())?, kind)));
-    Ok(Json(MergedPolicies { policies: policies.collect() }))
+    let policies = kinds.filter_map(|(kind, t)| {
+        Some(merged(
+            t.to.resource_context(Some(&route), Some(&outbound), r.mesh())?,
+            kind,
+        ))
+    });
+    Ok(Json(MergedPolicies {
+        policies: policies.collect(),
+    }))
 }
 
 /// `rules` of a conf.
 fn rules_of(conf: &Value) -> &[Value] {
-    conf.get("rules").and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    conf.get("rules")
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// Rules of the routes of a destination, each with the route it comes from.
 fn routes(rule: &ResourceRule, kind: Kind) -> MergedRoutes {
     // A conf of MeshTCPRoute is its one rule.
-    let items = rule.conf.iter().flat_map(|c| if kind == Kind::MeshTCPRoute { std::slice::from_ref(&**c) } else { rules_of(c) });
+    let items = rule.conf.iter().flat_map(|c| {
+        if kind == Kind::MeshTCPRoute {
+            std::slice::from_ref(&**c)
+        } else {
+            rules_of(c)
+        }
+    });
     let rules: Vec<_> = items
         .map(|item| {
             let conf = item.get("default").cloned().unwrap_or_else(|| json!({}));
             if kind == Kind::MeshTCPRoute {
-                return RouteRule { conf, kri: String::new(), matches: Value::Null };
+                return RouteRule {
+                    conf,
+                    kri: String::new(),
+                    matches: Value::Null,
+                };
             }
             let matches = item.get("matches").cloned().unwrap_or(Value::Null);
             let origin = rule.origin_by_matches.get(&matches_hash(&matches));
-            let kri = origin.map(|o| Kri::of(&o.policy).to_string()).unwrap_or_default();
+            let kri = origin
+                .map(|o| Kri::of(&o.policy).to_string())
+                .unwrap_or_default();
             RouteRule { conf, kri, matches }
         })
         .collect();
-    MergedRoutes { kind: kind.name().to_owned(), origins: kris(rule.origins.iter().map(|o| &o.policy)), rules }
+    MergedRoutes {
+        kind: kind.name().to_owned(),
+        origins: kris(rule.origins.iter().map(|o| &o.policy)),
+        rules,
+    }
 }

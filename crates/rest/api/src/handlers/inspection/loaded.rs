@@ -1,4 +1,5 @@
-//! `GET …/dataplanes/{name}/_loaded`: the listeners that a proxy's Envoy has. They are read from Envoy, so the store never holds their names.
+//! `GET …/dataplanes/{name}/_loaded`: the listeners that a proxy's Envoy has. They are read from
+//! Envoy, so the store never holds their names.
 
 use crate::{
     base::{
@@ -74,21 +75,55 @@ impl<'de, T: Deserialize<'de>, const N: usize> Visitor<'de> for Items<T, N> {
 }
 
 fn active_listeners(dump: &[u8]) -> Option<Vec<String>> {
-    let all = serde_json::from_slice::<Dump>(dump).ok()?.configs.0.into_iter().flat_map(|section| section.dynamic_listeners.0);
-    let mut names: Vec<String> = all.filter(|listener| listener.active_state.is_some()).map(|listener| listener.name).collect();
+    let all = serde_json::from_slice::<Dump>(dump)
+        .ok()?
+        .configs
+        .0
+        .into_iter()
+        .flat_map(|section| section.dynamic_listeners.0);
+    let mut names: Vec<String> = all
+        .filter(|listener| listener.active_state.is_some())
+        .map(|listener| listener.name)
+        .collect();
     names.sort_unstable();
     Some(names)
 }
 
-/// The names say which services a proxy calls, as its statistics do, so this needs the permission for those.
+/// The names say which services a proxy calls, as its statistics do, so this needs the permission
+/// for those.
 pub async fn answer(call: Call) -> Result<Json<LoadedListeners>, ApiError> {
-    let dump = read(&call, EnvoyQuestion { page: EnvoyPage::ConfigDump, json: true, endpoints: false, used_only: true, traffic_only: false }).await?;
-    let listeners = tokio::task::spawn_blocking(move || active_listeners(&dump)).await.ok().flatten();
-    let listeners = listeners.ok_or_else(|| ApiError::new(StatusCode::BAD_GATEWAY, TITLE, "Envoy's configuration dump cannot be read"))?;
+    let dump = read(
+        &call,
+        EnvoyQuestion {
+            page: EnvoyPage::ConfigDump,
+            json: true,
+            endpoints: false,
+            used_only: true,
+            traffic_only: false,
+        },
+    )
+    .await?;
+    let listeners = tokio::task::spawn_blocking(move || active_listeners(&dump))
+        .await
+        .ok()
+        .flatten();
+    let listeners = listeners.ok_or_else(|| {
+        ApiError::new(
+            StatusCode::BAD_GATEWAY,
+            TITLE,
+            "Envoy's configuration dump cannot be read",
+        )
+    })?;
     let (world, key) = (call.state.replicator.world(), call.target.key());
-    let first_use =
-        world.find(Kind::DataplaneInsight, &key.mesh, &key.name).map(|insight| insight.spec.parsed()["firstUse"].clone()).unwrap_or_default();
-    Ok(Json(LoadedListeners { on_first_use: first_use.is_object(), reason: first_use["reason"].as_str().map(str::to_owned), listeners }))
+    let first_use = world
+        .find(Kind::DataplaneInsight, &key.mesh, &key.name)
+        .map(|insight| insight.spec.parsed()["firstUse"].clone())
+        .unwrap_or_default();
+    Ok(Json(LoadedListeners {
+        on_first_use: first_use.is_object(),
+        reason: first_use["reason"].as_str().map(str::to_owned),
+        listeners,
+    }))
 }
 
 #[cfg(test)]
@@ -98,9 +133,28 @@ mod tests {
 
     #[test]
     fn only_active_listeners_count_and_an_endless_dump_is_rejected() {
-        let listeners = json!([{"name": "b", "active_state": {}}, {"name": "rejected", "error_state": {}}, {"name": "a", "active_state": {"x": 1}}]);
-        let dump = json!({"configs": [{"bootstrap": {}}, {"static_listeners": [{}], "dynamic_listeners": listeners}]});
-        assert_eq!(active_listeners(dump.to_string().as_bytes()).unwrap(), ["a", "b"]);
-        assert_eq!(active_listeners(json!({"configs": vec![json!({}); 17]}).to_string().as_bytes()), None);
+        let listeners = json!([
+            {"name": "b", "active_state": {}},
+            {"name": "rejected", "error_state": {}},
+            {"name": "a", "active_state": {"x": 1}},
+        ]);
+        let dump = json!({
+            "configs": [
+                {"bootstrap": {}},
+                {"static_listeners": [{}], "dynamic_listeners": listeners},
+            ],
+        });
+        assert_eq!(
+            active_listeners(dump.to_string().as_bytes()).unwrap(),
+            ["a", "b"]
+        );
+        assert_eq!(
+            active_listeners(
+                json!({"configs": vec![json!({}); 17]})
+                    .to_string()
+                    .as_bytes()
+            ),
+            None
+        );
     }
 }

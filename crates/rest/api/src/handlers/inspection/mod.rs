@@ -1,4 +1,5 @@
-//! Shows the policies and the configuration of proxies, previews changes, and draws the service map.
+//! Shows the policies and the configuration of proxies, previews changes, and draws the service
+//! map.
 
 pub mod attachments;
 pub mod destinations;

@@ -1,4 +1,5 @@
-//! `GET …/_permissions` and `GET …/_allow`: the MeshTrafficPermissions for the observed calls, or for one call. Both only return a batch.
+//! `GET …/_permissions` and `GET …/_allow`: the MeshTrafficPermissions for the observed calls, or
+//! for one call. Both only return a batch.
 
 use crate::{
     base::{
@@ -52,7 +53,15 @@ impl Default for Readers {
 
 /// What a user needs to see the calls of a whole mesh.
 pub fn observing(mesh: &str) -> [Action<'_>; 2] {
-    [Action::Inspect { mesh: Some(mesh) }, Action::Envoy { page: EnvoyPage::Stats, kind: Kind::Dataplane, mesh, name: "" }]
+    [
+        Action::Inspect { mesh: Some(mesh) },
+        Action::Envoy {
+            page: EnvoyPage::Stats,
+            kind: Kind::Dataplane,
+            mesh,
+            name: "",
+        },
+    ]
 }
 
 /// The permission of `GET …/_permissions`.
@@ -62,18 +71,32 @@ pub fn permission(target: &Target) -> Vec<Action<'_>> {
 
 /// The services and proxies of a mesh, as this control plane knows them.
 pub fn directory(state: &ApiState, world: &World, mesh: &str) -> Directory {
-    Directory::of(world, mesh, (state.options.mode != Mode::Global).then_some(state.options.zone.as_str()))
+    Directory::of(
+        world,
+        mesh,
+        (state.options.mode != Mode::Global).then_some(state.options.zone.as_str()),
+    )
 }
 
 /// The write, on the condition that its resources are still as they are in this world.
 fn batch_of(state: &ApiState, world: &World, edits: Edits, message: String) -> BatchRequest {
-    let mut batch = BatchRequest { message, ..BatchRequest::default() };
+    let mut batch = BatchRequest {
+        message,
+        ..BatchRequest::default()
+    };
     for (key, new) in edits {
-        let etag = world.get(&key).and_then(|stored| etag(stored.version).to_str().ok().map(str::to_owned));
-        batch.preconditions.push(Precondition { id: ResourceId::from(&key), etag });
+        let etag = world
+            .get(&key)
+            .and_then(|stored| etag(stored.version).to_str().ok().map(str::to_owned));
+        batch.preconditions.push(Precondition {
+            id: ResourceId::from(&key),
+            etag,
+        });
         match new.map(|new| rest::to_value(&new, &Value::Null)) {
             Some(Value::Object(mut fields)) => {
-                fields.retain(|field, _| !["creationTime", "modificationTime", "kri", "status"].contains(&field.as_str()));
+                fields.retain(|field, _| {
+                    !["creationTime", "modificationTime", "kri", "status"].contains(&field.as_str())
+                });
                 let mut resource = Value::from(fields);
                 // A zone with a global accepts only the policies that say where they are from.
                 if state.options.mode == (Mode::Zone { federated: true }) {
@@ -88,8 +111,15 @@ fn batch_of(state: &ApiState, world: &World, edits: Edits, message: String) -> B
 }
 
 fn seconds(call: &Call, name: &str, default: u64) -> Result<u64, ApiError> {
-    let parse = |text: &str| text.parse().map_err(|_| ApiError::bad_request(format!("bad request: {name} must be a number of seconds")));
-    call.query.get(name).filter(|text| !text.is_empty()).map_or(Ok(default), parse)
+    let parse = |text: &str| {
+        text.parse().map_err(|_| {
+            ApiError::bad_request(format!("bad request: {name} must be a number of seconds"))
+        })
+    };
+    call.query
+        .get(name)
+        .filter(|text| !text.is_empty())
+        .map_or(Ok(default), parse)
 }
 
 fn options(call: &Call) -> Result<Options, ApiError> {
@@ -97,31 +127,63 @@ fn options(call: &Call) -> Result<Options, ApiError> {
         "" | "shadow" => PermissionStep::Shadow,
         "enforce" => PermissionStep::Enforce,
         "rollback" => PermissionStep::Rollback,
-        _ => return Err(ApiError::bad_request("bad request: step must be shadow, enforce or rollback")),
+        _ => {
+            return Err(ApiError::bad_request(
+                "bad request: step must be shadow, enforce or rollback",
+            ));
+        }
     };
     Ok(Options {
         step,
         min_observed_seconds: seconds(call, "minObserved", MIN_OBSERVED_SECONDS)?,
         accepts_risks: call.flag("acceptRisks", false)?,
-        keep: call.query.all("keep").filter(|name| !name.is_empty()).map(str::to_owned).collect(),
+        keep: call
+            .query
+            .all("keep")
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
         risks: Vec::new(),
     })
 }
 
-/// Reads every connected proxy. A sample would miss the calls that only one proxy of a service makes.
-async fn observe(call: &Call, world: &World, directory: &Directory, time_limit: Duration) -> Result<Observed, ApiError> {
-    let envoys = call.state.envoys.as_ref().ok_or_else(|| ApiError::not_implemented(title::GET, "Envoy's statistics"))?;
-    let (survey, mut observed, mut connected) = (health::survey(call).await?, Observed::default(), Vec::new());
+/// Reads every connected proxy. A sample would miss the calls that only one proxy of a service
+/// makes.
+async fn observe(
+    call: &Call,
+    world: &World,
+    directory: &Directory,
+    time_limit: Duration,
+) -> Result<Observed, ApiError> {
+    let envoys = call
+        .state
+        .envoys
+        .as_ref()
+        .ok_or_else(|| ApiError::not_implemented(title::GET, "Envoy's statistics"))?;
+    let (survey, mut observed, mut connected) =
+        (health::survey(call).await?, Observed::default(), Vec::new());
     for (index, proxy) in directory.proxies.iter().enumerate() {
-        if survey.vantage.last_report(world, &proxy.resource).is_connected() {
+        if survey
+            .vantage
+            .last_report(world, &proxy.resource)
+            .is_connected()
+        {
             connected.push(index);
         } else {
             observed.add(directory, index, Err("it is not connected".to_owned()));
         }
     }
     let readers = call.state.handler_state::<Readers>();
-    let busy = |_| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, TITLE, "this node is reading the proxies for another request; try again later");
-    let _turn = tokio::time::timeout(Duration::from_secs(READ_SECONDS), readers.0.acquire()).await.map_err(busy)?;
+    let busy = |_| {
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            TITLE,
+            "this node is reading the proxies for another request; try again later",
+        )
+    };
+    let _turn = tokio::time::timeout(Duration::from_secs(READ_SECONDS), readers.0.acquire())
+        .await
+        .map_err(busy)?;
     let mut readings = proxy_stats::read(envoys, directory, &connected, time_limit);
     while let Some((index, stats)) = readings.next().await {
         observed.add(directory, index, stats);
@@ -132,11 +194,22 @@ async fn observe(call: &Call, world: &World, directory: &Directory, time_limit: 
 /// The risks that come from other zones.
 async fn zone_risks(state: &ApiState, mesh: &str) -> Vec<String> {
     match (state.options.mode, &state.rollouts) {
-        (Mode::Zone { federated: true }, _) => vec!["A zone does not observe the clients in other zones. Ask the global instead.".to_owned()],
+        (Mode::Zone { federated: true }, _) => vec![
+            "A zone does not observe the clients in other zones. Ask the global instead."
+                .to_owned(),
+        ],
         (Mode::Global, Some(rollouts)) => {
             let zones = rollouts.rollout(0, vec![mesh.to_owned()]).await.zones;
-            let kuma = zones.into_iter().filter(|zone| zone.state == ZoneRolloutState::Unsupported);
-            kuma.map(|zone| format!("Zone {} runs Kuma, which may read `rules` differently.", zone.name)).collect()
+            let kuma = zones
+                .into_iter()
+                .filter(|zone| zone.state == ZoneRolloutState::Unsupported);
+            kuma.map(|zone| {
+                format!(
+                    "Zone {} runs Kuma, which may read `rules` differently.",
+                    zone.name
+                )
+            })
+            .collect()
         }
         _ => Vec::new(),
     }
@@ -144,7 +217,10 @@ async fn zone_risks(state: &ApiState, mesh: &str) -> Vec<String> {
 
 /// `GET /meshes/{mesh}/_permissions`
 pub async fn plan(call: Call) -> Result<Json<PermissionPlan>, ApiError> {
-    let (mut options, time_limit) = (options(&call)?, Duration::from_secs(seconds(&call, "timeLimit", READ_SECONDS)?.clamp(1, MAX_READ_SECONDS)));
+    let (mut options, time_limit) = (
+        options(&call)?,
+        Duration::from_secs(seconds(&call, "timeLimit", READ_SECONDS)?.clamp(1, MAX_READ_SECONDS)),
+    );
     let (world, mesh) = (call.fresh_world().await?, call.target.mesh().to_owned());
     require_mesh(&world, Kind::Dataplane, &mesh)?;
     let (state, resources, name) = (call.state.clone(), Arc::clone(&world), mesh.clone());
@@ -157,38 +233,95 @@ pub async fn plan(call: Call) -> Result<Json<PermissionPlan>, ApiError> {
     let message = match options.step {
         PermissionStep::Shadow => "store the permissions for the observed calls in shadow",
         PermissionStep::Enforce => "enforce the permissions for the observed calls",
-        PermissionStep::Rollback => "undo the enforcement of the permissions for the observed calls",
+        PermissionStep::Rollback => {
+            "undo the enforcement of the permissions for the observed calls"
+        }
     };
     let answer = move |call: &Call, explainer: &Explainer| {
         let is_local = |resource: &Resource| is_local(&call.state, resource);
-        let subject = Subject { world: &world, mesh: &mesh, directory: &directory, is_local: &is_local };
-        let explainer = Explainer { time_limit: explainer.time_limit.max(time_limit / 2), ..explainer.clone() };
-        explainer.permission_plan(&subject, &observed, options).map(|(plan, edits)| match edits {
-            Ok(edits) => PermissionPlan { batch: Some(batch_of(&call.state, &world, edits, message.to_owned())), ..plan },
-            Err(refusal) => PermissionPlan { refusal: Some(refusal.to_string()), ..plan },
-        })
+        let subject = Subject {
+            world: &world,
+            mesh: &mesh,
+            directory: &directory,
+            is_local: &is_local,
+        };
+        let explainer = Explainer {
+            time_limit: explainer.time_limit.max(time_limit / 2),
+            ..explainer.clone()
+        };
+        explainer
+            .permission_plan(&subject, &observed, options)
+            .map(|(plan, edits)| match edits {
+                Ok(edits) => PermissionPlan {
+                    batch: Some(batch_of(&call.state, &world, edits, message.to_owned())),
+                    ..plan
+                },
+                Err(refusal) => PermissionPlan {
+                    refusal: Some(refusal.to_string()),
+                    ..plan
+                },
+            })
     };
-    explain::compute(call, answer).await?.map(Json).map_err(|error| {
-        ApiError::new(if matches!(error, PlanError::NoMtls) { StatusCode::CONFLICT } else { StatusCode::BAD_REQUEST }, TITLE, error.to_string())
-    })
+    explain::compute(call, answer)
+        .await?
+        .map(Json)
+        .map_err(|error| {
+            ApiError::new(
+                if matches!(error, PlanError::NoMtls) {
+                    StatusCode::CONFLICT
+                } else {
+                    StatusCode::BAD_REQUEST
+                },
+                TITLE,
+                error.to_string(),
+            )
+        })
 }
 
 /// `GET /meshes/{mesh}/_allow`
 pub async fn allow(call: Call) -> Result<Json<CallPermission>, ApiError> {
     let required = |name: &str| {
-        let value = call.query.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
-        value.ok_or_else(|| ApiError::bad_request(format!("bad request: the query parameter {name} is required")))
+        let value = call
+            .query
+            .get(name)
+            .filter(|value| !value.is_empty())
+            .map(str::to_owned);
+        value.ok_or_else(|| {
+            ApiError::bad_request(format!(
+                "bad request: the query parameter {name} is required"
+            ))
+        })
     };
     let (client, service) = (required("client")?, required("service")?);
     let (world, mesh) = (call.fresh_world().await?, call.target.mesh().to_owned());
     require_mesh(&world, Kind::Dataplane, &mesh)?;
     let answer = move |call: &Call, explainer: &Explainer| {
         let is_local = |resource: &Resource| is_local(&call.state, resource);
-        let subject = Subject { world: &world, mesh: &mesh, directory: &directory(&call.state, &world, &mesh), is_local: &is_local };
+        let subject = Subject {
+            world: &world,
+            mesh: &mesh,
+            directory: &directory(&call.state, &world, &mesh),
+            is_local: &is_local,
+        };
         match explainer.allow_call(&subject, &client, &service) {
-            Ok(edits) => Ok(CallPermission { batch: Some(batch_of(&call.state, &world, edits, "allow one call".to_owned())), refusal: None }),
-            Err(error @ AllowError::NotFound(_)) => Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, error.to_string())),
-            Err(refusal) => Ok(CallPermission { batch: None, refusal: Some(refusal.to_string()) }),
+            Ok(edits) => Ok(CallPermission {
+                batch: Some(batch_of(
+                    &call.state,
+                    &world,
+                    edits,
+                    "allow one call".to_owned(),
+                )),
+                refusal: None,
+            }),
+            Err(error @ AllowError::NotFound(_)) => Err(ApiError::new(
+                StatusCode::NOT_FOUND,
+                TITLE,
+                error.to_string(),
+            )),
+            Err(refusal) => Ok(CallPermission {
+                batch: None,
+                refusal: Some(refusal.to_string()),
+            }),
         }
     };
     explain::compute(call, answer).await?.map(Json)

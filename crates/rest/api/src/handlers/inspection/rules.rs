@@ -1,7 +1,7 @@
 //! What policies say about a proxy.
 //!
-//! Many inbounds may have the same thousands of rules. They are made and written once, and go into the answer as often as it takes without
-//! being copied.
+//! Many inbounds may have the same thousands of rules. They are made and written once, and go into
+//! the answer as often as it takes without being copied.
 
 use crate::{
     base::{
@@ -16,9 +16,13 @@ use crate::{
 use axum::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
-use ikada_model::{Dataplane, Json, Key, Kind, Mesh, Resource, kinds::mesh_gateway::MeshGateway, mesh::MeshServicesMode};
+use ikada_model::{
+    Dataplane, Json, Key, Kind, Mesh, Resource, kinds::mesh_gateway::MeshGateway,
+    mesh::MeshServicesMode,
+};
 use ikada_policy::{
-    InboundKey, InboundRule, MatchOptions, Matched, RuleOrigin, SubsetRule, TypedMatch, budget, http_route::matches_hash, match_proxy, select::Proxy,
+    InboundKey, InboundRule, MatchOptions, Matched, RuleOrigin, SubsetRule, TypedMatch, budget,
+    http_route::matches_hash, match_proxy, select::Proxy,
 };
 use ikada_world::World;
 use serde::Serialize;
@@ -26,17 +30,31 @@ use serde_json::{Map, Value, json, value::RawValue};
 use std::{collections::HashMap, convert::Infallible, io};
 
 fn origins(all: &[RuleOrigin]) -> Vec<Value> {
-    all.iter().map(|o| json!({"resourceMeta": meta(&o.policy), "ruleIndex": o.index})).collect()
+    all.iter()
+        .map(|o| json!({"resourceMeta": meta(&o.policy), "ruleIndex": o.index}))
+        .collect()
 }
 
 fn subset_rule(r: &SubsetRule) -> Value {
-    let matchers: Vec<_> = r.subset.iter().map(|t| json!({"key": t.key, "value": t.value, "not": t.not})).collect();
-    json!({"matchers": matchers, "conf": *r.conf, "origin": r.origins.iter().map(|o| meta(o)).collect::<Vec<_>>()})
+    let matchers: Vec<_> = r
+        .subset
+        .iter()
+        .map(|t| json!({"key": t.key, "value": t.value, "not": t.not}))
+        .collect();
+    json!({
+        "matchers": matchers,
+        "conf": *r.conf,
+        "origin": r.origins.iter().map(|o| meta(o)).collect::<Vec<_>>(),
+    })
 }
 
 fn inbound_rule(r: &InboundRule) -> Value {
     let mut v = json!({"conf": [*r.conf], "origin": origins(std::slice::from_ref(&r.origin))});
-    if let Some(m) = r.r#match.as_ref().and_then(|m| serde_json::to_value(m).ok()) {
+    if let Some(m) = r
+        .r#match
+        .as_ref()
+        .and_then(|m| serde_json::to_value(m).ok())
+    {
         v["match"] = m;
     }
     v
@@ -45,9 +63,19 @@ fn inbound_rule(r: &InboundRule) -> Value {
 /// The inbound that a key means, as rules show it.
 fn inbound(dp: &Dataplane, key: &InboundKey) -> Value {
     let n = &dp.networking;
-    let found = n.inbound.iter().find(|i| i.port == key.port && n.inbound_address(i) == key.address);
-    let of_gateway = n.gateway.as_ref().filter(|_| dp.is_builtin_gateway()).map(|gateway| &gateway.tags);
-    let mut v = json!({"port": key.port, "tags": found.map(|i| &i.tags).or(of_gateway).cloned().unwrap_or_default()});
+    let found = n
+        .inbound
+        .iter()
+        .find(|i| i.port == key.port && n.inbound_address(i) == key.address);
+    let of_gateway = n
+        .gateway
+        .as_ref()
+        .filter(|_| dp.is_builtin_gateway())
+        .map(|gateway| &gateway.tags);
+    let mut v = json!({
+        "port": key.port,
+        "tags": found.map(|i| &i.tags).or(of_gateway).cloned().unwrap_or_default(),
+    });
     if let Some(name) = found.map(|i| &i.name).filter(|n| !n.is_empty()) {
         v["name"] = name.as_str().into();
     }
@@ -69,9 +97,14 @@ impl<T> Serialize for Each<'_, T> {
 }
 
 /// Writes lists that are not written yet.
-fn write_lists<'a, T: 'a>(texts: &mut Texts, lists: impl Iterator<Item = &'a [T]>, show: fn(&T) -> Value) -> serde_json::Result<()> {
+fn write_lists<'a, T: 'a>(
+    texts: &mut Texts,
+    lists: impl Iterator<Item = &'a [T]>,
+    show: fn(&T) -> Value,
+) -> serde_json::Result<()> {
     for list in lists.filter(|l| !l.is_empty()) {
-        if let std::collections::hash_map::Entry::Vacant(place) = texts.entry(list.as_ptr().addr()) {
+        if let std::collections::hash_map::Entry::Vacant(place) = texts.entry(list.as_ptr().addr())
+        {
             let mut text = ChargedText::default();
             body::pretty_to(&mut text, &Each(list, show))?;
             let text = String::from_utf8(text.0).map_err(serde::ser::Error::custom)?;
@@ -89,11 +122,22 @@ struct Inbound<'a> {
 }
 
 /// By inbound, sorted by port; inbounds that nothing speaks about are left out.
-fn by_inbound<'a, T: 'a>(dp: &Dataplane, texts: &'a Texts, rules: impl Iterator<Item = (&'a InboundKey, &'a [T])>) -> Vec<Inbound<'a>> {
+fn by_inbound<'a, T: 'a>(
+    dp: &Dataplane,
+    texts: &'a Texts,
+    rules: impl Iterator<Item = (&'a InboundKey, &'a [T])>,
+) -> Vec<Inbound<'a>> {
     let written = |rules: &[T]| serde_json::from_slice(texts.get(&rules.as_ptr().addr())?).ok();
     let mut all: Vec<_> = rules.filter(|(_, rules)| !rules.is_empty()).collect();
     all.sort_by_key(|(k, _)| k.port);
-    all.into_iter().filter_map(|(k, rules)| Some(Inbound { inbound: inbound(dp, k), rules: written(rules)? })).collect()
+    all.into_iter()
+        .filter_map(|(k, rules)| {
+            Some(Inbound {
+                inbound: inbound(dp, k),
+                rules: written(rules)?,
+            })
+        })
+        .collect()
 }
 
 /// What policies of one kind say.
@@ -112,7 +156,13 @@ struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     /// `None` when the kind yields nothing.
-    fn new(kind: Kind, t: &'a TypedMatch, dp: &Dataplane, exclusive: bool, texts: &'a Texts) -> Option<Self> {
+    fn new(
+        kind: Kind,
+        t: &'a TypedMatch,
+        dp: &Dataplane,
+        exclusive: bool,
+        texts: &'a Texts,
+    ) -> Option<Self> {
         let mut resources: Vec<_> = t.to.resource.values().collect();
         resources.sort_by(|a, b| a.resource.name().cmp(b.resource.name()));
         let resource = |r: &ikada_policy::ResourceRule| {
@@ -123,17 +173,31 @@ impl<'a> Entry<'a> {
                 "origin": origins(&r.origins),
             })
         };
-        let single = |s: &SubsetRule| json!({"conf": *s.conf, "origin": s.origins.iter().map(|o| meta(o)).collect::<Vec<_>>()});
+        let single = |s: &SubsetRule| {
+            json!({
+                "conf": *s.conf,
+                "origin": s.origins.iter().map(|o| meta(o)).collect::<Vec<_>>(),
+            })
+        };
         let entry = Entry {
             from_rules: by_inbound(dp, texts, t.from.iter().map(|(k, r)| (k, &*r.subsets))),
             inbound_rules: by_inbound(dp, texts, t.inbound.iter().map(|(k, r)| (k, &***r))),
             proxy_rule: t.single.as_ref().map(single),
             to_resource_rules: resources.into_iter().map(resource).collect(),
-            to_rules: t.to.subset.iter().filter(|_| !exclusive).map(subset_rule).collect(),
+            to_rules: t
+                .to
+                .subset
+                .iter()
+                .filter(|_| !exclusive)
+                .map(subset_rule)
+                .collect(),
             r#type: kind.name(),
             warnings: &t.warnings,
         };
-        let lists = entry.from_rules.len() + entry.inbound_rules.len() + entry.to_resource_rules.len() + entry.to_rules.len();
+        let lists = entry.from_rules.len()
+            + entry.inbound_rules.len()
+            + entry.to_resource_rules.len()
+            + entry.to_rules.len();
         (lists > 0 || entry.proxy_rule.is_some() || t.is_too_large).then_some(entry)
     }
 }
@@ -164,7 +228,12 @@ impl Pieces {
 
 impl io::Write for Pieces {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        match self.known.get(&text.as_ptr().addr()).filter(|known| known.len() == text.len()).cloned() {
+        match self
+            .known
+            .get(&text.as_ptr().addr())
+            .filter(|known| known.len() == text.len())
+            .cloned()
+        {
             Some(known) => {
                 self.end_text();
                 self.done.push(known);
@@ -180,57 +249,133 @@ impl io::Write for Pieces {
 
 fn http_matches(matched: &Matched) -> Vec<Value> {
     let routes = matched.of(Kind::MeshHTTPRoute);
-    let confs = routes.to.subset.iter().map(|s| &s.conf).chain(routes.to.resource.values().flat_map(|r| &r.conf));
+    let confs = routes
+        .to
+        .subset
+        .iter()
+        .map(|s| &s.conf)
+        .chain(routes.to.resource.values().flat_map(|r| &r.conf));
     let hashes: Map<String, Value> = confs
-        .flat_map(|c| c.get("rules").and_then(Value::as_array).into_iter().flatten())
+        .flat_map(|c| {
+            c.get("rules")
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+        })
         .filter_map(|rule| rule.get("matches"))
         .map(|m| (matches_hash(m), m.clone()))
         .collect();
-    hashes.into_iter().map(|(hash, m)| json!({"hash": hash, "match": m})).collect()
+    hashes
+        .into_iter()
+        .map(|(hash, m)| json!({"hash": hash, "match": m}))
+        .collect()
 }
 
-fn write(resource: Value, matched: &Matched, dp: &Dataplane, exclusive: bool) -> serde_json::Result<Vec<Bytes>> {
+fn write(
+    resource: Value,
+    matched: &Matched,
+    dp: &Dataplane,
+    exclusive: bool,
+) -> serde_json::Result<Vec<Bytes>> {
     let mut texts = Texts::new();
     for (_, t) in matched.iter() {
-        write_lists(&mut texts, t.from.values().map(|r| &*r.subsets), subset_rule)?;
+        write_lists(
+            &mut texts,
+            t.from.values().map(|r| &*r.subsets),
+            subset_rule,
+        )?;
         write_lists(&mut texts, t.inbound.values().map(|r| &***r), inbound_rule)?;
     }
-    let rules = matched.iter().filter_map(|(kind, t)| Entry::new(kind, t, dp, exclusive, &texts)).collect();
-    let known = texts.values().map(|text| (text.as_ptr().addr(), text.clone())).collect();
-    let mut pieces = Pieces { known, done: Vec::new(), text: Vec::new() };
-    body::pretty_to(&mut pieces, &Answer { http_matches: http_matches(matched), resource, rules })?;
+    let rules = matched
+        .iter()
+        .filter_map(|(kind, t)| Entry::new(kind, t, dp, exclusive, &texts))
+        .collect();
+    let known = texts
+        .values()
+        .map(|text| (text.as_ptr().addr(), text.clone()))
+        .collect();
+    let mut pieces = Pieces {
+        known,
+        done: Vec::new(),
+        text: Vec::new(),
+    };
+    body::pretty_to(
+        &mut pieces,
+        &Answer {
+            http_matches: http_matches(matched),
+            resource,
+            rules,
+        },
+    )?;
     pieces.end_text();
     Ok(pieces.done)
 }
 
-/// A proxy that a MeshGateway would choose: gateways have rules also while none of theirs is there. `None` without a selector.
+/// A proxy that a MeshGateway would choose: gateways have rules also while none of theirs is there.
+/// `None` without a selector.
 pub(crate) fn proxy_of(gateway: &Resource) -> Option<Resource> {
     let tags = &gateway.view::<MeshGateway>()?.selectors.first()?.tags;
-    let spec = json!({"networking": {"address": "127.0.0.1", "gateway": {"type": "BUILTIN", "tags": tags}}});
-    let mut proxy = Resource::new(Key::new(Kind::Dataplane, gateway.mesh(), gateway.name()), Json::from_value(&spec));
+    let spec = json!({
+        "networking": {"address": "127.0.0.1", "gateway": {"type": "BUILTIN", "tags": tags}},
+    });
+    let mut proxy = Resource::new(
+        Key::new(Kind::Dataplane, gateway.mesh(), gateway.name()),
+        Json::from_value(&spec),
+    );
     proxy.labels = gateway.labels.share();
     Some(proxy)
 }
 
 /// `GET …/{dataplanes or meshgateways}/{name}/_rules`
-pub fn answer(call: &Call, world: &World) -> Result<Prepared<reply::Json<ikada_api_types::rules::ProxyRules>>, ApiError> {
+pub fn answer(
+    call: &Call,
+    world: &World,
+) -> Result<Prepared<reply::Json<ikada_api_types::rules::ProxyRules>>, ApiError> {
     let (kind, mesh, _) = call.target.id();
-    let absent = |e: ApiError| if e.title == title::GET { ApiError { title: format!("Could not retrieve {kind}"), ..e } } else { e };
+    let absent = |e: ApiError| {
+        if e.title == title::GET {
+            ApiError {
+                title: format!("Could not retrieve {kind}"),
+                ..e
+            }
+        } else {
+            e
+        }
+    };
     let r = find(call, world).map_err(absent)?;
     let chosen = if kind == Kind::MeshGateway {
-        Some(proxy_of(r).ok_or_else(|| ApiError::internal(title::GET, format_args!("{} has no selector", r.key)))?)
+        Some(proxy_of(r).ok_or_else(|| {
+            ApiError::internal(title::GET, format_args!("{} has no selector", r.key))
+        })?)
     } else {
         None
     };
     let proxy = chosen.as_ref().unwrap_or(r);
-    let exclusive = world.mesh(mesh).and_then(|m| m.view::<Mesh>()).is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
+    let exclusive = world
+        .mesh(mesh)
+        .and_then(|m| m.view::<Mesh>())
+        .is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
     let unset = Dataplane::default();
     // By its tags the proxy might be another gateway's.
-    let read = if kind == Kind::MeshGateway { Proxy::served_by(proxy, Some(r)) } else { Proxy::new(world, proxy) };
-    let matched = read.map(|proxy| match_proxy(world, &proxy, &MatchOptions::default())).unwrap_or_default();
-    let pieces = write(meta(r), &matched, proxy.view::<Dataplane>().unwrap_or(&unset), exclusive).map_err(|e| ApiError::internal(title::GET, e))?;
+    let read = if kind == Kind::MeshGateway {
+        Proxy::served_by(proxy, Some(r))
+    } else {
+        Proxy::new(world, proxy)
+    };
+    let matched = read
+        .map(|proxy| match_proxy(world, &proxy, &MatchOptions::default()))
+        .unwrap_or_default();
+    let pieces = write(
+        meta(r),
+        &matched,
+        proxy.view::<Dataplane>().unwrap_or(&unset),
+        exclusive,
+    )
+    .map_err(|e| ApiError::internal(title::GET, e))?;
     let mut response = body::with_type(StatusCode::OK, "application/json", Vec::new());
-    *response.body_mut() = Body::from_stream(tokio_stream::iter(pieces.into_iter().map(Ok::<Bytes, Infallible>)));
+    *response.body_mut() = Body::from_stream(tokio_stream::iter(
+        pieces.into_iter().map(Ok::<Bytes, Infallible>),
+    ));
     Ok(response.into())
 }
 
@@ -243,32 +388,78 @@ mod tests {
 
     #[test]
     fn equal_rules_of_many_inbounds_are_written_once() {
-        let inbounds: Vec<Value> = (1..=100).map(|port| json!({"port": port, "tags": {"kuma.io/service": "web"}})).collect();
+        let inbounds: Vec<Value> = (1..=100)
+            .map(|port| json!({"port": port, "tags": {"kuma.io/service": "web"}}))
+            .collect();
         let dp = json!({"networking": {"address": "10.0.0.1", "inbound": inbounds}});
-        let dp = Arc::new(Resource::new(Key::new(Kind::Dataplane, "m", "web"), Json::from_value(&dp)));
-        let allow = |i: usize| json!({"default": {"allow": [{"spiffeID": {"type": "Exact", "value": format!("spiffe://m/{i}")}}]}});
+        let dp = Arc::new(Resource::new(
+            Key::new(Kind::Dataplane, "m", "web"),
+            Json::from_value(&dp),
+        ));
+        let allow = |i: usize| {
+            json!({
+                "default": {
+                    "allow": [{"spiffeID": {"type": "Exact", "value": format!("spiffe://m/{i}")}}],
+                },
+            })
+        };
         let policy = json!({"rules": (0..400).map(allow).collect::<Vec<_>>()});
-        let put =
-            |kind, mesh: &str, name: &str, spec: &Value| Op::Put(Put::new(Key::new(kind, mesh, name), Default::default(), Json::from_value(spec)));
-        let ops = vec![put(Kind::Mesh, "", "m", &json!({})), put(Kind::MeshTrafficPermission, "m", "p", &policy)];
-        let (world, _, done) = World::empty().apply(EntryMeta { index: 1, time: Default::default() }, &Command { id: [1; 16], ops });
+        let put = |kind, mesh: &str, name: &str, spec: &Value| {
+            Op::Put(Put::new(
+                Key::new(kind, mesh, name),
+                Default::default(),
+                Json::from_value(spec),
+            ))
+        };
+        let ops = vec![
+            put(Kind::Mesh, "", "m", &json!({})),
+            put(Kind::MeshTrafficPermission, "m", "p", &policy),
+        ];
+        let (world, _, done) = World::empty().apply(
+            EntryMeta {
+                index: 1,
+                time: Default::default(),
+            },
+            &Command { id: [1; 16], ops },
+        );
         done.unwrap();
         let matched = match_policies(&world, &dp, &MatchOptions::default());
         let pieces = write(meta(&dp), &matched, dp.view().unwrap(), false).unwrap();
-        let distinct: BTreeMap<usize, usize> = pieces.iter().map(|p| (p.as_ptr().addr(), p.len())).collect();
-        let (kept, sent) = (distinct.values().sum::<usize>(), pieces.iter().map(Bytes::len).sum::<usize>());
+        let distinct: BTreeMap<usize, usize> = pieces
+            .iter()
+            .map(|p| (p.as_ptr().addr(), p.len()))
+            .collect();
+        let (kept, sent) = (
+            distinct.values().sum::<usize>(),
+            pieces.iter().map(Bytes::len).sum::<usize>(),
+        );
         assert!(kept * 50 < sent, "{kept} of {sent}");
         let answer: Value = serde_json::from_slice(&pieces.concat()).unwrap();
-        assert_eq!(answer["rules"][0]["inboundRules"].as_array().unwrap().len(), 100);
-        assert_eq!(answer["rules"][0]["inboundRules"][99]["rules"][7]["match"], Value::Null);
+        assert_eq!(
+            answer["rules"][0]["inboundRules"].as_array().unwrap().len(),
+            100
+        );
+        assert_eq!(
+            answer["rules"][0]["inboundRules"][99]["rules"][7]["match"],
+            Value::Null
+        );
         // As everything else is written.
         assert_eq!(pieces.concat(), body::pretty(&answer).unwrap());
     }
 
     #[test]
     fn a_kind_whose_rules_are_too_large_is_listed_with_its_warning() {
-        let left_out = TypedMatch { is_too_large: true, warnings: vec!["too large".to_owned()], ..TypedMatch::default() };
+        let left_out = TypedMatch {
+            is_too_large: true,
+            warnings: vec!["too large".to_owned()],
+            ..TypedMatch::default()
+        };
         let (dp, texts) = (Dataplane::default(), Texts::new());
-        assert_eq!(Entry::new(Kind::MeshAccessLog, &left_out, &dp, false, &texts).unwrap().warnings, ["too large"]);
+        assert_eq!(
+            Entry::new(Kind::MeshAccessLog, &left_out, &dp, false, &texts)
+                .unwrap()
+                .warnings,
+            ["too large"]
+        );
     }
 }

@@ -6,7 +6,9 @@ use crate::{
 };
 use ikada_api_types::{
     common::Total,
-    insights::{DataplaneTotals, GlobalInsight, GlobalResources, OnlineCounts, ServiceTotals, ZoneTotals},
+    insights::{
+        DataplaneTotals, GlobalInsight, GlobalResources, OnlineCounts, ServiceTotals, ZoneTotals,
+    },
     system::License,
 };
 use ikada_model::{Dataplane, DataplaneInsight, Kind, Resource, dataplane::GatewayType, now};
@@ -16,19 +18,35 @@ use serde_json::Value;
 use std::sync::Arc;
 
 fn total(count: usize) -> Total {
-    Total { total: count as u64 }
+    Total {
+        total: count as u64,
+    }
 }
 
 /// `GET /global-insights`: how many resources there are outside of meshes.
 pub fn resources(_: &Call, world: &World) -> Result<Json<GlobalResources>, ApiError> {
-    let kinds = Kind::all().filter(|k| !k.is_mesh_scoped() && !k.descriptor().insight && !k.descriptor().path.is_empty() && !k.is_access_control());
-    let resources = kinds.map(|k| (k.name().to_owned(), total(world.list(k).count()))).collect();
-    Ok(Json(GlobalResources { creation_time: now().to_string(), resources, r#type: "GlobalInsights".to_owned() }))
+    let kinds = Kind::all().filter(|k| {
+        !k.is_mesh_scoped()
+            && !k.descriptor().insight
+            && !k.descriptor().path.is_empty()
+            && !k.is_access_control()
+    });
+    let resources = kinds
+        .map(|k| (k.name().to_owned(), total(world.list(k).count())))
+        .collect();
+    Ok(Json(GlobalResources {
+        creation_time: now().to_string(),
+        resources,
+        r#type: "GlobalInsights".to_owned(),
+    }))
 }
 
 /// `GET /license`: the number of sidecars, with a limit and a date that are out of reach.
 pub fn license(_: &Call, world: &World) -> Result<Json<License>, ApiError> {
-    let sidecars = world.list(Kind::Dataplane).filter_map(|r| r.view::<Dataplane>()).filter(|dp| dp.networking.gateway.is_none());
+    let sidecars = world
+        .list(Kind::Dataplane)
+        .filter_map(|r| r.view::<Dataplane>())
+        .filter(|dp| dp.networking.gateway.is_none());
     Ok(Json(License {
         allowed_dataplane_proxies: i32::MAX as u64,
         active_dataplane_proxies: sidecars.count() as u64,
@@ -42,17 +60,27 @@ fn seen(world: &World, insights: Kind) -> OnlineCounts {
     let connected = |r: &&Arc<Resource>| {
         let said = r.spec.parsed();
         let streams = said.get("subscriptions").and_then(Value::as_array);
-        streams.into_iter().flatten().any(|s| s.get("connectTime").is_some() && s.get("disconnectTime").is_none())
+        streams
+            .into_iter()
+            .flatten()
+            .any(|s| s.get("connectTime").is_some() && s.get("disconnectTime").is_none())
     };
-    OnlineCounts { online: world.list(insights).filter(connected).count() as u64, total: world.list(insights).count() as u64 }
+    OnlineCounts {
+        online: world.list(insights).filter(connected).count() as u64,
+        total: world.list(insights).count() as u64,
+    }
 }
 
 /// `GET /global-insight`: dataplanes, services, policies and zones of all meshes.
 pub fn overview(_: &Call, world: &World) -> Result<Json<GlobalInsight>, ApiError> {
     let [mut standard, mut builtin, mut delegated]: [Proxies; 3] = Default::default();
     for r in world.list(Kind::Dataplane) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
-        let insight = world.find(Kind::DataplaneInsight, r.mesh(), r.name()).and_then(|i| i.view::<DataplaneInsight>());
+        let Some(dp) = r.view::<Dataplane>() else {
+            continue;
+        };
+        let insight = world
+            .find(Kind::DataplaneInsight, r.mesh(), r.name())
+            .and_then(|i| i.view::<DataplaneInsight>());
         let of = match dp.networking.gateway.as_ref().map(|g| g.kind) {
             None => &mut standard,
             Some(GatewayType::Builtin) => &mut builtin,
@@ -62,7 +90,11 @@ pub fn overview(_: &Call, world: &World) -> Result<Json<GlobalInsight>, ApiError
     }
     let [mut internal, mut of_builtin, mut of_delegated]: [Proxies; 3] = Default::default();
     let mut external = 0u64;
-    for service in world.list(Kind::Mesh).filter_map(|mesh| services(world, mesh)).flat_map(std::collections::BTreeMap::into_values) {
+    for service in world
+        .list(Kind::Mesh)
+        .filter_map(|mesh| services(world, mesh))
+        .flat_map(std::collections::BTreeMap::into_values)
+    {
         let of = match service.kind {
             "external" => {
                 external += 1;
@@ -80,16 +112,34 @@ pub fn overview(_: &Call, world: &World) -> Result<Json<GlobalInsight>, ApiError
         });
     }
     // What other parts of the answer count is not counted again, and secrets are nobody's business.
-    let elsewhere = |k: Kind| !k.is_mesh_scoped() && (k.descriptor().admin_only || k.descriptor().overview || matches!(k, Kind::Mesh | Kind::Config));
-    let counts = Kind::all().filter(|k| !k.descriptor().insight && !elsewhere(*k) && !k.is_access_control()).map(|k| (k, world.list(k).count()));
+    let elsewhere = |k: Kind| {
+        !k.is_mesh_scoped()
+            && (k.descriptor().admin_only
+                || k.descriptor().overview
+                || matches!(k, Kind::Mesh | Kind::Config))
+    };
+    let counts = Kind::all()
+        .filter(|k| !k.descriptor().insight && !elsewhere(*k) && !k.is_access_control())
+        .map(|k| (k, world.list(k).count()));
     let counts: Vec<(Kind, usize)> = counts.filter(|(_, n)| *n > 0).collect();
-    let policies: usize = counts.iter().filter(|(k, _)| k.descriptor().policy.is_some()).map(|(_, n)| n).sum();
+    let policies: usize = counts
+        .iter()
+        .filter(|(k, _)| k.descriptor().policy.is_some())
+        .map(|(_, n)| n)
+        .sum();
     Ok(Json(GlobalInsight {
         created_at: now().to_string(),
-        dataplanes: DataplaneTotals { gateway_builtin: builtin.all(), gateway_delegated: delegated.all(), standard: standard.all() },
+        dataplanes: DataplaneTotals {
+            gateway_builtin: builtin.all(),
+            gateway_delegated: delegated.all(),
+            standard: standard.all(),
+        },
         meshes: total(world.list(Kind::Mesh).count()),
         policies: total(policies),
-        resources: counts.iter().map(|(k, n)| (k.name().to_owned(), total(*n))).collect(),
+        resources: counts
+            .iter()
+            .map(|(k, n)| (k.name().to_owned(), total(*n)))
+            .collect(),
         services: ServiceTotals {
             external: Total { total: external },
             gateway_builtin: of_builtin.all(),

@@ -18,7 +18,9 @@ use crate::{
 };
 use http::StatusCode;
 use ikada_api_types::insights::StatusCounts;
-use ikada_model::{Dataplane, DataplaneInsight, Json, Key, Kind, Resource, dataplane::GatewayType, rest};
+use ikada_model::{
+    Dataplane, DataplaneInsight, Json, Key, Kind, Resource, dataplane::GatewayType, rest,
+};
 use ikada_traffic::insights::{EXTERNAL, Service, State, TYPES, is_exclusive, services, state_of};
 use ikada_world::World;
 use serde::Deserialize;
@@ -27,12 +29,19 @@ use std::collections::BTreeMap;
 
 /// Numbers by name, without zeros: so Kuma writes them.
 fn numbers<const N: usize>(all: [(&str, u64); N]) -> Value {
-    all.into_iter().filter(|(_, n)| *n > 0).map(|(name, n)| (name.to_owned(), Value::from(n))).collect::<Map<_, _>>().into()
+    all.into_iter()
+        .filter(|(_, n)| *n > 0)
+        .map(|(name, n)| (name.to_owned(), Value::from(n)))
+        .collect::<Map<_, _>>()
+        .into()
 }
 
 /// Maps by name, without the empty ones, as Kuma writes them.
 fn maps<const N: usize>(all: [(&str, Map<String, Value>); N]) -> Map<String, Value> {
-    all.into_iter().filter(|(_, map)| !map.is_empty()).map(|(name, map)| (name.to_owned(), map.into())).collect()
+    all.into_iter()
+        .filter(|(_, map)| !map.is_empty())
+        .map(|(name, map)| (name.to_owned(), map.into()))
+        .collect()
 }
 
 /// Metadata of something that is counted for a mesh.
@@ -71,11 +80,21 @@ impl Proxies {
         }
     }
     fn shown(&self) -> Value {
-        numbers([("total", self.total), ("online", self.online), ("offline", self.offline), ("partiallyDegraded", self.degraded)])
+        numbers([
+            ("total", self.total),
+            ("online", self.online),
+            ("offline", self.offline),
+            ("partiallyDegraded", self.degraded),
+        ])
     }
     /// With zeros.
     pub fn all(&self) -> StatusCounts {
-        StatusCounts { total: self.total, online: self.online, offline: self.offline, partially_degraded: self.degraded }
+        StatusCounts {
+            total: self.total,
+            online: self.online,
+            offline: self.offline,
+            partially_degraded: self.degraded,
+        }
     }
 }
 
@@ -92,7 +111,8 @@ struct Versions {
     envoy: Program,
 }
 
-/// The versions of a proxy's latest stream. Building the tree of each insight would take most of the time of a large mesh's insight.
+/// The versions of a proxy's latest stream. Building the tree of each insight would take most of
+/// the time of a large mesh's insight.
 fn last_versions(insight: &Resource) -> Option<Versions> {
     #[derive(Deserialize)]
     struct Stream {
@@ -102,7 +122,11 @@ fn last_versions(insight: &Resource) -> Option<Versions> {
     struct Streams {
         subscriptions: Vec<Stream>,
     }
-    serde_json::from_str::<Streams>(insight.spec.text()).ok()?.subscriptions.pop()?.version
+    serde_json::from_str::<Streams>(insight.spec.text())
+        .ok()?
+        .subscriptions
+        .pop()?
+        .version
 }
 
 fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
@@ -110,10 +134,18 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
     let mut m = meta(mesh, Kind::MeshInsight, name);
     let mut proxies = Proxies::default();
     let mut by_type: [Proxies; 4] = Default::default();
-    let (mut sidecars, mut envoys) = (BTreeMap::<String, Proxies>::new(), BTreeMap::<String, Proxies>::new());
-    let (mut issued, mut supported) = (BTreeMap::<String, Proxies>::new(), BTreeMap::<String, Proxies>::new());
+    let (mut sidecars, mut envoys) = (
+        BTreeMap::<String, Proxies>::new(),
+        BTreeMap::<String, Proxies>::new(),
+    );
+    let (mut issued, mut supported) = (
+        BTreeMap::<String, Proxies>::new(),
+        BTreeMap::<String, Proxies>::new(),
+    );
     for r in world.list_in(Kind::Dataplane, name) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
+        let Some(dp) = r.view::<Dataplane>() else {
+            continue;
+        };
         let insight = world.find(Kind::DataplaneInsight, name, r.name());
         let state = state_of(dp, insight.and_then(|i| i.view()));
         proxies.add(Some(state));
@@ -122,38 +154,91 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
             Some(GatewayType::Builtin) => &[1, 2],
             Some(GatewayType::Delegated) => &[1, 3],
         };
-        by_type.iter_mut().enumerate().filter(|(i, _)| types.contains(i)).for_each(|(_, t)| t.add(Some(state)));
-        let Versions { kuma_dp, envoy } = insight.and_then(|i| last_versions(i)).unwrap_or_default();
+        by_type
+            .iter_mut()
+            .enumerate()
+            .filter(|(i, _)| types.contains(i))
+            .for_each(|(_, t)| t.add(Some(state)));
+        let Versions { kuma_dp, envoy } =
+            insight.and_then(|i| last_versions(i)).unwrap_or_default();
         for (all, program) in [(&mut sidecars, kuma_dp), (&mut envoys, envoy)] {
-            all.entry(program.version.unwrap_or_else(|| "unknown".to_owned())).or_default().add(Some(state));
+            all.entry(program.version.unwrap_or_else(|| "unknown".to_owned()))
+                .or_default()
+                .add(Some(state));
         }
-        let Some(certificate) = insight.and_then(|i| i.view::<DataplaneInsight>()?.mtls.as_ref()) else { continue };
+        let Some(certificate) = insight.and_then(|i| i.view::<DataplaneInsight>()?.mtls.as_ref())
+        else {
+            continue;
+        };
         if !certificate.issued_backend.is_empty() {
-            issued.entry(certificate.issued_backend.to_string()).or_default().add(Some(state));
+            issued
+                .entry(certificate.issued_backend.to_string())
+                .or_default()
+                .add(Some(state));
         }
         for backend in &certificate.supported_backends {
-            supported.entry(backend.to_string()).or_default().add(Some(state));
+            supported
+                .entry(backend.to_string())
+                .or_default()
+                .add(Some(state));
         }
     }
-    let shown = |all: &BTreeMap<String, Proxies>| all.iter().map(|(k, p)| (k.clone(), p.shown())).collect::<Map<_, _>>();
-    let counts = Kind::all().filter(|k| k.is_mesh_scoped() && !k.descriptor().insight).map(|k| (k, world.list_in(k, name).count()));
-    let counts: Vec<(Kind, Value)> = counts.filter(|(_, n)| *n > 0).map(|(k, n)| (k, json!({"total": n}))).collect();
+    let shown = |all: &BTreeMap<String, Proxies>| {
+        all.iter()
+            .map(|(k, p)| (k.clone(), p.shown()))
+            .collect::<Map<_, _>>()
+    };
+    let counts = Kind::all()
+        .filter(|k| k.is_mesh_scoped() && !k.descriptor().insight)
+        .map(|k| (k, world.list_in(k, name).count()));
+    let counts: Vec<(Kind, Value)> = counts
+        .filter(|(_, n)| *n > 0)
+        .map(|(k, n)| (k, json!({"total": n})))
+        .collect();
     let of = |wanted: fn(Kind) -> bool| {
-        counts.iter().filter(|(k, _)| wanted(*k)).map(|(k, n)| (k.name().to_owned(), n.clone())).collect::<Map<String, Value>>()
+        counts
+            .iter()
+            .filter(|(k, _)| wanted(*k))
+            .map(|(k, n)| (k.name().to_owned(), n.clone()))
+            .collect::<Map<String, Value>>()
     };
     let [standard, gateway, builtin, delegated] = &by_type;
-    let by_type = json!({"standard": standard.shown(), "gateway": gateway.shown(), "gatewayBuiltin": builtin.shown(),
-        "gatewayDelegated": delegated.shown()});
+    let by_type = json!({
+        "standard": standard.shown(),
+        "gateway": gateway.shown(),
+        "gatewayBuiltin": builtin.shown(),
+        "gatewayDelegated": delegated.shown(),
+    });
     m.insert("dataplanes".into(), proxies.shown());
-    m.extend(maps([("policies", of(|k| k.descriptor().policy.is_some())), ("resources", of(|_| true))]));
-    m.insert("dpVersions".into(), maps([("kumaDp", shown(&sidecars)), ("envoy", shown(&envoys))]).into());
-    m.insert("mTLS".into(), maps([("issuedBackends", shown(&issued)), ("supportedBackends", shown(&supported))]).into());
+    m.extend(maps([
+        ("policies", of(|k| k.descriptor().policy.is_some())),
+        ("resources", of(|_| true)),
+    ]));
+    m.insert(
+        "dpVersions".into(),
+        maps([("kumaDp", shown(&sidecars)), ("envoy", shown(&envoys))]).into(),
+    );
+    m.insert(
+        "mTLS".into(),
+        maps([
+            ("issuedBackends", shown(&issued)),
+            ("supportedBackends", shown(&supported)),
+        ])
+        .into(),
+    );
     if !is_exclusive(mesh)
         && let Some(all) = services(world, mesh).filter(|all| !all.is_empty())
     {
         let external = all.values().filter(|s| s.kind == EXTERNAL).count() as u64;
         let total = all.len() as u64;
-        m.insert("services".into(), numbers([("total", total), ("internal", total - external), ("external", external)]));
+        m.insert(
+            "services".into(),
+            numbers([
+                ("total", total),
+                ("internal", total - external),
+                ("external", external),
+            ]),
+        );
     }
     m.insert("dataplanesByType".into(), by_type);
     Ordered(Value::Object(m))
@@ -174,25 +259,43 @@ pub fn one(call: &Call, world: &World) -> Result<Prepared<OneResource>, ApiError
     formatted(call, Kind::MeshInsight, insight).map(Into::into)
 }
 
-fn count_one(state: &ApiState, world: &World, (kind, mesh, name): (Kind, &str, &str)) -> Result<Ordered, ApiError> {
+fn count_one(
+    state: &ApiState,
+    world: &World,
+    (kind, mesh, name): (Kind, &str, &str),
+) -> Result<Ordered, ApiError> {
     require_mesh(world, kind, mesh)?;
     let not_found = || ApiError::not_found(title::GET);
     if kind == Kind::MeshInsight {
-        return world.mesh(name).map(|m| mesh_insight(world, m)).ok_or_else(not_found);
+        return world
+            .mesh(name)
+            .map(|m| mesh_insight(world, m))
+            .ok_or_else(not_found);
     }
     let stored = world.mesh(mesh).ok_or_else(not_found)?;
     let mut all = services(world, stored).ok_or_else(not_found)?;
-    Ok(service_insight(state, stored, name, &all.remove(name).unwrap_or_else(Service::unserved)))
+    Ok(service_insight(
+        state,
+        stored,
+        name,
+        &all.remove(name).unwrap_or_else(Service::unserved),
+    ))
 }
 
 /// A page of them.
 pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiError> {
-    let (state, query, kind, one_mesh) = (&*call.state, &call.query, call.target.kind, call.target.one_mesh());
+    let (state, query, kind, one_mesh) = (
+        &*call.state,
+        &call.query,
+        call.target.kind,
+        call.target.one_mesh(),
+    );
     if let Some(mesh) = one_mesh {
         require_mesh(world, kind, mesh)?;
     }
     let reads_all = call.caller.reads_all(kind, one_mesh);
-    let is_readable = |mesh: &str, name: &str| reads_all || call.caller.reads(&Key::new(kind, mesh, name));
+    let is_readable =
+        |mesh: &str, name: &str| reads_all || call.caller.reads(&Key::new(kind, mesh, name));
     let page = Page::parse(query)?;
     let (mut total, mut items) = (0, Vec::new());
     let mut take = |make: &dyn Fn() -> Ordered| {
@@ -201,28 +304,44 @@ pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiErr
         }
         total += 1;
     };
-    let meshes = world.list(Kind::Mesh).filter(|m| one_mesh.is_none_or(|name| m.name() == name));
+    let meshes = world
+        .list(Kind::Mesh)
+        .filter(|m| one_mesh.is_none_or(|name| m.name() == name));
     if kind == Kind::MeshInsight {
         let filter = Filter::parse(kind, query, &call.template())?;
         // It has none of the labels of its mesh.
-        let wanted = |name: &str| filter.accepts(&Resource::new(Key::new(kind, "", name), Json::default()));
-        meshes.filter(|m| wanted(m.name()) && is_readable("", m.name())).for_each(|m| take(&|| mesh_insight(world, m)));
+        let wanted =
+            |name: &str| filter.accepts(&Resource::new(Key::new(kind, "", name), Json::default()));
+        meshes
+            .filter(|m| wanted(m.name()) && is_readable("", m.name()))
+            .for_each(|m| take(&|| mesh_insight(world, m)));
     } else {
         let wanted = |name: &str| query.get("name").is_none_or(|n| name.contains(n));
-        let given = query.get("type").filter(|t| !t.is_empty()).map(|t| t.to_lowercase());
-        let types: Option<Vec<&str>> = given.as_deref().map(|t| t.split(',').map(str::trim).collect());
+        let given = query
+            .get("type")
+            .filter(|t| !t.is_empty())
+            .map(|t| t.to_lowercase());
+        let types: Option<Vec<&str>> = given
+            .as_deref()
+            .map(|t| t.split(',').map(str::trim).collect());
         if types.iter().flatten().any(|t| !TYPES.contains(t)) {
-            return Err(ApiError::bad_request("bad request: unsupported service type"));
+            return Err(ApiError::bad_request(
+                "bad request: unsupported service type",
+            ));
         }
         for mesh in meshes {
             let all: Vec<_> = services(world, mesh).into_iter().flatten().collect();
-            for (name, service) in
-                all.iter().filter(|(name, s)| wanted(name) && is_readable(mesh.name(), name) && types.as_ref().is_none_or(|t| t.contains(&s.kind)))
-            {
+            for (name, service) in all.iter().filter(|(name, s)| {
+                wanted(name)
+                    && is_readable(mesh.name(), name)
+                    && types.as_ref().is_none_or(|t| t.contains(&s.kind))
+            }) {
                 take(&|| service_insight(state, mesh, name, service));
             }
         }
     }
-    let next = page.next(total).map(|offset| query.link(&call.url(), offset));
+    let next = page
+        .next(total)
+        .map(|offset| query.link(&call.url(), offset));
     Ok(body::json(StatusCode::OK, &List { total, items, next }).into())
 }

@@ -53,13 +53,16 @@ struct KubernetesMetadata {
     annotations: BTreeMap<String, String>,
 }
 
-/// Converts the REST form of a resource. It goes to `namespace`, unless it comes from an object that has one.
+/// Converts the REST form of a resource. It goes to `namespace`, unless it comes from an object
+/// that has one.
 pub fn object(kind: Kind, mut resource: Value, namespace: &str) -> Value {
     if resource["labels"].get(labels::KUBERNETES_UID).is_none() {
         resource["labels"].take();
     }
     let created = resource["creationTime"].as_str().unwrap_or_default();
-    let created = created.split_once('.').map_or_else(|| created.to_owned(), |(seconds, _)| format!("{seconds}Z"));
+    let created = created
+        .split_once('.')
+        .map_or_else(|| created.to_owned(), |(seconds, _)| format!("{seconds}Z"));
     let mut object = ikada_k8s_resources::from_rest(kind, resource, namespace);
     object["metadata"]["creationTimestamp"] = created.into();
     object

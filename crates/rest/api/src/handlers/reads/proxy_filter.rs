@@ -1,4 +1,5 @@
-//! The filters of a list of Dataplane overviews that Kuma lacks. They read insights and MeshServices, so they need the world.
+//! The filters of a list of Dataplane overviews that Kuma lacks. They read insights and
+//! MeshServices, so they need the world.
 
 use crate::base::{
     auth::Action,
@@ -16,7 +17,8 @@ use ikada_world::World;
 
 enum Status {
     Is(State),
-    /// It is connected, and lacks its current configuration, has a stale address or shares its name.
+    /// It is connected, and lacks its current configuration, has a stale address or shares its
+    /// name.
     Failing(Vantage),
 }
 
@@ -31,32 +33,50 @@ pub struct ProxyFilter<'a> {
 }
 
 impl<'a> ProxyFilter<'a> {
-    /// Reads the query of a request for overviews. Other kinds than Dataplane ignore these parameters.
+    /// Reads the query of a request for overviews. Other kinds than Dataplane ignore these
+    /// parameters.
     pub fn parse(call: &'a Call, world: &'a World) -> Result<Self, ApiError> {
         if call.target.kind != Kind::Dataplane {
             return Ok(ProxyFilter::default());
         }
         let given = |name: &str| call.query.get(name).filter(|value| !value.is_empty());
-        let invalid = |field: &str, reason: &str| ApiError::invalid(title::LIST, vec![Parameter::new(field, reason)]);
+        let invalid = |field: &str, reason: &str| {
+            ApiError::invalid(title::LIST, vec![Parameter::new(field, reason)])
+        };
         let status = match given("status") {
             None => None,
             Some("online") => Some(Status::Is(State::Online)),
             Some("degraded") => Some(Status::Is(State::PartiallyDegraded)),
             Some("offline") => Some(Status::Is(State::Offline)),
             Some("failing") => Some(Status::Failing(call.state.own_vantage())),
-            Some(_) => return Err(invalid("status", "must be online, degraded, offline or failing")),
+            Some(_) => {
+                return Err(invalid(
+                    "status",
+                    "must be online, degraded, offline or failing",
+                ));
+            }
         };
         let mut mesh_service = None;
         if let Some(name) = given("meshService") {
-            let mesh = call.target.one_mesh().ok_or_else(|| invalid("meshService", "needs the list of one mesh"))?;
-            call.caller.require(Action::get(Kind::MeshService, mesh, name))?;
-            let service = world.find(Kind::MeshService, mesh, name).ok_or_else(|| ApiError::not_found(title::SERVICE))?;
+            let mesh = call
+                .target
+                .one_mesh()
+                .ok_or_else(|| invalid("meshService", "needs the list of one mesh"))?;
+            call.caller
+                .require(Action::get(Kind::MeshService, mesh, name))?;
+            let service = world
+                .find(Kind::MeshService, mesh, name)
+                .ok_or_else(|| ApiError::not_found(title::SERVICE))?;
             call.caller.require(Action::Read(service))?;
             mesh_service = Some(&**service);
         }
         if let Some(name) = given("meshGateway") {
-            let mesh = call.target.one_mesh().ok_or_else(|| invalid("meshGateway", "needs the list of one mesh"))?;
-            call.caller.require(Action::get(Kind::MeshGateway, mesh, name))?;
+            let mesh = call
+                .target
+                .one_mesh()
+                .ok_or_else(|| invalid("meshGateway", "needs the list of one mesh"))?;
+            call.caller
+                .require(Action::get(Kind::MeshGateway, mesh, name))?;
         }
         Ok(ProxyFilter {
             status,
@@ -69,7 +89,11 @@ impl<'a> ProxyFilter<'a> {
 
     /// Whether it accepts everything.
     pub fn is_empty(&self) -> bool {
-        self.status.is_none() && self.service.is_none() && self.mesh_service.is_none() && self.gateway.is_none() && !self.only_zone_proxies
+        self.status.is_none()
+            && self.service.is_none()
+            && self.mesh_service.is_none()
+            && self.gateway.is_none()
+            && !self.only_zone_proxies
     }
 
     /// Whether a resource is wanted.
@@ -77,35 +101,69 @@ impl<'a> ProxyFilter<'a> {
         if self.is_empty() {
             return true;
         }
-        let Some(dataplane) = proxy.view::<Dataplane>() else { return false };
+        let Some(dataplane) = proxy.view::<Dataplane>() else {
+            return false;
+        };
         let networking = &dataplane.networking;
-        let mut tags = networking.inbound.iter().map(|inbound| &inbound.tags).chain(networking.gateway.iter().map(|gateway| &gateway.tags));
+        let mut tags = networking
+            .inbound
+            .iter()
+            .map(|inbound| &inbound.tags)
+            .chain(networking.gateway.iter().map(|gateway| &gateway.tags));
         !(self.only_zone_proxies && networking.listeners.is_empty())
-            && self.service.is_none_or(|service| tags.any(|tags| tags.get(TAG_SERVICE).is_some_and(|own| own == service)))
-            && self.mesh_service.is_none_or(|service| selects(service, proxy))
-            && self.gateway.is_none_or(|name| {
-                dataplane.is_builtin_gateway() && selected_gateway(world, proxy, dataplane).is_some_and(|gateway| gateway.name() == name)
+            && self.service.is_none_or(|service| {
+                tags.any(|tags| tags.get(TAG_SERVICE).is_some_and(|own| own == service))
             })
-            && self.status.as_ref().is_none_or(|status| has_status(world, proxy, dataplane, status))
+            && self
+                .mesh_service
+                .is_none_or(|service| selects(service, proxy))
+            && self.gateway.is_none_or(|name| {
+                dataplane.is_builtin_gateway()
+                    && selected_gateway(world, proxy, dataplane)
+                        .is_some_and(|gateway| gateway.name() == name)
+            })
+            && self
+                .status
+                .as_ref()
+                .is_none_or(|status| has_status(world, proxy, dataplane, status))
     }
 }
 
-/// A MeshService selects only the proxies of its own zone, and knows them by the names that they have there.
+/// A MeshService selects only the proxies of its own zone, and knows them by the names that they
+/// have there.
 fn selects(service: &Resource, proxy: &Resource) -> bool {
-    let is_unzoned = service.zone().is_empty() || (proxy.zone().is_empty() && service.label(ORIGIN) != Some("global"));
-    let Some(spec) = service.view::<MeshService>().filter(|_| is_unzoned || service.zone() == proxy.zone()) else { return false };
-    let by_name = spec.selector.dataplane_ref.as_ref().filter(|_| spec.selector.dataplane_tags.is_none());
-    by_name.is_some_and(|reference| reference.name == proxy.display_name()) || spec.selector.inbounds(proxy).is_some()
+    let is_unzoned = service.zone().is_empty()
+        || (proxy.zone().is_empty() && service.label(ORIGIN) != Some("global"));
+    let Some(spec) = service
+        .view::<MeshService>()
+        .filter(|_| is_unzoned || service.zone() == proxy.zone())
+    else {
+        return false;
+    };
+    let by_name = spec
+        .selector
+        .dataplane_ref
+        .as_ref()
+        .filter(|_| spec.selector.dataplane_tags.is_none());
+    by_name.is_some_and(|reference| reference.name == proxy.display_name())
+        || spec.selector.inbounds(proxy).is_some()
 }
 
 fn has_status(world: &World, proxy: &Resource, dataplane: &Dataplane, status: &Status) -> bool {
     match status {
         Status::Is(state) => {
-            let insight = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name()).and_then(|insight| insight.view::<DataplaneInsight>());
+            let insight = world
+                .find(Kind::DataplaneInsight, proxy.mesh(), proxy.name())
+                .and_then(|insight| insight.view::<DataplaneInsight>());
             state_of(dataplane, insight) == *state
         }
         Status::Failing(vantage) => {
-            matches!(vantage.last_report(world, proxy), ProxyHealth::Rejects { .. } | ProxyHealth::DuplicateName(_) | ProxyHealth::StaleAddress(_))
+            matches!(
+                vantage.last_report(world, proxy),
+                ProxyHealth::Rejects { .. }
+                    | ProxyHealth::DuplicateName(_)
+                    | ProxyHealth::StaleAddress(_)
+            )
         }
     }
 }

@@ -33,7 +33,9 @@ pub fn render(world: &World, r: &Resource) -> Ordered {
 
 /// A resource joined with its insight; the metadata is that of the resource.
 fn render_overview(world: &World, r: &Resource) -> Ordered {
-    let Some((insight, type_name, base_key, insight_key)) = overview_of(r.kind()) else { return render(world, r) };
+    let Some((insight, type_name, base_key, insight_key)) = overview_of(r.kind()) else {
+        return render(world, r);
+    };
     let mut m = rest::meta(r);
     m.insert("type".into(), type_name.into());
     m.insert(base_key.into(), r.spec.parsed());
@@ -50,7 +52,10 @@ fn wants_kubernetes(query: &Query) -> Result<bool, ApiError> {
         Some("k8s" | "kubernetes") => Ok(true),
         Some(_) => {
             let reason = "\"format\" must be one of [\"k8s\", \"kubernetes\", \"universal\"]";
-            Err(ApiError::invalid(title::GET, vec![Parameter::new("", reason)]))
+            Err(ApiError::invalid(
+                title::GET,
+                vec![Parameter::new("", reason)],
+            ))
         }
     }
 }
@@ -61,15 +66,29 @@ pub fn formatted(call: &Call, kind: Kind, resource: Ordered) -> Result<Response,
         return Ok(body::json(StatusCode::OK, &resource));
     }
     let system = ikada_k8s_resources::Zone::of_config(&call.state.options.config).system_namespace;
-    let namespace = call.query.get("namespace").filter(|namespace| !namespace.is_empty()).unwrap_or(&system);
-    Ok(body::json(StatusCode::OK, &kubernetes::object(kind, resource.0, namespace)))
+    let namespace = call
+        .query
+        .get("namespace")
+        .filter(|namespace| !namespace.is_empty())
+        .unwrap_or(&system);
+    Ok(body::json(
+        StatusCode::OK,
+        &kubernetes::object(kind, resource.0, namespace),
+    ))
 }
 
-fn find<'w>(call: &Call, world: &'w World, (kind, mesh, name): (Kind, &str, &str)) -> Result<&'w Resource, ApiError> {
+fn find<'w>(
+    call: &Call,
+    world: &'w World,
+    (kind, mesh, name): (Kind, &str, &str),
+) -> Result<&'w Resource, ApiError> {
     check_one(call)?;
     require_mesh(world, kind, mesh)?;
-    let found = world.find(kind, mesh, name).ok_or_else(|| ApiError::not_found(title::GET))?;
-    // The permission was checked against what this node had at the time, which may be another version.
+    let found = world
+        .find(kind, mesh, name)
+        .ok_or_else(|| ApiError::not_found(title::GET))?;
+    // The permission was checked against what this node had at the time, which may be another
+    // version.
     call.caller.require(Action::Read(found))?;
     Ok(&**found)
 }
@@ -77,7 +96,9 @@ fn find<'w>(call: &Call, world: &'w World, (kind, mesh, name): (Kind, &str, &str
 /// `GET …/{name}`
 pub fn one(call: &Call, world: &World) -> Result<Prepared<OneResource>, ApiError> {
     let version = crate::handlers::reads::versions::requested_version(call, world)?;
-    let r = version.as_deref().map_or_else(|| find(call, world, call.target.id()), Ok)?;
+    let r = version
+        .as_deref()
+        .map_or_else(|| find(call, world, call.target.id()), Ok)?;
     let mut response = formatted(call, r.kind(), render(world, r))?;
     response.headers_mut().insert(header::ETAG, etag(r.version));
     Ok(response.into())
@@ -86,9 +107,15 @@ pub fn one(call: &Call, world: &World) -> Result<Prepared<OneResource>, ApiError
 /// `GET …/{name}/_overview`
 pub fn overview(call: &Call, world: &World) -> Result<Prepared<OneOverview>, ApiError> {
     if wants_kubernetes(&call.query)? {
-        return Err(ApiError::bad_request("bad request: an overview has no Kubernetes form: ask for the resource itself"));
+        return Err(ApiError::bad_request(
+            "bad request: an overview has no Kubernetes form: ask for the resource itself",
+        ));
     }
-    Ok(body::json(StatusCode::OK, &render_overview(world, find(call, world, call.target.id())?)).into())
+    Ok(body::json(
+        StatusCode::OK,
+        &render_overview(world, find(call, world, call.target.id())?),
+    )
+    .into())
 }
 
 /// Checks the query of a request for one resource.
@@ -105,11 +132,22 @@ pub fn check_list(call: &Call) -> Result<(), ApiError> {
 
 /// `GET /_kri/{kri}`
 pub fn by_kri(call: &Call, world: &World) -> Result<Prepared<OneResource>, ApiError> {
-    let exists = |kri: &Kri| world.find(kri.kind, &kri.mesh, &stored_name(&call.state, world, kri)).is_some();
-    let kri = Kri::parse_existing(call.target.param("kri"), exists).map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
+    let exists = |kri: &Kri| {
+        world
+            .find(kri.kind, &kri.mesh, &stored_name(&call.state, world, kri))
+            .is_some()
+    };
+    let kri = Kri::parse_existing(call.target.param("kri"), exists)
+        .map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
     let name = stored_name(&call.state, world, &kri);
-    call.caller.require(Action::get(kri.kind, &kri.mesh, &name))?;
-    formatted(call, kri.kind, render(world, find(call, world, (kri.kind, &kri.mesh, &name))?)).map(Into::into)
+    call.caller
+        .require(Action::get(kri.kind, &kri.mesh, &name))?;
+    formatted(
+        call,
+        kri.kind,
+        render(world, find(call, world, (kri.kind, &kri.mesh, &name))?),
+    )
+    .map(Into::into)
 }
 
 /// The name under which this control plane stores the resource with this identifier.
@@ -120,22 +158,48 @@ fn stored_name(state: &ApiState, world: &World, kri: &Kri) -> String {
     };
     let part = |s: &str| (!s.is_empty()).then(|| s.to_owned());
     let stored = |name: &str| world.find(kri.kind, &kri.mesh, name);
-    // On a zone, what carries no zone (meshes, resources of an old store) is stored under its plain name.
-    let unzoned = kri.zone.is_empty() && stored(&kri.name).is_some_and(|r| Kri::of(r) == kri.without_section());
-    if local || unzoned { kri.name.clone() } else { synced_name(&kri.mesh, &kri.name, part(&kri.zone).as_deref(), part(&kri.namespace).as_deref()) }
+    // On a zone, what carries no zone (meshes, resources of an old store) is stored under its plain
+    // name.
+    let unzoned = kri.zone.is_empty()
+        && stored(&kri.name).is_some_and(|r| Kri::of(r) == kri.without_section());
+    if local || unzoned {
+        kri.name.clone()
+    } else {
+        synced_name(
+            &kri.mesh,
+            &kri.name,
+            part(&kri.zone).as_deref(),
+            part(&kri.namespace).as_deref(),
+        )
+    }
 }
 
 /// `GET …/{kind}`
 pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiError> {
-    page_of(call, world, crate::handlers::reads::versions::requested_list(call, world)?.as_deref(), &ProxyFilter::default(), render).map(Into::into)
+    page_of(
+        call,
+        world,
+        crate::handlers::reads::versions::requested_list(call, world)?.as_deref(),
+        &ProxyFilter::default(),
+        render,
+    )
+    .map(Into::into)
 }
 
 /// `GET …/{kind}/_overview`
 pub fn overviews(call: &Call, world: &World) -> Result<Prepared<OverviewPage>, ApiError> {
-    page_of(call, world, None, &ProxyFilter::parse(call, world)?, render_overview).map(Into::into)
+    page_of(
+        call,
+        world,
+        None,
+        &ProxyFilter::parse(call, world)?,
+        render_overview,
+    )
+    .map(Into::into)
 }
 
-/// A page of the resources that match the query and that the caller may read. `earlier` takes the place of the stored resources.
+/// A page of the resources that match the query and that the caller may read. `earlier` takes the
+/// place of the stored resources.
 fn page_of(
     call: &Call,
     world: &World,
@@ -150,9 +214,16 @@ fn page_of(
     let page = Page::parse(&call.query)?;
     let filter = Filter::parse(kind, &call.query, &call.template())?;
     let reads_all = call.caller.reads_all(kind, mesh);
-    let is_shown = |r: &Resource| filter.accepts(r) && proxies.accepts(world, r) && (reads_all || call.caller.sees(r));
+    let is_shown = |r: &Resource| {
+        filter.accepts(r) && proxies.accepts(world, r) && (reads_all || call.caller.sees(r))
+    };
     let order = Order::parse(&call.query)?;
-    let (total, shown) = if earlier.is_none() && order.is_none() && filter.is_empty() && proxies.is_empty() && reads_all {
+    let (total, shown) = if earlier.is_none()
+        && order.is_none()
+        && filter.is_empty()
+        && proxies.is_empty()
+        && reads_all
+    {
         world.page(kind, mesh, page.offset, page.size)
     } else {
         let all: Box<dyn Iterator<Item = &Arc<Resource>> + '_> = match (earlier, mesh) {
@@ -167,6 +238,8 @@ fn page_of(
         }
     };
     let items = shown.into_iter().map(|r| show(world, r)).collect();
-    let next = page.next(total).map(|offset| call.query.link(&call.url(), offset));
+    let next = page
+        .next(total)
+        .map(|offset| call.query.link(&call.url(), offset));
     Ok(body::json(StatusCode::OK, &List { total, items, next }))
 }

@@ -22,49 +22,97 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// The answer for a revision that the history does not cover.
 pub fn uncovered(title: &str, why: Uncovered) -> ApiError {
-    let status = if matches!(why, Uncovered::InFuture { .. }) { StatusCode::BAD_REQUEST } else { StatusCode::GONE };
+    let status = if matches!(why, Uncovered::InFuture { .. }) {
+        StatusCode::BAD_REQUEST
+    } else {
+        StatusCode::GONE
+    };
     ApiError::new(status, title, why.to_string())
 }
 
 fn require_versioned_kind(kind: Kind) -> Result<(), ApiError> {
-    if is_versioned_kind(kind) { Ok(()) } else { Err(ApiError::bad_request(format!("bad request: a {kind} has no history"))) }
+    if is_versioned_kind(kind) {
+        Ok(())
+    } else {
+        Err(ApiError::bad_request(format!(
+            "bad request: a {kind} has no history"
+        )))
+    }
 }
 
 /// Refuses a resource that has no history.
 pub fn require_versioned(world: &World, key: &Key) -> Result<(), ApiError> {
     require_versioned_kind(key.kind)?;
-    if world.get(key).is_some_and(|r| !is_versioned(r)) && !world.versions().edits().any(|edit| edit.key == *key) {
-        return Err(ApiError::bad_request(format!("bad request: this {} is generated, so it has no history", key.kind)));
+    if world.get(key).is_some_and(|r| !is_versioned(r))
+        && !world.versions().edits().any(|edit| edit.key == *key)
+    {
+        return Err(ApiError::bad_request(format!(
+            "bad request: this {} is generated, so it has no history",
+            key.kind
+        )));
     }
     Ok(())
 }
 
 /// A parameter of the query that holds a revision.
 pub fn revision_param(call: &Call, name: &str) -> Result<Option<u64>, ApiError> {
-    let revision = call.query.get(name).filter(|text| !text.is_empty()).map(str::parse).transpose();
-    revision.map_err(|_| ApiError::bad_request(format!("bad request: {name:?} must be a revision, which is a whole number")))
+    let revision = call
+        .query
+        .get(name)
+        .filter(|text| !text.is_empty())
+        .map(str::parse)
+        .transpose();
+    revision.map_err(|_| {
+        ApiError::bad_request(format!(
+            "bad request: {name:?} must be a revision, which is a whole number"
+        ))
+    })
 }
 
-/// The resource of the path as it was at the revision in the query. `None` if the query has no revision.
+/// The resource of the path as it was at the revision in the query. `None` if the query has no
+/// revision.
 pub fn requested_version(call: &Call, world: &World) -> Result<Option<Arc<Resource>>, ApiError> {
-    let Some(revision) = revision_param(call, "revision")? else { return Ok(None) };
+    let Some(revision) = revision_param(call, "revision")? else {
+        return Ok(None);
+    };
     let key = call.target.key();
     require_versioned(world, &key)?;
-    let version = world.version_at(&key, revision).map_err(|e| uncovered(title::GET, e))?;
-    let absent = || ApiError::new(StatusCode::NOT_FOUND, title::GET, format!("it did not exist at revision {revision}"));
-    version.filter(|version| is_visible(call, version)).ok_or_else(absent).map(Some)
+    let version = world
+        .version_at(&key, revision)
+        .map_err(|e| uncovered(title::GET, e))?;
+    let absent = || {
+        ApiError::new(
+            StatusCode::NOT_FOUND,
+            title::GET,
+            format!("it did not exist at revision {revision}"),
+        )
+    };
+    version
+        .filter(|version| is_visible(call, version))
+        .ok_or_else(absent)
+        .map(Some)
 }
 
-/// The resources of the path's list as they were at the revision in the query. `None` if the query has no revision.
+/// The resources of the path's list as they were at the revision in the query. `None` if the query
+/// has no revision.
 pub fn requested_list(call: &Call, world: &World) -> Result<Option<Vec<Arc<Resource>>>, ApiError> {
-    let Some(revision) = revision_param(call, "revision")? else { return Ok(None) };
+    let Some(revision) = revision_param(call, "revision")? else {
+        return Ok(None);
+    };
     let (kind, mesh) = (call.target.kind, call.target.one_mesh());
     require_versioned_kind(kind)?;
     let is_listed = |key: &Key| key.kind == kind && mesh.is_none_or(|mesh| *mesh == *key.mesh);
-    let mut versions = world.versions_at(mesh.filter(|_| kind.is_mesh_scoped()), revision).map_err(|e| uncovered(title::LIST, e))?;
+    let mut versions = world
+        .versions_at(mesh.filter(|_| kind.is_mesh_scoped()), revision)
+        .map_err(|e| uncovered(title::LIST, e))?;
     versions.retain(|key, _| is_listed(key));
-    for current in world.list(kind).filter(|r| is_listed(&r.key) && is_versioned(r)) {
-        versions.entry(current.key.clone()).or_insert_with(|| Some(current.clone()));
+    for current in world
+        .list(kind)
+        .filter(|r| is_listed(&r.key) && is_versioned(r))
+    {
+        versions
+            .entry(current.key.clone())
+            .or_insert_with(|| Some(current.clone()));
     }
     Ok(Some(versions.into_values().flatten().collect()))
 }
@@ -107,9 +155,19 @@ fn entry(edit: &Edit, after: Option<&Resource>, with_content: bool) -> HistoryEn
 
 /// The entry of a version whose write is older than the history.
 fn earlier(version: &Resource, with_content: bool) -> HistoryEntry {
-    let edit =
-        Edit { revision: version.version, time: version.modification_time, author: None, key: version.key.clone(), before: None, after: After::Next };
-    HistoryEntry { change: HistoryChange::Earlier, source: HistorySource::Unknown, ..entry(&edit, Some(version), with_content) }
+    let edit = Edit {
+        revision: version.version,
+        time: version.modification_time,
+        author: None,
+        key: version.key.clone(),
+        before: None,
+        after: After::Next,
+    };
+    HistoryEntry {
+        change: HistoryChange::Earlier,
+        source: HistorySource::Unknown,
+        ..entry(&edit, Some(version), with_content)
+    }
 }
 
 /// Which changes a request lists.
@@ -122,11 +180,18 @@ struct Filter<'a> {
 impl<'a> Filter<'a> {
     fn parse(call: &'a Call) -> Result<Self, ApiError> {
         let text = |name| call.query.get(name).filter(|text| !text.is_empty());
-        let by_name =
-            |name: &str| Kind::by_name(name).ok_or_else(|| ApiError::bad_request(format!("bad request: there is no resource type {name:?}")));
+        let by_name = |name: &str| {
+            Kind::by_name(name).ok_or_else(|| {
+                ApiError::bad_request(format!("bad request: there is no resource type {name:?}"))
+            })
+        };
         let kind = text("type").map(by_name).transpose()?;
         kind.map_or(Ok(()), require_versioned_kind)?;
-        Ok(Filter { kind, mesh: text("mesh"), name: text("name") })
+        Ok(Filter {
+            kind,
+            mesh: text("mesh"),
+            name: text("name"),
+        })
     }
 
     fn accepts(&self, key: &Key) -> bool {
@@ -137,15 +202,21 @@ impl<'a> Filter<'a> {
 
     /// The key, if the filter names one resource.
     fn key(&self) -> Option<Key> {
-        let kind = self.kind.filter(|kind| self.mesh.is_some() || !kind.is_mesh_scoped())?;
-        Some(Key::new(kind, self.mesh.unwrap_or_default(), self.name?)).filter(|key| self.accepts(key))
+        let kind = self
+            .kind
+            .filter(|kind| self.mesh.is_some() || !kind.is_mesh_scoped())?;
+        Some(Key::new(kind, self.mesh.unwrap_or_default(), self.name?))
+            .filter(|key| self.accepts(key))
     }
 
-    /// The caller must be allowed to list at least one of the kinds. Each change is filtered besides.
+    /// The caller must be allowed to list at least one of the kinds. Each change is filtered
+    /// besides.
     fn require_access(&self, call: &Call) -> Result<(), ApiError> {
         let list = |kind: Kind| Action::list(kind, self.mesh.filter(|_| kind.is_mesh_scoped()));
-        let listable = || Kind::all().find(|kind| is_versioned_kind(*kind) && call.caller.may(list(*kind)));
-        call.caller.require(list(self.kind.or_else(listable).unwrap_or(Kind::Mesh)))
+        let listable =
+            || Kind::all().find(|kind| is_versioned_kind(*kind) && call.caller.may(list(*kind)));
+        call.caller
+            .require(list(self.kind.or_else(listable).unwrap_or(Kind::Mesh)))
     }
 }
 
@@ -155,11 +226,21 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
     filter.require_access(call)?;
     let (size, with_content) = (Page::parse(&call.query)?.size, call.flag("content", false)?);
     let before = revision_param(call, "before")?.unwrap_or(u64::MAX);
-    let mut page = HistoryPage { items: Vec::new(), oldest_revision: world.versions().oldest_complete(filter.mesh), next_before: None };
-    // An edit holds the version that it replaced. Going back in time, that is the version which the next older edit wrote.
+    let mut page = HistoryPage {
+        items: Vec::new(),
+        oldest_revision: world.versions().oldest_complete(filter.mesh),
+        next_before: None,
+    };
+    // An edit holds the version that it replaced. Going back in time, that is the version which the
+    // next older edit wrote.
     let mut versions: BTreeMap<&Key, Option<Arc<Resource>>> = BTreeMap::new();
     let mut bytes = 0;
-    for edit in world.versions().edits().rev().filter(|edit| filter.accepts(&edit.key)) {
+    for edit in world
+        .versions()
+        .edits()
+        .rev()
+        .filter(|edit| filter.accepts(&edit.key))
+    {
         let after = versions.insert(&edit.key, edit.before.clone());
         if edit.revision >= before {
             continue;
@@ -170,7 +251,13 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
             After::Dropped => None,
         };
         // Without any version, nothing shows that the caller may see the change.
-        if edit.before.is_none() && after.is_none() || !edit.before.iter().chain(&after).all(|version| is_visible(call, version)) {
+        if edit.before.is_none() && after.is_none()
+            || !edit
+                .before
+                .iter()
+                .chain(&after)
+                .all(|version| is_visible(call, version))
+        {
             continue;
         }
         let last = page.items.last().map(|last| last.revision);
@@ -178,12 +265,25 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
             page.next_before = last;
             return Ok(Json(page));
         }
-        bytes += edit.before.iter().chain(&after).filter(|_| with_content).map(|version| version.spec.text().len()).sum::<usize>();
+        bytes += edit
+            .before
+            .iter()
+            .chain(&after)
+            .filter(|_| with_content)
+            .map(|version| version.spec.text().len())
+            .sum::<usize>();
         page.items.push(entry(edit, after.as_deref(), with_content));
     }
     if let Some(key) = filter.key() {
-        let oldest = versions.get(&key).cloned().unwrap_or_else(|| world.current_version(&key));
-        page.items.extend(oldest.filter(|v| v.version < before && is_visible(call, v)).map(|version| earlier(&version, with_content)));
+        let oldest = versions
+            .get(&key)
+            .cloned()
+            .unwrap_or_else(|| world.current_version(&key));
+        page.items.extend(
+            oldest
+                .filter(|v| v.version < before && is_visible(call, v))
+                .map(|version| earlier(&version, with_content)),
+        );
     }
     Ok(Json(page))
 }

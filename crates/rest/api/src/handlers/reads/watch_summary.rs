@@ -1,6 +1,8 @@
-//! `GET /_watch?summary=true`: says only which kinds have changed in which meshes, for a client that then reads again what it shows.
+//! `GET /_watch?summary=true`: says only which kinds have changed in which meshes, for a client
+//! that then reads again what it shows.
 //!
-//! The stream starts without the current state, and its rate does not depend on the rate of changes.
+//! The stream starts without the current state, and its rate does not depend on the rate of
+//! changes.
 
 use crate::base::{auth::Action, caller::Caller, feed::Feed, interest::Interest};
 use bytes::Bytes;
@@ -36,7 +38,10 @@ impl Summary {
                 self.send("status", json!({"quorum": has_quorum})).await?;
                 (had_quorum, next_beat) = (Some(has_quorum), Instant::now() + self.heartbeat);
             }
-            let has_changed = tokio::time::timeout(CONTACT_CHECK, self.feed.changed(at, &self.interest)).await.is_ok();
+            let has_changed =
+                tokio::time::timeout(CONTACT_CHECK, self.feed.changed(at, &self.interest))
+                    .await
+                    .is_ok();
             // This also moves past what is of no interest, before the feed forgets it.
             at = self.report(at).await?;
             if has_changed {
@@ -45,26 +50,43 @@ impl Summary {
         }
     }
 
-    /// Sends what has changed after this entry, and returns the entry up to which that is everything.
+    /// Sends what has changed after this entry, and returns the entry up to which that is
+    /// everything.
     async fn report(&self, at: u64) -> Option<u64> {
         let Some((happened, up_to)) = self.feed.after(at, &self.interest, usize::MAX) else {
             let index = self.replicator.world().index();
-            self.send("resync", json!({"reason": "changes were missed: read everything again", "revision": index})).await?;
+            self.send(
+                "resync",
+                json!({"reason": "changes were missed: read everything again", "revision": index}),
+            )
+            .await?;
             return Some(index);
         };
-        let changed: BTreeSet<(Kind, &str)> = happened.iter().map(|change| (change.key.kind, &*change.key.mesh)).collect();
+        let changed: BTreeSet<(Kind, &str)> = happened
+            .iter()
+            .map(|change| (change.key.kind, &*change.key.mesh))
+            .collect();
         let describe = |(kind, mesh): (Kind, &str)| {
             let mesh = Some(mesh).filter(|mesh| !mesh.is_empty());
-            self.caller.may(Action::list(kind, mesh)).then(|| json!({"type": kind.name(), "mesh": mesh}))
+            self.caller
+                .may(Action::list(kind, mesh))
+                .then(|| json!({"type": kind.name(), "mesh": mesh}))
         };
         let changes: Vec<Value> = changed.into_iter().filter_map(describe).collect();
         if !changes.is_empty() {
-            self.send("changed", json!({"revision": up_to, "changes": changes})).await?;
+            self.send("changed", json!({"revision": up_to, "changes": changes}))
+                .await?;
         }
         Some(up_to)
     }
 
     async fn send(&self, event: &str, data: Value) -> Option<()> {
-        self.out.send_timeout(format!("event: {event}\ndata: {data}\n\n").into(), self.send_timeout).await.ok()
+        self.out
+            .send_timeout(
+                format!("event: {event}\ndata: {data}\n\n").into(),
+                self.send_timeout,
+            )
+            .await
+            .ok()
     }
 }

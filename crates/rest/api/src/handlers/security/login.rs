@@ -1,6 +1,7 @@
 //! Login and logout, for browsers and for `ikadactl login`.
 //!
-//! A login keeps no state on a node: the attempt travels in a cookie, and the session is replicated. Each step can reach another node.
+//! A login keeps no state on a node: the attempt travels in a cookie, and the session is
+//! replicated. Each step can reach another node.
 
 use crate::base::{
     auth::User,
@@ -37,7 +38,10 @@ pub struct Redirect;
 
 impl Describe for Redirect {
     fn describe(_: &mut Schemas) -> Vec<Content> {
-        vec![Content::other("").with_status(StatusCode::SEE_OTHER), Content::other("text/plain")]
+        vec![
+            Content::other("").with_status(StatusCode::SEE_OTHER),
+            Content::other("text/plain"),
+        ]
     }
 }
 
@@ -48,36 +52,61 @@ struct Attempt {
     verifier: String,
     /// The path to which a browser goes afterwards.
     next: String,
-    /// For `ikadactl`: the challenge of its half of the session token, and the loopback port at which it waits for the other half.
+    /// For `ikadactl`: the challenge of its half of the session token, and the loopback port at
+    /// which it waits for the other half.
     challenge: Option<String>,
     port: Option<u16>,
 }
 
 /// Each attempt has its own cookie, so that logins in several tabs do not disturb each other.
 fn attempt_cookie(state: &str) -> String {
-    format!("ikada_login_{}", state.chars().filter(char::is_ascii_alphanumeric).take(12).collect::<String>())
+    format!(
+        "ikada_login_{}",
+        state
+            .chars()
+            .filter(char::is_ascii_alphanumeric)
+            .take(12)
+            .collect::<String>()
+    )
 }
 
 fn provider(call: &Call) -> Result<&Provider, ApiError> {
-    let off = || ApiError::new(StatusCode::NOT_FOUND, LOGIN_TITLE, "OIDC is not configured: set apiServer.authn.oidc.issuer, or use a user token");
+    let off = || {
+        ApiError::new(
+            StatusCode::NOT_FOUND,
+            LOGIN_TITLE,
+            "OIDC is not configured: set apiServer.authn.oidc.issuer, or use a user token",
+        )
+    };
     call.state.options.oidc.as_deref().ok_or_else(off)
 }
 
 fn redirect(location: &str) -> Result<Response, ApiError> {
     let mut response = body::nothing(StatusCode::SEE_OTHER);
-    response.headers_mut().insert(header::LOCATION, HeaderValue::from_str(location).map_err(|e| ApiError::internal(LOGIN_TITLE, e))?);
+    response.headers_mut().insert(
+        header::LOCATION,
+        HeaderValue::from_str(location).map_err(|e| ApiError::internal(LOGIN_TITLE, e))?,
+    );
     Ok(response)
 }
 
 /// Only a path of this server is a target, so that a login link cannot lead to another site.
 fn is_own_path(path: &str) -> bool {
-    path.len() <= 1024 && path.starts_with('/') && !path.starts_with("//") && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
+    path.len() <= 1024
+        && path.starts_with('/')
+        && !path.starts_with("//")
+        && path
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b'\\')
 }
 
 /// The GUI, or without one the page that shows who has logged in.
 fn home(call: &Call, url: &PublicUrl) -> String {
     let options = &call.state.options;
-    let prefix = url.path.strip_suffix(options.base_path.trim_end_matches('/')).unwrap_or(&url.path);
+    let prefix = url
+        .path
+        .strip_suffix(options.base_path.trim_end_matches('/'))
+        .unwrap_or(&url.path);
     match &options.gui {
         gui if !gui.enabled => format!("{}/who-am-i", url.path),
         gui if gui.root_url.is_some() => format!("{}/", gui.public_path()),
@@ -89,29 +118,68 @@ fn home(call: &Call, url: &PublicUrl) -> String {
 pub async fn methods(call: Call) -> Result<Json<LoginMethods>, ApiError> {
     let options = &call.state.options;
     Ok(Json(LoginMethods {
-        login_url: options.oidc.as_ref().map(|_| PublicUrl::of(options, &call.parts).join("/auth/login")),
-        access_type: if options.rbac.is_some() { "rbac" } else { "static" }.to_owned(),
+        login_url: options
+            .oidc
+            .as_ref()
+            .map(|_| PublicUrl::of(options, &call.parts).join("/auth/login")),
+        access_type: if options.rbac.is_some() {
+            "rbac"
+        } else {
+            "static"
+        }
+        .to_owned(),
         anonymous_access: options.anonymous_access.as_str().to_owned(),
     }))
 }
 
 /// `GET /auth/login`
 pub async fn start(call: Call) -> Result<Prepared<Redirect>, ApiError> {
-    let (provider, url) = (provider(&call)?, PublicUrl::of(&call.state.options, &call.parts));
-    let next = call.query.get("next").map_or_else(|| home(&call, &url), str::to_owned);
+    let (provider, url) = (
+        provider(&call)?,
+        PublicUrl::of(&call.state.options, &call.parts),
+    );
+    let next = call
+        .query
+        .get("next")
+        .map_or_else(|| home(&call, &url), str::to_owned);
     if !is_own_path(&next) {
-        return Err(ApiError::bad_request("bad request: \"next\" must be a path of this server, such as /gui/"));
+        return Err(ApiError::bad_request(
+            "bad request: \"next\" must be a path of this server, such as /gui/",
+        ));
     }
     let challenge = call.query.get("challenge").map(str::to_owned);
-    if challenge.as_ref().is_some_and(|text| !URL_SAFE_NO_PAD.decode(text).is_ok_and(|hash| hash.len() == 32)) {
-        return Err(ApiError::bad_request("bad request: \"challenge\" must be a SHA-256 hash in unpadded base64url"));
+    if challenge.as_ref().is_some_and(|text| {
+        !URL_SAFE_NO_PAD
+            .decode(text)
+            .is_ok_and(|hash| hash.len() == 32)
+    }) {
+        return Err(ApiError::bad_request(
+            "bad request: \"challenge\" must be a SHA-256 hash in unpadded base64url",
+        ));
     }
     let port = call.query.get("port").map(str::parse::<u16>).transpose();
-    let port = port.map_err(|_| ApiError::bad_request("bad request: \"port\" must be a port number"))?;
-    let attempt = Attempt { verifier: random_secret(), next, challenge, port };
-    let mut response = redirect(&provider.authorization_url(&url.join(CALLBACK), &attempt.verifier).await.map_err(|e| login_error(&e))?)?;
-    let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&attempt).map_err(|e| ApiError::internal(LOGIN_TITLE, e))?);
-    url.set_cookie(&mut response, &attempt_cookie(&Provider::state(&attempt.verifier)), &value, ATTEMPT_LIFETIME);
+    let port =
+        port.map_err(|_| ApiError::bad_request("bad request: \"port\" must be a port number"))?;
+    let attempt = Attempt {
+        verifier: random_secret(),
+        next,
+        challenge,
+        port,
+    };
+    let mut response = redirect(
+        &provider
+            .authorization_url(&url.join(CALLBACK), &attempt.verifier)
+            .await
+            .map_err(|e| login_error(&e))?,
+    )?;
+    let value = URL_SAFE_NO_PAD
+        .encode(serde_json::to_vec(&attempt).map_err(|e| ApiError::internal(LOGIN_TITLE, e))?);
+    url.set_cookie(
+        &mut response,
+        &attempt_cookie(&Provider::state(&attempt.verifier)),
+        &value,
+        ATTEMPT_LIFETIME,
+    );
     Ok(response.into())
 }
 
@@ -120,13 +188,24 @@ pub async fn callback(call: Call) -> Result<Prepared<Redirect>, ApiError> {
     let url = PublicUrl::of(&call.state.options, &call.parts);
     let state = call.query.get("state").unwrap_or_default();
     let cookie = attempt_cookie(state);
-    let stored = cookies::get(&call.parts, &cookie).and_then(|value| serde_json::from_slice::<Attempt>(&URL_SAFE_NO_PAD.decode(value).ok()?).ok());
-    let Some(attempt) = stored.filter(|attempt| Provider::state(&attempt.verifier) == state && is_own_path(&attempt.next)) else {
-        let detail = format!("this browser has not started this login, or it took more than 10 minutes: start again at {}", url.join("/auth/login"));
+    let stored = cookies::get(&call.parts, &cookie).and_then(|value| {
+        serde_json::from_slice::<Attempt>(&URL_SAFE_NO_PAD.decode(value).ok()?).ok()
+    });
+    let Some(attempt) = stored.filter(|attempt| {
+        Provider::state(&attempt.verifier) == state && is_own_path(&attempt.next)
+    }) else {
+        let detail = format!(
+            "this browser has not started this login, or it took more than 10 minutes: start \
+             again at {}",
+            url.join("/auth/login")
+        );
         return Err(ApiError::new(StatusCode::BAD_REQUEST, LOGIN_TITLE, detail));
     };
     let mut response = finish(&call, &url, attempt).await.unwrap_or_else(|error| {
-        call.caller.record(Record { reason: &error.detail, ..Record::new(Activity::Login, Outcome::Denied) });
+        call.caller.record(Record {
+            reason: &error.detail,
+            ..Record::new(Activity::Login, Outcome::Denied)
+        });
         error.into_response()
     });
     url.set_cookie(&mut response, &cookie, "", 0);
@@ -135,50 +214,111 @@ pub async fn callback(call: Call) -> Result<Prepared<Redirect>, ApiError> {
 
 /// Redeems the provider's code, stores the session, and hands it to the browser or to `ikadactl`.
 async fn finish(call: &Call, url: &PublicUrl, attempt: Attempt) -> Result<Response, ApiError> {
-    let (provider, text) = (provider(call)?, |name: &str| call.query.get(name).unwrap_or_default());
+    let (provider, text) = (provider(call)?, |name: &str| {
+        call.query.get(name).unwrap_or_default()
+    });
     let Some(code) = call.query.get("code") else {
-        return Err(login_error(&LoginError::Rejected(format!("the provider rejected the login: {} {}", text("error"), text("error_description")))));
+        return Err(login_error(&LoginError::Rejected(format!(
+            "the provider rejected the login: {} {}",
+            text("error"),
+            text("error_description")
+        ))));
     };
-    let mut identity = provider.redeem(code, &url.join(CALLBACK), &attempt.verifier).await.map_err(|e| login_error(&e))?;
+    let mut identity = provider
+        .redeem(code, &url.join(CALLBACK), &attempt.verifier)
+        .await
+        .map_err(|e| login_error(&e))?;
     let (options, now) = (provider.options(), seconds());
     identity.expires = now.saturating_add(options.session_lifetime.as_secs());
     let (verifier, code) = (random_secret(), random_secret());
-    let client_half = attempt.challenge.clone().unwrap_or_else(|| challenge(&verifier));
-    let ops = session::start(&call.world(), &client_half, &code, &options.issuer, &identity, now);
-    let caller = call.caller.as_user(User::authenticated(identity.name, identity.groups));
-    caller.commit(call.state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(LOGIN_TITLE, &e))?;
+    let client_half = attempt
+        .challenge
+        .clone()
+        .unwrap_or_else(|| challenge(&verifier));
+    let ops = session::start(
+        &call.world(),
+        &client_half,
+        &code,
+        &options.issuer,
+        &identity,
+        now,
+    );
+    let caller = call
+        .caller
+        .as_user(User::authenticated(identity.name, identity.groups));
+    caller
+        .commit(call.state.replicator.new_id(), ops)
+        .await
+        .map_err(|e| ApiError::from_store(LOGIN_TITLE, &e))?;
     caller.record(Record::new(Activity::Login, Outcome::Allowed));
     match (attempt.challenge, attempt.port) {
         (Some(_), Some(port)) => redirect(&format!("http://127.0.0.1:{port}/?code={code}")),
         (Some(_), None) => {
-            let page = format!("Enter this code in the terminal in which you ran `ikadactl login`. Do not give it to anybody else.\n\n{code}\n");
+            let page = format!(
+                "Enter this code in the terminal in which you ran `ikadactl login`. Do not give \
+                 it to anybody else.\n\n{code}\n"
+            );
             Ok(body::with_type(StatusCode::OK, "text/plain", page))
         }
         (None, _) => {
             let mut response = redirect(&attempt.next)?;
-            url.set_cookie(&mut response, SESSION, &session::token(&verifier, &code), options.session_lifetime.as_secs());
+            url.set_cookie(
+                &mut response,
+                SESSION,
+                &session::token(&verifier, &code),
+                options.session_lifetime.as_secs(),
+            );
             Ok(response)
         }
     }
 }
 
-/// `POST /auth/session`: the cookie holds the token itself, so that its revocation and expiry apply as usual.
-pub async fn with_token(call: Call, Json(pasted): Json<PastedToken>) -> Result<Prepared<Json<Principal>>, ApiError> {
+/// `POST /auth/session`: the cookie holds the token itself, so that its revocation and expiry apply
+/// as usual.
+pub async fn with_token(
+    call: Call,
+    Json(pasted): Json<PastedToken>,
+) -> Result<Prepared<Json<Principal>>, ApiError> {
     cookies::check_write(&call.state.options, &call.parts)?;
     let token = pasted.token.trim();
-    if token.len() > MAX_PASTED || !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte)) {
-        return Err(ApiError::bad_request(format!("bad request: the token must be a JWT of at most {MAX_PASTED} characters")));
+    if token.len() > MAX_PASTED
+        || !token
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte))
+    {
+        return Err(ApiError::bad_request(format!(
+            "bad request: the token must be a JWT of at most {MAX_PASTED} characters"
+        )));
     }
     let verified = Credential::verify(&call.state, token).await;
-    let (user, credential) = verified.inspect_err(|_| call.caller.record(Record::new(Activity::Login, Outcome::Denied)))?;
-    let mut response = body::json(StatusCode::OK, &Principal { name: user.name.clone(), groups: user.groups.clone() });
-    let lifetime = credential.expires.map_or(PASTED_LIFETIME, |end| end.saturating_sub(seconds()).min(PASTED_LIFETIME));
-    PublicUrl::of(&call.state.options, &call.parts).set_cookie(&mut response, SESSION, token, lifetime);
-    call.caller.as_user(user).record(Record::new(Activity::Login, Outcome::Allowed));
+    let (user, credential) = verified.inspect_err(|_| {
+        call.caller
+            .record(Record::new(Activity::Login, Outcome::Denied))
+    })?;
+    let mut response = body::json(
+        StatusCode::OK,
+        &Principal {
+            name: user.name.clone(),
+            groups: user.groups.clone(),
+        },
+    );
+    let lifetime = credential.expires.map_or(PASTED_LIFETIME, |end| {
+        end.saturating_sub(seconds()).min(PASTED_LIFETIME)
+    });
+    PublicUrl::of(&call.state.options, &call.parts).set_cookie(
+        &mut response,
+        SESSION,
+        token,
+        lifetime,
+    );
+    call.caller
+        .as_user(user)
+        .record(Record::new(Activity::Login, Outcome::Allowed));
     Ok(response.into())
 }
 
-/// `DELETE /auth/session`: it also succeeds for a credential that is no longer valid, so that a browser can get rid of it.
+/// `DELETE /auth/session`: it also succeeds for a credential that is no longer valid, so that a
+/// browser can get rid of it.
 pub async fn logout(call: Call) -> Result<Prepared<Json<EndedSessions>>, ApiError> {
     let token = match origin::bearer(&call.parts.headers) {
         Some(token) => Some(token),
@@ -190,13 +330,21 @@ pub async fn logout(call: Call) -> Result<Prepared<Json<EndedSessions>>, ApiErro
             Ok((user, _)) => {
                 let caller = call.caller.as_user(user);
                 if let Some(key) = session::key_of(token) {
-                    let ops = vec![Op::Delete { key, expect: Expect::Any }];
-                    caller.commit(call.state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(LOGOUT, &e))?;
+                    let ops = vec![Op::Delete {
+                        key,
+                        expect: Expect::Any,
+                    }];
+                    caller
+                        .commit(call.state.replicator.new_id(), ops)
+                        .await
+                        .map_err(|e| ApiError::from_store(LOGOUT, &e))?;
                     ended = 1;
                 }
                 caller.record(Record::new(Activity::Logout, Outcome::Allowed));
             }
-            Err(error) if error.status.is_server_error() && session::key_of(token).is_some() => return Err(error),
+            Err(error) if error.status.is_server_error() && session::key_of(token).is_some() => {
+                return Err(error);
+            }
             Err(_) => {}
         }
     }
@@ -210,7 +358,10 @@ pub async fn end_sessions(call: Call) -> Result<Json<EndedSessions>, ApiError> {
     let ops = session::end_all(&*call.fresh_world().await?, call.target.param("user"));
     let ended = ops.len();
     if ended > 0 {
-        call.caller.commit(call.state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(LOGOUT, &e))?;
+        call.caller
+            .commit(call.state.replicator.new_id(), ops)
+            .await
+            .map_err(|e| ApiError::from_store(LOGOUT, &e))?;
     }
     Ok(Json(EndedSessions { ended }))
 }
@@ -222,7 +373,15 @@ mod tests {
     #[test]
     fn a_login_leads_only_to_paths_of_this_server() {
         assert!(is_own_path("/gui/meshes?x=1#y") && is_own_path("/"));
-        for path in ["", "gui", "//other.example", "/\\other.example", "https://other.example", "/\t/other.example", "/a\r\nb: c"] {
+        for path in [
+            "",
+            "gui",
+            "//other.example",
+            "/\\other.example",
+            "https://other.example",
+            "/\t/other.example",
+            "/a\r\nb: c",
+        ] {
             assert!(!is_own_path(path), "{path:?}");
         }
     }

@@ -27,63 +27,140 @@ pub const LARGEST_REQUEST: usize = 128 << 10;
 fn error(title: &str, obstacle: Obstacle) -> ApiError {
     match obstacle {
         Obstacle::Early(why) => ApiError::new(StatusCode::CONFLICT, title, why),
-        Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(title, all.into_iter().map(|v| Parameter::new(v.field, v.message)).collect()),
-        Obstacle::Refused(e @ CaError::Busy) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
+        Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(
+            title,
+            all.into_iter()
+                .map(|v| Parameter::new(v.field, v.message))
+                .collect(),
+        ),
+        Obstacle::Refused(e @ CaError::Busy) => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string())
+        }
         Obstacle::Refused(e) => ApiError::internal(title, e),
     }
 }
 
 fn check_mesh(mesh: &Resource, spec: &ikada_model::Json) -> Vec<Violation> {
-    let admitted = admit_blocking(Context::offline(), WriteRequest::new(Origin::Stored, &mesh.key, &mesh.labels, spec));
-    admitted.err().map(AdmissionError::into_violations).unwrap_or_default()
+    let admitted = admit_blocking(
+        Context::offline(),
+        WriteRequest::new(Origin::Stored, &mesh.key, &mesh.labels, spec),
+    );
+    admitted
+        .err()
+        .map(AdmissionError::into_violations)
+        .unwrap_or_default()
 }
 
-fn secured<'w>(state: &ApiState, world: &'w World, mesh: &str, title: &str) -> Result<SecuredMesh<'w>, ApiError> {
-    let resource = world.mesh(mesh).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, title, format!("there is no mesh {mesh:?}")))?;
-    SecuredMesh::of(world, state.options.mode, resource).map(|mesh| mesh.with_trial(ikada_issuers::trial)).map_err(|e| error(title, e))
+fn secured<'w>(
+    state: &ApiState,
+    world: &'w World,
+    mesh: &str,
+    title: &str,
+) -> Result<SecuredMesh<'w>, ApiError> {
+    let resource = world.mesh(mesh).ok_or_else(|| {
+        ApiError::new(
+            StatusCode::NOT_FOUND,
+            title,
+            format!("there is no mesh {mesh:?}"),
+        )
+    })?;
+    SecuredMesh::of(world, state.options.mode, resource)
+        .map(|mesh| mesh.with_trial(ikada_issuers::trial))
+        .map_err(|e| error(title, e))
 }
 
 /// The status shows the mesh and the progress of all its proxies.
 pub fn reading(target: &Target) -> Vec<Action<'_>> {
-    vec![Action::get(Kind::Mesh, "", target.mesh()), Action::list_all(Kind::Dataplane, Some(target.mesh()))]
+    vec![
+        Action::get(Kind::Mesh, "", target.mesh()),
+        Action::list_all(Kind::Dataplane, Some(target.mesh())),
+    ]
 }
 
 /// A step writes the mesh and the record of its rotation.
 pub fn rotating(target: &Target) -> Vec<Action<'_>> {
     let mut actions = reading(target);
-    actions.push(Action::Resource { verb: Verb::Put, kind: Kind::Mesh, mesh: Some(""), name: Some(target.mesh()) });
-    actions.push(Action::Resource { verb: Verb::Put, kind: Rotation::key(target.mesh()).kind, mesh: Some(target.mesh()), name: None });
+    actions.push(Action::Resource {
+        verb: Verb::Put,
+        kind: Kind::Mesh,
+        mesh: Some(""),
+        name: Some(target.mesh()),
+    });
+    actions.push(Action::Resource {
+        verb: Verb::Put,
+        kind: Rotation::key(target.mesh()).kind,
+        mesh: Some(target.mesh()),
+        name: None,
+    });
     actions
 }
 
 /// `GET /meshes/{mesh}/_ca`
 pub async fn status(call: Call) -> Result<Json<CaStatus>, ApiError> {
-    let world = call.state.replicator.linearizable().await.map_err(|e| ApiError::from_store(title::GET, &e))?;
-    Ok(Json(secured(&call.state, &world, call.target.mesh(), title::GET)?.status()))
+    let world = call
+        .state
+        .replicator
+        .linearizable()
+        .await
+        .map_err(|e| ApiError::from_store(title::GET, &e))?;
+    Ok(Json(
+        secured(&call.state, &world, call.target.mesh(), title::GET)?.status(),
+    ))
 }
 
 /// `POST /meshes/{mesh}/_ca`: takes a step, and gives the status after it.
-pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<Json<CaStatus>, ApiError> {
+pub async fn step(
+    call: Call,
+    body: Unparsed<Json<RotationRequest>>,
+) -> Result<Json<CaStatus>, ApiError> {
     let state = &call.state;
     check_writable(state, Kind::Mesh)?;
-    let request: RotationRequest = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
-    let world = state.replicator.linearizable().await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
-    if let Some((external, stored)) = request.external.as_ref().zip(world.mesh(call.target.mesh())) {
-        // The trial sends credentials to the CA, so the caller needs the rights to write a Mesh with it.
+    let request: RotationRequest = body
+        .parse()
+        .map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
+    let world = state
+        .replicator
+        .linearizable()
+        .await
+        .map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    if let Some((external, stored)) = request
+        .external
+        .as_ref()
+        .zip(world.mesh(call.target.mesh()))
+    {
+        // The trial sends credentials to the CA, so the caller needs the rights to write a Mesh
+        // with it.
         let mut spec = stored.spec.parsed();
-        spec["mtls"] = json!({"enabledBackend": "new", "backends": [{"name": "new", "type": external.kind, "conf": external.conf}]});
+        spec["mtls"] = json!({
+            "enabledBackend": "new",
+            "backends": [{"name": "new", "type": external.kind, "conf": external.conf}],
+        });
         let new = Resource::new(stored.key.clone(), spec.into()).with_labels(stored.labels.clone());
-        call.caller.require(Action::Write { key: &stored.key, stored: Some(stored), new: Some(&new) })?;
+        call.caller.require(Action::Write {
+            key: &stored.key,
+            stored: Some(stored),
+            new: Some(&new),
+        })?;
     }
     let mesh = secured(state, &world, call.target.mesh(), ROTATE)?;
-    let ops = mesh.step(&request, now(), check_mesh).await.map_err(|e| error(ROTATE, e))?;
+    let ops = mesh
+        .step(&request, now(), check_mesh)
+        .await
+        .map_err(|e| error(ROTATE, e))?;
     if !ops.is_empty() {
         call.caller.require_writes(&world, &ops)?;
-        call.caller.commit(state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
+        call.caller
+            .commit(state.replicator.new_id(), ops)
+            .await
+            .map_err(|e| ApiError::from_store(ROTATE, &e))?;
     }
     if let Some(advice) = mesh.left_to_kubectl(request.step) {
         // A client would repeat the step after a 409.
-        return Err(ApiError::new(StatusCode::BAD_REQUEST, "The switch of the CA needs kubectl", advice));
+        return Err(ApiError::new(
+            StatusCode::BAD_REQUEST,
+            "The switch of the CA needs kubectl",
+            advice,
+        ));
     }
     status(call).await
 }

@@ -11,7 +11,9 @@ use crate::base::{
 use http::StatusCode;
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use ikada_model::{ProxyKind, go, now};
-use ikada_pki::token::{Claims, DataplaneClaims, KeyScope, SigningKey, TokenError, UserClaims, ZoneClaims, issue};
+use ikada_pki::token::{
+    Claims, DataplaneClaims, KeyScope, SigningKey, TokenError, UserClaims, ZoneClaims, issue,
+};
 use std::time::Duration;
 
 /// Life of tokens that do not say: ten years.
@@ -24,8 +26,17 @@ pub struct Token;
 
 impl Describe for Token {
     fn describe(_: &mut Schemas) -> Vec<Content> {
-        let description = Some("The request is invalid. The body is the usual error, or empty if the request cannot be decoded.");
-        vec![Content::other("text/plain"), Content { description, ..Content::other("").with_status(StatusCode::BAD_REQUEST) }]
+        let description = Some(
+            "The request is invalid. The body is the usual error, or empty if the request cannot \
+             be decoded.",
+        );
+        vec![
+            Content::other("text/plain"),
+            Content {
+                description,
+                ..Content::other("").with_status(StatusCode::BAD_REQUEST)
+            },
+        ]
     }
 }
 
@@ -43,7 +54,12 @@ fn life(call: &Call, text: &str, found: &mut Vec<Parameter>) -> Duration {
     match go::parse_duration(text) {
         Ok(nanos) => {
             let life = Duration::from_nanos(u64::try_from(nanos).unwrap_or(0));
-            found.extend(limit.check(life).err().map(|too_long| Parameter::new("validFor", too_long.to_string())));
+            found.extend(
+                limit
+                    .check(life)
+                    .err()
+                    .map(|too_long| Parameter::new("validFor", too_long.to_string())),
+            );
             life
         }
         Err(e) => {
@@ -54,12 +70,21 @@ fn life(call: &Call, text: &str, found: &mut Vec<Parameter>) -> Duration {
 }
 
 fn refuse_if(found: Vec<Parameter>) -> Result<(), ApiError> {
-    if found.is_empty() { Ok(()) } else { Err(ApiError::invalid(INVALID, found)) }
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid(INVALID, found))
+    }
 }
 
 /// `POST /tokens/dataplane`
-pub async fn dataplane(call: Call, body: Unparsed<Json<DataplaneTokenRequest>>) -> Result<Prepared<Token>, ApiError> {
-    let Ok(rq) = body.parse() else { return Ok(undecodable()) };
+pub async fn dataplane(
+    call: Call,
+    body: Unparsed<Json<DataplaneTokenRequest>>,
+) -> Result<Prepared<Token>, ApiError> {
+    let Ok(rq) = body.parse() else {
+        return Ok(undecodable());
+    };
     let mut found = Vec::new();
     if rq.mesh.is_empty() {
         found.push(Parameter::new("mesh", "cannot be empty"));
@@ -71,15 +96,40 @@ pub async fn dataplane(call: Call, body: Unparsed<Json<DataplaneTokenRequest>>) 
     }
     let life = life(&call, &rq.valid_for, &mut found);
     refuse_if(found)?;
-    let scope = KeyScope::Dataplane { mesh: rq.mesh.clone() };
-    let claims = DataplaneClaims { name: rq.name, mesh: rq.mesh, tags: rq.tags, proxy_type: rq.proxy_type, workload: rq.workload, labels: rq.labels };
-    sign(&call, Action::DataplaneToken(Some(&claims)), call.state.options.dataplane_token_issuer, &scope, &claims, life).await
+    let scope = KeyScope::Dataplane {
+        mesh: rq.mesh.clone(),
+    };
+    let claims = DataplaneClaims {
+        name: rq.name,
+        mesh: rq.mesh,
+        tags: rq.tags,
+        proxy_type: rq.proxy_type,
+        workload: rq.workload,
+        labels: rq.labels,
+    };
+    sign(
+        &call,
+        Action::DataplaneToken(Some(&claims)),
+        call.state.options.dataplane_token_issuer,
+        &scope,
+        &claims,
+        life,
+    )
+    .await
 }
 
 /// `POST /tokens/zone`
-pub async fn zone(call: Call, body: Unparsed<Json<ZoneTokenRequest>>) -> Result<Prepared<Token>, ApiError> {
-    let Ok(rq) = body.parse() else { return Ok(undecodable()) };
-    call.caller.require(Action::ZoneToken { zone: &rq.zone, scope: rq.scope.as_deref().unwrap_or_default() })?;
+pub async fn zone(
+    call: Call,
+    body: Unparsed<Json<ZoneTokenRequest>>,
+) -> Result<Prepared<Token>, ApiError> {
+    let Ok(rq) = body.parse() else {
+        return Ok(undecodable());
+    };
+    call.caller.require(Action::ZoneToken {
+        zone: &rq.zone,
+        scope: rq.scope.as_deref().unwrap_or_default(),
+    })?;
     let mut found = Vec::new();
     if rq.scope.is_none() {
         found.push(Parameter::new("scope", "cannot be empty"));
@@ -88,14 +138,33 @@ pub async fn zone(call: Call, body: Unparsed<Json<ZoneTokenRequest>>) -> Result<
     }
     let life = life(&call, &rq.valid_for, &mut found);
     refuse_if(found)?;
-    let claims = ZoneClaims { zone: rq.zone, scope: rq.scope.unwrap_or_default(), renew_for: rq.renewable.then_some(life.as_secs()) };
-    sign(&call, Action::ZoneToken { zone: &claims.zone, scope: &claims.scope }, call.state.options.zone_token_issuer, &KeyScope::Zone, &claims, life)
-        .await
+    let claims = ZoneClaims {
+        zone: rq.zone,
+        scope: rq.scope.unwrap_or_default(),
+        renew_for: rq.renewable.then_some(life.as_secs()),
+    };
+    sign(
+        &call,
+        Action::ZoneToken {
+            zone: &claims.zone,
+            scope: &claims.scope,
+        },
+        call.state.options.zone_token_issuer,
+        &KeyScope::Zone,
+        &claims,
+        life,
+    )
+    .await
 }
 
 /// `POST /tokens/user`
-pub async fn user(call: Call, body: Unparsed<Json<UserTokenRequest>>) -> Result<Prepared<Token>, ApiError> {
-    let Ok(rq) = body.parse() else { return Ok(undecodable()) };
+pub async fn user(
+    call: Call,
+    body: Unparsed<Json<UserTokenRequest>>,
+) -> Result<Prepared<Token>, ApiError> {
+    let Ok(rq) = body.parse() else {
+        return Ok(undecodable());
+    };
     let mut found = Vec::new();
     if rq.name.is_empty() {
         found.push(Parameter::new("name", "cannot be empty"));
@@ -111,8 +180,19 @@ pub async fn user(call: Call, body: Unparsed<Json<UserTokenRequest>>) -> Result<
         }
     }
     refuse_if(found)?;
-    let claims = UserClaims { name: rq.name, groups: rq.groups };
-    sign(&call, Action::UserTokenFor(&claims), call.state.options.user_token_issuer, &KeyScope::User, &claims, span).await
+    let claims = UserClaims {
+        name: rq.name,
+        groups: rq.groups,
+    };
+    sign(
+        &call,
+        Action::UserTokenFor(&claims),
+        call.state.options.user_token_issuer,
+        &KeyScope::User,
+        &claims,
+        span,
+    )
+    .await
 }
 
 async fn sign<C: Claims>(
@@ -128,16 +208,27 @@ async fn sign<C: Claims>(
         const OFF: &str = "issuing tokens using the control plane is disabled.";
         return Err(ApiError::new(StatusCode::BAD_REQUEST, NOT_ISSUED, OFF));
     }
-    let world = call.state.replicator.linearizable().await.map_err(|e| ApiError::from_store(title::GET, &e))?;
+    let world = call
+        .state
+        .replicator
+        .linearizable()
+        .await
+        .map_err(|e| ApiError::from_store(title::GET, &e))?;
     // This node may not have applied the deletion of a binding before.
     call.caller.require(action)?;
     let keys = signing_keys(&world, scope);
-    let key = SigningKey::latest(scope, keys.iter().map(|(n, d)| (n.as_str(), d.as_slice()))).map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
+    let key = SigningKey::latest(scope, keys.iter().map(|(n, d)| (n.as_str(), d.as_slice())))
+        .map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
     let Some(key) = key else {
         let e = TokenError::signing_key_not_found(scope, "1");
-        return Err(ApiError::new(StatusCode::NOT_FOUND, "Signing Key not found", e.to_string()));
+        return Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            "Signing Key not found",
+            e.to_string(),
+        ));
     };
-    let token = issue(claims, &key, life, now().system_time()).map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
+    let token = issue(claims, &key, life, now().system_time())
+        .map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
     call.caller.record_token(&action, &token);
     Ok(body::with_type(StatusCode::OK, "text/plain", token.into_bytes()).into())
 }

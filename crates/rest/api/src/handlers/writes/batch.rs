@@ -1,6 +1,7 @@
 //! `POST /_batch`: writes and deletions that are validated together and committed as one command.
 //!
-//! A request becomes a [`Plan`], and [`check`] turns that into operations without proposing them. Rollbacks and previews use the same steps.
+//! A request becomes a [`Plan`], and [`check`] turns that into operations without proposing them.
+//! Rollbacks and previews use the same steps.
 
 mod check;
 mod plan;
@@ -29,33 +30,63 @@ pub const MAX_BODY: usize = 4 << 20;
 /// The limit of a message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
-/// Checks access and validity of a request against a world. Nothing is proposed, and the result of a preview must never be.
+/// Checks access and validity of a request against a world. Nothing is proposed, and the result of
+/// a preview must never be.
 ///
 /// # Errors
 /// The caller may not write one of the resources, or some of them are not valid.
-pub async fn check(call: &Call, world: &World, request: &BatchRequest, is_preview: bool) -> Result<Checked, ApiError> {
-    let checked = check_plan(call, world, Plan { is_preview, ..Plan::of(call, world, request)? }).await?;
+pub async fn check(
+    call: &Call,
+    world: &World,
+    request: &BatchRequest,
+    is_preview: bool,
+) -> Result<Checked, ApiError> {
+    let checked = check_plan(
+        call,
+        world,
+        Plan {
+            is_preview,
+            ..Plan::of(call, world, request)?
+        },
+    )
+    .await?;
     check_preconditions(world, request, &checked.result)?;
     Ok(checked)
 }
 
-/// The operations demand the versions of this world, so what holds here holds when they are applied. Only the batch's own resources may be
-/// named, because the caller's access to others is not checked.
-fn check_preconditions(world: &World, request: &BatchRequest, result: &BatchResult) -> Result<(), ApiError> {
+/// The operations demand the versions of this world, so what holds here holds when they are
+/// applied. Only the batch's own resources may be named, because the caller's access to others is
+/// not checked.
+fn check_preconditions(
+    world: &World,
+    request: &BatchRequest,
+    result: &BatchResult,
+) -> Result<(), ApiError> {
     let own: BTreeSet<&ResourceId> = result.items.iter().map(|item| &item.id).collect();
     for Precondition { id, etag: wanted } in &request.preconditions {
         let key = key_of(id)?;
         let id = ResourceId::from(&key);
         if !own.contains(&id) {
-            return Err(ApiError::bad_request(format!("bad request: a precondition names {id}, which the batch neither writes nor deletes")));
+            return Err(ApiError::bad_request(format!(
+                "bad request: a precondition names {id}, which the batch neither writes nor \
+                 deletes"
+            )));
         }
         let problem = match (world.get(&key), wanted) {
             (Some(_), None) => "exists already",
             (None, Some(_)) => "was deleted",
-            (Some(stored), Some(wanted)) if etag(stored.version).as_bytes() != wanted.as_bytes() => "has changed",
+            (Some(stored), Some(wanted))
+                if etag(stored.version).as_bytes() != wanted.as_bytes() =>
+            {
+                "has changed"
+            }
             _ => continue,
         };
-        return Err(ApiError::new(StatusCode::PRECONDITION_FAILED, TITLE, format!("{id} {problem}: read it again")));
+        return Err(ApiError::new(
+            StatusCode::PRECONDITION_FAILED,
+            TITLE,
+            format!("{id} {problem}: read it again"),
+        ));
     }
     Ok(())
 }
@@ -63,13 +94,21 @@ fn check_preconditions(world: &World, request: &BatchRequest, result: &BatchResu
 /// Checks the length of a reason for the history.
 pub fn check_message(message: &str) -> Result<(), ApiError> {
     if message.len() > MAX_MESSAGE {
-        return Err(ApiError::bad_request(format!("bad request: the message has {} bytes, the limit is {MAX_MESSAGE}", message.len())));
+        return Err(ApiError::bad_request(format!(
+            "bad request: the message has {} bytes, the limit is {MAX_MESSAGE}",
+            message.len()
+        )));
     }
     Ok(())
 }
 
 /// Commits what `checked` makes of the newest world, and starts over if another write came first.
-pub async fn commit<F>(call: &Call, dry_run: bool, message: &str, checked: impl Fn(World) -> F) -> Result<BatchResult, ApiError>
+pub async fn commit<F>(
+    call: &Call,
+    dry_run: bool,
+    message: &str,
+    checked: impl Fn(World) -> F,
+) -> Result<BatchResult, ApiError>
 where
     F: Future<Output = Result<Checked, ApiError>>,
 {
@@ -77,7 +116,11 @@ where
     let mut attempt = 0;
     loop {
         let world = World::clone(&*call.fresh_world().await?);
-        let Checked { ops, after, mut result } = checked(world).await?;
+        let Checked {
+            ops,
+            after,
+            mut result,
+        } = checked(world).await?;
         // A write that waits for the store keeps no world alive.
         drop(after);
         if dry_run || ops.is_empty() {
@@ -89,7 +132,13 @@ where
             (None, _) => message.to_owned(),
         };
         attempt += 1;
-        match call.caller.clone().with_note(note).commit(call.state.replicator.new_id(), ops).await {
+        match call
+            .caller
+            .clone()
+            .with_note(note)
+            .commit(call.state.replicator.new_id(), ops)
+            .await
+        {
             Ok(applied) => {
                 (result.written, result.revision) = (true, applied.index);
                 return Ok(result);
@@ -101,12 +150,26 @@ where
 }
 
 /// `POST /_batch`
-pub async fn post(call: Call, body: Unparsed<Json<BatchRequest>>) -> Result<Json<BatchResult>, ApiError> {
+pub async fn post(
+    call: Call,
+    body: Unparsed<Json<BatchRequest>>,
+) -> Result<Json<BatchResult>, ApiError> {
     let (state, bytes) = (call.state.clone(), body.0.clone());
     let work = Box::pin(async move {
         let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
         let (call, request) = (&call, &request);
-        commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request, false).await }).await
+        commit(
+            call,
+            request.dry_run,
+            &request.message,
+            |world| async move { check(call, &world, request, false).await },
+        )
+        .await
     });
-    state.load.work(&bytes, work).await.map_err(ApiError::busy)?.map(Json)
+    state
+        .load
+        .work(&bytes, work)
+        .await
+        .map_err(ApiError::busy)?
+        .map(Json)
 }

@@ -1,4 +1,5 @@
-//! `POST /_rollback`. A rollback is a batch that is read from the version history, so it passes the same checks as any other write.
+//! `POST /_rollback`. A rollback is a batch that is read from the version history, so it passes the
+//! same checks as any other write.
 
 use crate::{
     base::{auth::Action, call::Call, error::ApiError, reply::Json},
@@ -24,35 +25,79 @@ fn refused(detail: String) -> ApiError {
 fn previous_revision(world: &World, key: &Key) -> Result<u64, ApiError> {
     let id = ResourceId::from(key);
     match world.versions().edits().rev().find(|edit| edit.key == *key) {
-        None => Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, format!("the history has no change of {id}"))),
-        Some(edit) if edit.after != After::Next => {
-            Err(ApiError::new(StatusCode::GONE, TITLE, format!("the history no longer has the latest change of {id}: give a revision")))
-        }
-        Some(edit) if edit.before.is_none() => Err(refused(format!("the latest change created {id}: delete it, or give a revision"))),
+        None => Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            TITLE,
+            format!("the history has no change of {id}"),
+        )),
+        Some(edit) if edit.after != After::Next => Err(ApiError::new(
+            StatusCode::GONE,
+            TITLE,
+            format!("the history no longer has the latest change of {id}: give a revision"),
+        )),
+        Some(edit) if edit.before.is_none() => Err(refused(format!(
+            "the latest change created {id}: delete it, or give a revision"
+        ))),
         Some(edit) => Ok(edit.revision - 1),
     }
 }
 
-fn of_resource(call: &Call, world: &World, key: Key, revision: Option<u64>) -> Result<(u64, Targets), ApiError> {
-    call.caller.require(Action::get(key.kind, &key.mesh, &key.name))?;
+fn of_resource(
+    call: &Call,
+    world: &World,
+    key: Key,
+    revision: Option<u64>,
+) -> Result<(u64, Targets), ApiError> {
+    call.caller
+        .require(Action::get(key.kind, &key.mesh, &key.name))?;
     require_versioned(world, &key)?;
     let revision = revision.map_or_else(|| previous_revision(world, &key), Ok)?;
-    let version = world.version_at(&key, revision).map_err(|e| uncovered(TITLE, e))?;
-    if version.is_none() && world.get(&key).is_none() && !world.versions().edits().any(|edit| edit.key == key) {
-        return Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, format!("there is no {}, now or in the history", ResourceId::from(&key))));
+    let version = world
+        .version_at(&key, revision)
+        .map_err(|e| uncovered(TITLE, e))?;
+    if version.is_none()
+        && world.get(&key).is_none()
+        && !world.versions().edits().any(|edit| edit.key == key)
+    {
+        return Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            TITLE,
+            format!(
+                "there is no {}, now or in the history",
+                ResourceId::from(&key)
+            ),
+        ));
     }
     Ok((revision, Targets::from([(key, version)])))
 }
 
-fn of_mesh(call: &Call, world: &World, mesh: &str, revision: u64, keep_mesh: bool) -> Result<Targets, ApiError> {
+fn of_mesh(
+    call: &Call,
+    world: &World,
+    mesh: &str,
+    revision: u64,
+    keep_mesh: bool,
+) -> Result<Targets, ApiError> {
     // Its errors name whichever resources have changed.
     call.caller.require(Action::Inspect { mesh: Some(mesh) })?;
-    let mut targets = world.versions_at(Some(mesh), revision).map_err(|e| uncovered(TITLE, e))?;
+    let mut targets = world
+        .versions_at(Some(mesh), revision)
+        .map_err(|e| uncovered(TITLE, e))?;
     let mesh_key = Key::new(Kind::Mesh, "", mesh);
     if world.get(&mesh_key).is_none() && targets.get(&mesh_key).is_none_or(Option::is_none) {
-        return Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, format!("there is no mesh {mesh:?}, now or at revision {revision}")));
+        return Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            TITLE,
+            format!("there is no mesh {mesh:?}, now or at revision {revision}"),
+        ));
     }
-    targets.retain(|key, _| if *key == mesh_key { !keep_mesh } else { key.kind.is_mesh_scoped() });
+    targets.retain(|key, _| {
+        if *key == mesh_key {
+            !keep_mesh
+        } else {
+            key.kind.is_mesh_scoped()
+        }
+    });
     Ok(targets)
 }
 
@@ -61,7 +106,10 @@ pub(super) fn as_request(version: &Resource) -> Decoded {
     Decoded {
         type_name: version.kind().name().to_owned(),
         name: version.name().to_owned(),
-        mesh: version.kind().is_mesh_scoped().then(|| version.mesh().to_owned()),
+        mesh: version
+            .kind()
+            .is_mesh_scoped()
+            .then(|| version.mesh().to_owned()),
         labels: ikada_model::Labels::clone(&version.labels),
         spec: version.spec.clone(),
         unheeded: Vec::new(),
@@ -72,45 +120,100 @@ pub(super) fn as_request(version: &Resource) -> Decoded {
 ///
 /// # Errors
 /// The history does not cover the revision, or one of the earlier versions cannot be written now.
-pub async fn check(call: &Call, world: &World, request: &RollbackRequest) -> Result<Checked, ApiError> {
+pub async fn check(
+    call: &Call,
+    world: &World,
+    request: &RollbackRequest,
+) -> Result<Checked, ApiError> {
     let (revision, targets) = match (&request.resource, &request.mesh, request.revision) {
         (Some(id), None, revision) => of_resource(call, world, key_of(id)?, revision)?,
-        (None, Some(mesh), Some(revision)) => (revision, of_mesh(call, world, mesh, revision, request.keep_mesh)?),
-        _ => return Err(ApiError::bad_request("bad request: a rollback needs either a resource, or a mesh and a revision")),
+        (None, Some(mesh), Some(revision)) => (
+            revision,
+            of_mesh(call, world, mesh, revision, request.keep_mesh)?,
+        ),
+        _ => {
+            return Err(ApiError::bad_request(
+                "bad request: a rollback needs either a resource, or a mesh and a revision",
+            ));
+        }
     };
-    let (mut plan, mut skipped) = (Plan { to_revision: Some(revision), ..Plan::default() }, Vec::new());
+    let (mut plan, mut skipped) = (
+        Plan {
+            to_revision: Some(revision),
+            ..Plan::default()
+        },
+        Vec::new(),
+    );
     for (key, target) in targets {
         let (id, current) = (ResourceId::from(&key), world.current_version(&key));
-        if target.as_ref().map(|r| (&r.spec, &*r.labels)) == current.as_ref().map(|r| (&r.spec, &*r.labels)) {
+        if target.as_ref().map(|r| (&r.spec, &*r.labels))
+            == current.as_ref().map(|r| (&r.spec, &*r.labels))
+        {
             continue;
         }
-        if !target.iter().chain(&current).all(|r| is_local(&call.state, r)) {
+        if !target
+            .iter()
+            .chain(&current)
+            .all(|r| is_local(&call.state, r))
+        {
             if request.resource.is_some() {
-                let is_of_kubernetes = target.iter().chain(&current).any(|r| r.kubernetes_uid().is_some());
-                let owner = if is_of_kubernetes { "Kubernetes" } else { "another control plane" };
-                return Err(refused(format!("{id} belongs to {owner}: roll it back there")));
+                let is_of_kubernetes = target
+                    .iter()
+                    .chain(&current)
+                    .any(|r| r.kubernetes_uid().is_some());
+                let owner = if is_of_kubernetes {
+                    "Kubernetes"
+                } else {
+                    "another control plane"
+                };
+                return Err(refused(format!(
+                    "{id} belongs to {owner}: roll it back there"
+                )));
             }
-            skipped.extend(call.caller.reads(&key).then(|| BatchItem { id, outcome: ItemOutcome::Skipped, warnings: Vec::new() }));
+            skipped.extend(call.caller.reads(&key).then(|| BatchItem {
+                id,
+                outcome: ItemOutcome::Skipped,
+                warnings: Vec::new(),
+            }));
             continue;
         }
         match target {
             Some(version) => drop(plan.puts.insert(key, as_request(&version))),
             None if key.kind == Kind::Mesh => {
-                return Err(refused(format!("{id} did not exist at revision {revision}, and a rollback deletes no mesh")));
+                return Err(refused(format!(
+                    "{id} did not exist at revision {revision}, and a rollback deletes no mesh"
+                )));
             }
             None => drop(plan.deletes.insert(key)),
         }
     }
     let mut checked = batch::check_plan(call, world, plan).await?;
-    for item in checked.result.items.iter_mut().filter(|item| item.id.kind == Kind::Mesh.name() && item.outcome == ItemOutcome::Created) {
-        item.warnings.push("the history has no Secrets, so the mesh gets new keys and its proxies need new tokens".to_owned());
+    for item in
+        checked.result.items.iter_mut().filter(|item| {
+            item.id.kind == Kind::Mesh.name() && item.outcome == ItemOutcome::Created
+        })
+    {
+        item.warnings.push(
+            "the history has no Secrets, so the mesh gets new keys and its proxies need new tokens"
+                .to_owned(),
+        );
     }
     checked.result.items.extend(skipped);
     Ok(checked)
 }
 
 /// `POST /_rollback`
-pub async fn post(call: Call, Json(request): Json<RollbackRequest>) -> Result<Json<BatchResult>, ApiError> {
+pub async fn post(
+    call: Call,
+    Json(request): Json<RollbackRequest>,
+) -> Result<Json<BatchResult>, ApiError> {
     let (call, request) = (&call, &request);
-    batch::commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request).await }).await.map(Json)
+    batch::commit(
+        call,
+        request.dry_run,
+        &request.message,
+        |world| async move { check(call, &world, request).await },
+    )
+    .await
+    .map(Json)
 }

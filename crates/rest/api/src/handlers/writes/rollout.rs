@@ -17,13 +17,30 @@ const MAX_MESHES: usize = 8192;
 
 /// `GET /_rollout`
 pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
-    let revision = revision_param(&call, "revision")?.ok_or_else(|| ApiError::bad_request("bad request: \"revision\" is required"))?;
+    let revision = revision_param(&call, "revision")?
+        .ok_or_else(|| ApiError::bad_request("bad request: \"revision\" is required"))?;
     let meshes = call.query.get("meshes").unwrap_or_default();
     if meshes.len() > MAX_MESHES {
-        return Err(ApiError::bad_request(format!("bad request: \"meshes\" may have {MAX_MESHES} bytes; leave it out to ask about all meshes")));
+        return Err(ApiError::bad_request(format!(
+            "bad request: \"meshes\" may have {MAX_MESHES} bytes; leave it out to ask about all \
+             meshes"
+        )));
     }
-    let source = call.state.rollouts.as_ref().ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
-    let mut rollout = source.rollout(revision, meshes.split(',').filter(|mesh| !mesh.is_empty()).map(str::to_owned).collect()).await;
+    let source = call
+        .state
+        .rollouts
+        .as_ref()
+        .ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
+    let mut rollout = source
+        .rollout(
+            revision,
+            meshes
+                .split(',')
+                .filter(|mesh| !mesh.is_empty())
+                .map(str::to_owned)
+                .collect(),
+        )
+        .await;
     hide_unreadable(&call.caller, &mut rollout);
     Ok(Json(rollout))
 }
@@ -31,12 +48,23 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
 /// Hides the names and errors of the proxies and zones that a caller may not read.
 pub(super) fn hide_unreadable(caller: &Caller, rollout: &mut Rollout) {
     for proxy in &mut rollout.proxies {
-        let kinds: &[Kind] = if proxy.mesh.is_empty() { &[Kind::ZoneIngress, Kind::ZoneEgress] } else { &[Kind::Dataplane] };
-        if !kinds.iter().all(|kind| caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name))) {
+        let kinds: &[Kind] = if proxy.mesh.is_empty() {
+            &[Kind::ZoneIngress, Kind::ZoneEgress]
+        } else {
+            &[Kind::Dataplane]
+        };
+        if !kinds
+            .iter()
+            .all(|kind| caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name)))
+        {
             (proxy.mesh, proxy.name, proxy.reason) = (String::new(), "(hidden)".to_owned(), None);
         }
     }
-    for zone in rollout.zones.iter_mut().filter(|zone| !caller.reads(&Key::new(Kind::Zone, "", &zone.name))) {
+    for zone in rollout
+        .zones
+        .iter_mut()
+        .filter(|zone| !caller.reads(&Key::new(Kind::Zone, "", &zone.name)))
+    {
         zone.reason = None;
     }
 }

@@ -25,33 +25,51 @@ use ikada_world::{Applied, CommandId, Expect, Op, OpResult, ProposeError, Reason
 use sha2::{Digest, Sha256};
 use tracing::{Instrument, field};
 
-/// How often a write is built anew after somebody else changed the resource in between. PUT is last-writer-wins on the wire.
+/// How often a write is built anew after somebody else changed the resource in between. PUT is
+/// last-writer-wins on the wire.
 pub const ATTEMPTS: u32 = 5;
 
 /// Where the idempotency keys of a request's commands come from.
 pub struct Ids {
-    /// With a client's header: what all requests begin with that it may repeat, and digest of that and the body.
+    /// With a client's header: what all requests begin with that it may repeat, and digest of that
+    /// and the body.
     fixed: Option<([u8; 8], Sha256)>,
 }
 
 /// The first bytes of a digest.
 fn first<const N: usize>(digest: Sha256) -> [u8; N] {
     let mut out = [0; N];
-    out.iter_mut().zip(digest.finalize()).for_each(|(a, b)| *a = b);
+    out.iter_mut()
+        .zip(digest.finalize())
+        .for_each(|(a, b)| *a = b);
     out
 }
 
 impl Ids {
-    /// `header` is `Idempotency-Key`. The same key of another user, on another path, with another method or precondition is another command;
-    /// with another body it is a mistake, see [`Ids::check`].
-    pub fn new(header: Option<&[u8]>, user: &User, method: &str, path: &str, body: &[u8], wanted: Precondition) -> Self {
+    /// `header` is `Idempotency-Key`. The same key of another user, on another path, with another
+    /// method or precondition is another command; with another body it is a mistake, see
+    /// [`Ids::check`].
+    pub fn new(
+        header: Option<&[u8]>,
+        user: &User,
+        method: &str,
+        path: &str,
+        body: &[u8],
+        wanted: Precondition,
+    ) -> Self {
         let fixed = header.filter(|h| !h.is_empty()).map(|header| {
             let mut h = Sha256::new();
             let add = |h: &mut Sha256, part: &[u8]| {
                 h.update((part.len() as u64).to_le_bytes());
                 h.update(part);
             };
-            for part in [header, user.name.as_bytes(), method.as_bytes(), path.as_bytes(), format!("{wanted:?}").as_bytes()] {
+            for part in [
+                header,
+                user.name.as_bytes(),
+                method.as_bytes(),
+                path.as_bytes(),
+                format!("{wanted:?}").as_bytes(),
+            ] {
                 add(&mut h, part);
             }
             let prefix = first(h.clone());
@@ -60,18 +78,23 @@ impl Ids {
         });
         Ids { fixed }
     }
-    /// Key of an attempt: a repeated request walks through the same keys and so finds the outcome of the first.
+    /// Key of an attempt: a repeated request walks through the same keys and so finds the outcome
+    /// of the first.
     fn id(&self, state: &ApiState, attempt: u32) -> CommandId {
-        self.fixed_id(attempt).unwrap_or_else(|| state.replicator.new_id())
+        self.fixed_id(attempt)
+            .unwrap_or_else(|| state.replicator.new_id())
     }
     fn fixed_id(&self, attempt: u32) -> Option<CommandId> {
         let (prefix, h) = self.fixed.as_ref()?;
         let rest: [u8; 8] = first(h.clone().chain_update(attempt.to_le_bytes()));
         let mut id = [0; 16];
-        id.iter_mut().zip(prefix.iter().chain(&rest)).for_each(|(a, b)| *a = *b);
+        id.iter_mut()
+            .zip(prefix.iter().chain(&rest))
+            .for_each(|(a, b)| *a = *b);
         Some(id)
     }
-    /// Whether a write goes to the store although its precondition fails now. The store may then meet a resource that no role was checked against.
+    /// Whether a write goes to the store although its precondition fails now. The store may then
+    /// meet a resource that no role was checked against.
     fn asks_store(&self, caller: &Caller) -> bool {
         self.fixed.is_some() && !caller.is_limited()
     }
@@ -80,17 +103,27 @@ impl Ids {
     /// # Errors
     /// 422 when the key came before with another body.
     fn check(&self, world: &World) -> Result<Option<Applied>, ApiError> {
-        let Some((prefix, _)) = &self.fixed else { return Ok(None) };
-        let own: Vec<CommandId> = (0..ATTEMPTS).filter_map(|attempt| self.fixed_id(attempt)).collect();
+        let Some((prefix, _)) = &self.fixed else {
+            return Ok(None);
+        };
+        let own: Vec<CommandId> = (0..ATTEMPTS)
+            .filter_map(|attempt| self.fixed_id(attempt))
+            .collect();
         if world.remembered(prefix).any(|id| !own.contains(id)) {
-            let detail = "this Idempotency-Key was used for this resource with another body: a new write needs a new key";
-            return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, title::PROCESS, detail));
+            let detail = "this Idempotency-Key was used for this resource with another body: a \
+                          new write needs a new key";
+            return Err(ApiError::new(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                title::PROCESS,
+                detail,
+            ));
         }
         Ok(own.iter().find_map(|id| world.outcome(id)?.ok()))
     }
 }
 
-/// What the client demands of the stored resource (RFC 9110 §13.1.1, §13.1.2); the entity tag of a resource is the revision that wrote it last.
+/// What the client demands of the stored resource (RFC 9110 §13.1.1, §13.1.2); the entity tag of a
+/// resource is the revision that wrote it last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
     /// Nothing: the last writer wins, as in Kuma.
@@ -104,7 +137,8 @@ pub enum Precondition {
 }
 
 impl Precondition {
-    /// Of a request's headers. Errors for lists of tags, weak tags, and tags that this API never made.
+    /// Of a request's headers. Errors for lists of tags, weak tags, and tags that this API never
+    /// made.
     pub fn parse(headers: &HeaderMap) -> Result<Self, ApiError> {
         let text = |k| headers.get(k).map(|v| v.to_str().unwrap_or("").trim());
         match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
@@ -116,8 +150,16 @@ impl Precondition {
                 .and_then(|t| t.strip_suffix('"'))
                 .and_then(|t| t.parse().ok())
                 .map(Precondition::Version)
-                .ok_or_else(|| ApiError::bad_request("bad request: \"If-Match\" must be * or one ETag as a GET of the resource shows it")),
-            _ => Err(ApiError::bad_request("bad request: a write takes \"If-Match\" or \"If-None-Match: *\", not both and no tags in the latter")),
+                .ok_or_else(|| {
+                    ApiError::bad_request(
+                        "bad request: \"If-Match\" must be * or one ETag as a GET of the resource \
+                         shows it",
+                    )
+                }),
+            _ => Err(ApiError::bad_request(
+                "bad request: a write takes \"If-Match\" or \"If-None-Match: *\", not both and no \
+                 tags in the latter",
+            )),
         }
     }
     fn holds(self, current: Option<&Resource>) -> bool {
@@ -140,15 +182,29 @@ impl Precondition {
 }
 
 fn precondition_failed(title: &str) -> ApiError {
-    ApiError::new(StatusCode::PRECONDITION_FAILED, title, "the resource is not in the state that the precondition demands: read it again")
+    ApiError::new(
+        StatusCode::PRECONDITION_FAILED,
+        title,
+        "the resource is not in the state that the precondition demands: read it again",
+    )
 }
 
 fn is_unmet(e: &ProposeError) -> bool {
-    matches!(e, ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists | Reason::NotFound))
+    matches!(
+        e,
+        ProposeError::Rejected(r) if matches!(
+            r.reason,
+            Reason::Conflict | Reason::AlreadyExists | Reason::NotFound
+        )
+    )
 }
 
 async fn fresh(state: &ApiState, title: &str) -> Result<std::sync::Arc<World>, ApiError> {
-    state.replicator.linearizable().await.map_err(|e| ApiError::from_store(title, &e))
+    state
+        .replicator
+        .linearizable()
+        .await
+        .map_err(|e| ApiError::from_store(title, &e))
 }
 
 fn decode_body(kind: Kind, bytes: &[u8]) -> Result<Decoded, ApiError> {
@@ -163,14 +219,27 @@ pub fn decode_error(error: DecodeError) -> ApiError {
 }
 
 pub fn is_race(e: &ProposeError) -> bool {
-    matches!(e, ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists))
+    matches!(
+        e,
+        ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists)
+    )
 }
 
 fn written(status: StatusCode, applied: &Applied, texts: WarningTexts) -> Response {
-    let WarningTexts { body: warnings, lasting, transient } = texts;
+    let WarningTexts {
+        body: warnings,
+        lasting,
+        transient,
+    } = texts;
     let count = HeaderValue::from(lasting.len());
-    let mut response = if warnings.is_empty() { body::nothing(status) } else { body::json(status, &WriteResult { warnings }) };
-    response.headers_mut().insert(REVISION, HeaderValue::from(applied.index));
+    let mut response = if warnings.is_empty() {
+        body::nothing(status)
+    } else {
+        body::json(status, &WriteResult { warnings })
+    };
+    response
+        .headers_mut()
+        .insert(REVISION, HeaderValue::from(applied.index));
     if let Some(value) = warning_value(&[lasting, transient].concat()) {
         response.headers_mut().insert(WARNING, value);
         response.headers_mut().insert(LASTING_WARNINGS, count);
@@ -179,14 +248,23 @@ fn written(status: StatusCode, applied: &Applied, texts: WarningTexts) -> Respon
 }
 
 fn stored(applied: &Applied, texts: WarningTexts) -> Response {
-    let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
+    let status = if applied.results.first() == Some(&OpResult::Created) {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
     let mut response = written(status, applied, texts);
-    response.headers_mut().insert(header::ETAG, etag(applied.index));
+    response
+        .headers_mut()
+        .insert(header::ETAG, etag(applied.index));
     response
 }
 
 /// `PUT …/{name}`
-pub async fn put(call: Call, body: Unparsed<ResourceToWrite>) -> Result<Prepared<Written>, ApiError> {
+pub async fn put(
+    call: Call,
+    body: Unparsed<ResourceToWrite>,
+) -> Result<Prepared<Written>, ApiError> {
     change(call, Some(body.0)).await
 }
 
@@ -200,24 +278,55 @@ async fn change(call: Call, body: Option<Bytes>) -> Result<Prepared<Written>, Ap
     let (state, key, parts) = (call.state.clone(), call.target.key(), &call.parts);
     let bytes = body.clone().unwrap_or_default();
     let wanted = Precondition::parse(&parts.headers)?;
-    let header = parts.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
-    let ids = Ids::new(header, &call.caller.user, parts.method.as_str(), parts.uri.path(), &bytes, wanted);
-    let span = tracing::debug_span!(target: "ikada_trace", "write", method = %parts.method, %key, revision = field::Empty, status = field::Empty);
+    let header = parts
+        .headers
+        .get(IDEMPOTENCY_KEY)
+        .map(HeaderValue::as_bytes);
+    let ids = Ids::new(
+        header,
+        &call.caller.user,
+        parts.method.as_str(),
+        parts.uri.path(),
+        &bytes,
+        wanted,
+    );
+    let span = tracing::debug_span!(
+        target: "ikada_trace",
+        "write",
+        method = %parts.method,
+        %key,
+        revision = field::Empty,
+        status = field::Empty
+    );
     let written = Box::pin(async move {
         match body {
             Some(body) => store(&call, &key, &body, &ids, wanted).await,
             None => remove(&call, &key, &ids, wanted).await,
         }
     });
-    let response = state.load.work(&bytes, written.instrument(span.clone())).await.map_err(ApiError::busy)??;
+    let response = state
+        .load
+        .work(&bytes, written.instrument(span.clone()))
+        .await
+        .map_err(ApiError::busy)??;
     span.record("status", response.status().as_u16());
-    if let Some(revision) = response.headers().get(REVISION).and_then(|v| v.to_str().ok()) {
+    if let Some(revision) = response
+        .headers()
+        .get(REVISION)
+        .and_then(|v| v.to_str().ok())
+    {
         span.record("revision", revision);
     }
     Ok(response.into())
 }
 
-async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondition) -> Result<Response, ApiError> {
+async fn store(
+    call: &Call,
+    key: &Key,
+    bytes: &[u8],
+    ids: &Ids,
+    wanted: Precondition,
+) -> Result<Response, ApiError> {
     let (state, caller) = (&*call.state, &call.caller);
     let _turn = state.turns.of(key).await;
     let (admission, mut world) = (Admission::of(state), fresh(state, title::FIND).await?);
@@ -226,8 +335,15 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
         // The first request was allowed with this body, and nothing is written now.
         caller.require(Action::put(key))?;
         let decoded = decode_body(key.kind, bytes)?;
-        let warnings = ikada_admission::warnings(admission.context(&world), WriteRequest::decoded(Origin::Rest, key, &decoded), None);
-        return Ok(stored(&applied, WarningTexts::of(caller, key.kind, warnings)));
+        let warnings = ikada_admission::warnings(
+            admission.context(&world),
+            WriteRequest::decoded(Origin::Rest, key, &decoded),
+            None,
+        );
+        return Ok(stored(
+            &applied,
+            WarningTexts::of(caller, key.kind, warnings),
+        ));
     }
     require_mesh(&world, key.kind, &key.mesh)?;
     let decoded = decode_body(key.kind, bytes)?;
@@ -235,15 +351,33 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
         let current = world.get(key).cloned();
         let title = put_title(current.as_deref());
         let request = WriteRequest::decoded(Origin::Rest, key, &decoded);
-        let candidate = Candidate::new(admission.context(&world), request).map_err(|e| rejected(title, e))?;
-        caller.require(Action::Write { key, stored: current.as_deref(), new: Some(candidate.resource()) })?;
-        // A repeated request is asked of the store in any case: the first may have made the precondition untrue.
+        let candidate =
+            Candidate::new(admission.context(&world), request).map_err(|e| rejected(title, e))?;
+        caller.require(Action::Write {
+            key,
+            stored: current.as_deref(),
+            new: Some(candidate.resource()),
+        })?;
+        // A repeated request is asked of the store in any case: the first may have made the
+        // precondition untrue.
         if !wanted.holds(current.as_deref()) && !ids.asks_store(caller) {
             return Err(precondition_failed(title));
         }
         let mut admitted = candidate.admit().await.map_err(|e| rejected(title, e))?;
-        Box::pin(super::external_ca::try_secret(&world, &admission.settings, &admitted.put)).await.map_err(|e| rejected(title, e))?;
-        Box::pin(super::external_ca::try_out(&world, &admission.settings, &admitted.put)).await.map_err(|e| rejected(title, e))?;
+        Box::pin(super::external_ca::try_secret(
+            &world,
+            &admission.settings,
+            &admitted.put,
+        ))
+        .await
+        .map_err(|e| rejected(title, e))?;
+        Box::pin(super::external_ca::try_out(
+            &world,
+            &admission.settings,
+            &admitted.put,
+        ))
+        .await
+        .map_err(|e| rejected(title, e))?;
         let strict = wanted.expect(current.as_deref());
         admitted.put.expect = strict.unwrap_or(admitted.put.expect);
         let (warnings, ops) = (std::mem::take(&mut admitted.warnings), admitted.into_ops());
@@ -251,7 +385,12 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
         match caller.commit(ids.id(state, attempt), ops).await {
-            Ok(applied) => return Ok(stored(&applied, WarningTexts::of(caller, key.kind, warnings))),
+            Ok(applied) => {
+                return Ok(stored(
+                    &applied,
+                    WarningTexts::of(caller, key.kind, warnings),
+                ));
+            }
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
             Err(e) => return Err(ApiError::from_store(title, &e)),
@@ -260,28 +399,52 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
     Err(ApiError::internal(title::UPDATE, "no attempt was made"))
 }
 
-async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Result<Response, ApiError> {
+async fn remove(
+    call: &Call,
+    key: &Key,
+    ids: &Ids,
+    wanted: Precondition,
+) -> Result<Response, ApiError> {
     let (state, caller) = (&*call.state, &call.caller);
     let _turn = state.turns.of(key).await;
     for attempt in 0.. {
         let world = fresh(state, title::DELETE).await?;
         if let Some(applied) = ids.check(&world)? {
             caller.require(Action::delete(key))?;
-            return Ok(written(StatusCode::OK, &applied, WarningTexts::of(caller, key.kind, Vec::new())));
+            return Ok(written(
+                StatusCode::OK,
+                &applied,
+                WarningTexts::of(caller, key.kind, Vec::new()),
+            ));
         }
         // A zone's own resources outlive a mesh that the global deletes.
         if world.get(key).is_none() {
             require_mesh(&world, key.kind, &key.mesh)?;
         }
         let current = world.get(key).cloned();
-        caller.require(Action::Write { key, stored: current.as_deref(), new: None })?;
+        caller.require(Action::Write {
+            key,
+            stored: current.as_deref(),
+            new: None,
+        })?;
         if !wanted.holds(current.as_deref()) && !ids.asks_store(caller) {
-            return Err(if current.is_none() { ApiError::not_found(title::DELETE) } else { precondition_failed(title::DELETE) });
+            return Err(if current.is_none() {
+                ApiError::not_found(title::DELETE)
+            } else {
+                precondition_failed(title::DELETE)
+            });
         }
         let Deletion { mut ops, warnings } = match current.as_deref() {
-            Some(r) => admit_deletion(Admission::of(state).context(&world), Origin::Rest, r).map_err(|e| rejected(title::DELETE, e))?,
+            Some(r) => admit_deletion(Admission::of(state).context(&world), Origin::Rest, r)
+                .map_err(|e| rejected(title::DELETE, e))?,
             // A repeated request gets the answer of the first; a new one is rejected as not found.
-            None if ids.asks_store(caller) => Deletion { ops: vec![Op::Delete { key: key.clone(), expect: Expect::Exists }], warnings: Vec::new() },
+            None if ids.asks_store(caller) => Deletion {
+                ops: vec![Op::Delete {
+                    key: key.clone(),
+                    expect: Expect::Exists,
+                }],
+                warnings: Vec::new(),
+            },
             None => return Err(ApiError::not_found(title::DELETE)),
         };
         let strict = wanted.expect(current.as_deref());
@@ -296,8 +459,16 @@ async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Resu
         }
         caller.check_lock_out(&world, &ops)?;
         match caller.commit(ids.id(state, attempt), ops).await {
-            Ok(applied) => return Ok(written(StatusCode::OK, &applied, WarningTexts::of(caller, key.kind, warnings))),
-            Err(e) if strict.is_some() && is_race(&e) => return Err(precondition_failed(title::DELETE)),
+            Ok(applied) => {
+                return Ok(written(
+                    StatusCode::OK,
+                    &applied,
+                    WarningTexts::of(caller, key.kind, warnings),
+                ));
+            }
+            Err(e) if strict.is_some() && is_race(&e) => {
+                return Err(precondition_failed(title::DELETE));
+            }
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => {}
             Err(e) => return Err(ApiError::from_store(title::DELETE, &e)),
         }

@@ -16,7 +16,10 @@ use http::{StatusCode, Uri};
 use ikada_admission::hidden;
 use ikada_api_types::{
     common::Empty,
-    zone::{ConfirmRequest, JoinRequest, ProbeRequest, ProbeResults, RestoreRequest, SyncedResources, ZoneExport, ZoneLink, ZoneState},
+    zone::{
+        ConfirmRequest, JoinRequest, ProbeRequest, ProbeResults, RestoreRequest, SyncedResources,
+        ZoneExport, ZoneLink, ZoneState,
+    },
 };
 use ikada_model::{Key, Kind, Labels, Mode, Resource, kind::kds, labels::ORIGIN, rest};
 use ikada_pki::token::generate_signing_key;
@@ -32,16 +35,27 @@ const REVOCATIONS: &str = "zone-token-revocations";
 const PUBLIC_KEY: &str = "zone-token-signing-public-key-";
 
 fn parse<T: DeserializeOwned>(body: &Unparsed<Json<T>>) -> Result<T, ApiError> {
-    serde_json::from_slice(if body.0.is_empty() { b"{}" } else { &body.0[..] }).map_err(|e| invalid(format!("the body cannot be read: {e}")))
+    serde_json::from_slice(if body.0.is_empty() {
+        b"{}"
+    } else {
+        &body.0[..]
+    })
+    .map_err(|e| invalid(format!("the body cannot be read: {e}")))
 }
 
 async fn propose(call: &Call, ops: Vec<Op>) -> Result<(), ApiError> {
-    call.caller.commit(call.state.replicator.new_id(), ops).await.map(drop).map_err(|e| ApiError::from_store(TITLE, &e))
+    call.caller
+        .commit(call.state.replicator.new_id(), ops)
+        .await
+        .map(drop)
+        .map_err(|e| ApiError::from_store(TITLE, &e))
 }
 
 fn require_zone(call: &Call) -> Result<(), ApiError> {
     if call.state.options.mode == Mode::Global {
-        return Err(invalid("this is a global control plane: send this request to the zone's control plane"));
+        return Err(invalid(
+            "this is a global control plane: send this request to the zone's control plane",
+        ));
     }
     Ok(())
 }
@@ -49,13 +63,21 @@ fn require_zone(call: &Call) -> Result<(), ApiError> {
 /// The world on which a write builds.
 async fn begin_write(call: &Call) -> Result<Arc<World>, ApiError> {
     if call.state.options.read_only {
-        return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, TITLE, "this API is read-only (apiServer.readOnly)"));
+        return Err(ApiError::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            TITLE,
+            "this API is read-only (apiServer.readOnly)",
+        ));
     }
     call.fresh_world().await
 }
 
 fn decided(what: &str) -> Json<Empty> {
-    tracing::info!(target: "ikada_api::membership", what, "an operator has decided about the link between zone and global");
+    tracing::info!(
+        target: "ikada_api::membership",
+        what,
+        "an operator has decided about the link between zone and global"
+    );
     Json(Empty {})
 }
 
@@ -76,14 +98,20 @@ pub async fn get_synced(call: Call) -> Result<Json<SyncedResources>, ApiError> {
     recovery::synced(&call.state, world).await.map(Json)
 }
 
-pub async fn post_join(call: Call, body: Unparsed<Json<JoinRequest>>) -> Result<Json<Empty>, ApiError> {
+pub async fn post_join(
+    call: Call,
+    body: Unparsed<Json<JoinRequest>>,
+) -> Result<Json<Empty>, ApiError> {
     require_zone(&call)?;
     let world = begin_write(&call).await?;
     propose(&call, join(&call.state, &world, parse(&body)?)?).await?;
     Ok(decided("Join"))
 }
 
-pub async fn post_probe(call: Call, body: Unparsed<Json<ProbeRequest>>) -> Result<Json<ProbeResults>, ApiError> {
+pub async fn post_probe(
+    call: Call,
+    body: Unparsed<Json<ProbeRequest>>,
+) -> Result<Json<ProbeResults>, ApiError> {
     require_zone(&call)?;
     begin_write(&call).await?;
     let request = parse(&body)?;
@@ -98,15 +126,29 @@ pub async fn post_leave(call: Call, _: Unparsed<Json<Empty>>) -> Result<Json<Emp
     Ok(decided("Leave"))
 }
 
-pub async fn post_confirm(call: Call, body: Unparsed<Json<ConfirmRequest>>) -> Result<Json<Empty>, ApiError> {
+pub async fn post_confirm(
+    call: Call,
+    body: Unparsed<Json<ConfirmRequest>>,
+) -> Result<Json<Empty>, ApiError> {
     let world = begin_write(&call).await?;
-    propose(&call, recovery::confirm(&call.state, &world, parse(&body)?)?).await?;
+    propose(
+        &call,
+        recovery::confirm(&call.state, &world, parse(&body)?)?,
+    )
+    .await?;
     Ok(decided("Confirm"))
 }
 
-pub async fn post_restore(call: Call, body: Unparsed<Json<RestoreRequest>>) -> Result<Json<Empty>, ApiError> {
+pub async fn post_restore(
+    call: Call,
+    body: Unparsed<Json<RestoreRequest>>,
+) -> Result<Json<Empty>, ApiError> {
     let world = begin_write(&call).await?;
-    propose(&call, recovery::restore(&call.state, world, parse(&body)?).await?).await?;
+    propose(
+        &call,
+        recovery::restore(&call.state, world, parse(&body)?).await?,
+    )
+    .await?;
     Ok(decided("Restore"))
 }
 
@@ -118,55 +160,95 @@ fn status(state: &ApiState, world: &World) -> ZoneLink {
         None if zones::may_sync(world) => ZoneState::Member,
         None => ZoneState::Waiting,
     };
-    let insight = world.find(Kind::ZoneInsight, "", &state.options.zone).map(|i| i.spec.parsed());
+    let insight = world
+        .find(Kind::ZoneInsight, "", &state.options.zone)
+        .map(|i| i.spec.parsed());
     // From the first sync after the last join on.
-    let global = Peer::read(world, None).filter(|peer| !peer.heard_by.is_empty()).map(|peer| peer.deployment);
-    ZoneLink { name: state.options.zone.clone(), state: standing, global_cluster_id: global, zone_insight: insight.unwrap_or_default() }
+    let global = Peer::read(world, None)
+        .filter(|peer| !peer.heard_by.is_empty())
+        .map(|peer| peer.deployment);
+    ZoneLink {
+        name: state.options.zone.clone(),
+        state: standing,
+        global_cluster_id: global,
+        zone_insight: insight.unwrap_or_default(),
+    }
 }
 
 /// What a global has a say in. The keys of the cluster and of its users are not among it.
 fn concerned(world: &World) -> impl Iterator<Item = &Arc<Resource>> {
     let kinds = Kind::all().filter(|kind| {
         let d = kind.descriptor();
-        d.has(kds::CONSUMED_BY_ZONE) && !d.read_only && !matches!(kind, Kind::Config | Kind::GlobalSecret)
+        d.has(kds::CONSUMED_BY_ZONE)
+            && !d.read_only
+            && !matches!(kind, Kind::Config | Kind::GlobalSecret)
     });
-    kinds.flat_map(|kind| world.list(kind)).chain(world.find(Kind::GlobalSecret, "", REVOCATIONS))
+    kinds
+        .flat_map(|kind| world.list(kind))
+        .chain(world.find(Kind::GlobalSecret, "", REVOCATIONS))
 }
 
 fn digest(world: &World) -> String {
-    let all = concerned(world).fold(Sha256::new(), |all, r| all.chain_update(r.key.to_string()).chain_update(r.spec.text()));
-    all.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    let all = concerned(world).fold(Sha256::new(), |all, r| {
+        all.chain_update(r.key.to_string())
+            .chain_update(r.spec.text())
+    });
+    all.finalize()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
-/// `withoutKeys` has the resources with inline keys as a global of an earlier version shows them, which is with stand-ins even to administrators.
+/// `withoutKeys` has the resources with inline keys as a global of an earlier version shows them,
+/// which is with stand-ins even to administrators.
 fn export(world: &World) -> ZoneExport {
-    let items: Vec<Value> = concerned(world).map(|r| rest::to_value(r, &Value::Null)).collect();
+    let items: Vec<Value> = concerned(world)
+        .map(|r| rest::to_value(r, &Value::Null))
+        .collect();
     let hide = |(r, item): (&Arc<Resource>, &Value)| {
         let mut shown = item.clone();
         hidden::hide(r.kind(), r.spec.text(), &mut shown);
         (shown != *item).then_some(shown)
     };
     let without_keys: Vec<Value> = concerned(world).zip(&items).filter_map(hide).collect();
-    ZoneExport { digest: digest(world), items, without_keys }
+    ZoneExport {
+        digest: digest(world),
+        items,
+        without_keys,
+    }
 }
 
 fn relabelled(r: &Resource, change: impl FnOnce(&mut Labels)) -> Op {
     let mut labels = r.labels.clone();
     change(&mut labels);
-    Op::Put(Put { expect: Expect::Version(r.version), ..Put::new(r.key.clone(), labels, r.spec.clone()) })
+    Op::Put(Put {
+        expect: Expect::Version(r.version),
+        ..Put::new(r.key.clone(), labels, r.spec.clone())
+    })
 }
 
 fn check_access(state: &ApiState, access: &GlobalAccess) -> Result<(), ApiError> {
-    let configured = state.options.config["multizone"]["zone"]["globalAddress"].as_str().is_some_and(|address| !address.is_empty());
+    let configured = state.options.config["multizone"]["zone"]["globalAddress"]
+        .as_str()
+        .is_some_and(|address| !address.is_empty());
     if access.addresses.is_empty() && !configured {
-        return Err(invalid("neither the request nor multizone.zone.globalAddress says where the global is"));
+        return Err(invalid(
+            "neither the request nor multizone.zone.globalAddress says where the global is",
+        ));
     }
-    let usable = |address: &str| address.parse::<Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("grpc" | "grpcs")) && uri.port().is_some());
+    let usable = |address: &str| {
+        address.parse::<Uri>().is_ok_and(|uri| {
+            matches!(uri.scheme_str(), Some("grpc" | "grpcs")) && uri.port().is_some()
+        })
+    };
     if let Some(address) = access.addresses.iter().find(|address| !usable(address)) {
-        return Err(invalid(format!("{address:?} is no address of a global: write grpcs://HOST:PORT")));
+        return Err(invalid(format!(
+            "{address:?} is no address of a global: write grpcs://HOST:PORT"
+        )));
     }
     if !access.ca_pem.is_empty() {
-        ikada_pki::parse_chain(&access.ca_pem).map_err(|e| invalid(format!("the CA of the global cannot be used: {e}")))?;
+        ikada_pki::parse_chain(&access.ca_pem)
+            .map_err(|e| invalid(format!("the CA of the global cannot be used: {e}")))?;
     }
     Ok(())
 }
@@ -174,28 +256,43 @@ fn check_access(state: &ApiState, access: &GlobalAccess) -> Result<(), ApiError>
 fn join(state: &ApiState, world: &World, request: JoinRequest) -> Result<Vec<Op>, ApiError> {
     check_access(state, &request.global)?;
     if request.digest != digest(world) {
-        return Err(conflict("meshes, secrets or policies of the zone have changed since they were compared with the global's: join again"));
+        return Err(conflict(
+            "meshes, secrets or policies of the zone have changed since they were compared with \
+             the global's: join again",
+        ));
     }
     let mut ops = zones::join_deployment(world, request.global, request.global_cluster_id);
     for (mesh, name) in &request.replace_secrets {
-        let kind = if mesh.is_empty() { Kind::GlobalSecret } else { Kind::Secret };
+        let kind = if mesh.is_empty() {
+            Kind::GlobalSecret
+        } else {
+            Kind::Secret
+        };
         let secret = concerned(world)
             .find(|r| r.key == Key::new(kind, mesh, name))
             .ok_or_else(|| invalid(format!("there is no Secret {name:?} in mesh {mesh:?}")))?;
         // It serves until the global's arrives.
-        ops.push(relabelled(secret, |labels| drop(labels.insert(ORIGIN.to_owned(), "global".to_owned()))));
+        ops.push(relabelled(secret, |labels| {
+            drop(labels.insert(ORIGIN.to_owned(), "global".to_owned()))
+        }));
     }
     Ok(ops)
 }
 
-/// Ends the link, then makes meshes and secrets the zone's own. Policies and services keep name and origin, which decide about their order and
-/// their host names. Asked again, it does what is left to do.
+/// Ends the link, then makes meshes and secrets the zone's own. Policies and services keep name and
+/// origin, which decide about their order and their host names. Asked again, it does what is left
+/// to do.
 async fn leave(call: &Call) -> Result<(), ApiError> {
     propose(call, zones::leave()).await?;
     let world = call.fresh_world().await?;
-    let named_plainly = [Kind::Mesh, Kind::Secret, Kind::GlobalSecret].into_iter().flat_map(|kind| world.list(kind));
-    let of_global = named_plainly.filter(|r| r.label(ORIGIN) == Some("global") && !r.name().starts_with(PUBLIC_KEY));
-    let ops: Vec<Op> = of_global.map(|r| relabelled(r, |labels| drop(labels.remove(ORIGIN)))).collect();
+    let named_plainly = [Kind::Mesh, Kind::Secret, Kind::GlobalSecret]
+        .into_iter()
+        .flat_map(|kind| world.list(kind));
+    let of_global = named_plainly
+        .filter(|r| r.label(ORIGIN) == Some("global") && !r.name().starts_with(PUBLIC_KEY));
+    let ops: Vec<Op> = of_global
+        .map(|r| relabelled(r, |labels| drop(labels.remove(ORIGIN))))
+        .collect();
     // One at a time: a secret may be as large as a command.
     for op in ops {
         propose(call, vec![op]).await?;
@@ -203,15 +300,35 @@ async fn leave(call: &Call) -> Result<(), ApiError> {
     ensure_signing_key(call, &world).await
 }
 
-/// A key for tokens of zone proxies, with a serial above those of the global, whose tokens stay valid.
+/// A key for tokens of zone proxies, with a serial above those of the global, whose tokens stay
+/// valid.
 async fn ensure_signing_key(call: &Call, world: &World) -> Result<(), ApiError> {
-    let last = |prefix: &str| world.list(Kind::GlobalSecret).filter_map(|r| r.name().strip_prefix(prefix)?.parse::<u32>().ok()).max().unwrap_or(0);
+    let last = |prefix: &str| {
+        world
+            .list(Kind::GlobalSecret)
+            .filter_map(|r| r.name().strip_prefix(prefix)?.parse::<u32>().ok())
+            .max()
+            .unwrap_or(0)
+    };
     let (own, of_global) = (last(SIGNING_KEY), last(PUBLIC_KEY));
     if own > of_global {
         return Ok(());
     }
-    let made = tokio::task::spawn_blocking(generate_signing_key).await.map_err(|e| ApiError::internal(TITLE, e))?;
+    let made = tokio::task::spawn_blocking(generate_signing_key)
+        .await
+        .map_err(|e| ApiError::internal(TITLE, e))?;
     let spec = secrets::spec(made.map_err(|e| ApiError::internal(TITLE, e))?.as_bytes());
-    let key = Key::new(Kind::GlobalSecret, "", &format!("{SIGNING_KEY}{}", u64::from(of_global) + 1));
-    propose(call, vec![Op::Put(Put { expect: Expect::Absent, ..Put::new(key, Labels::new(), spec) })]).await
+    let key = Key::new(
+        Kind::GlobalSecret,
+        "",
+        &format!("{SIGNING_KEY}{}", u64::from(of_global) + 1),
+    );
+    propose(
+        call,
+        vec![Op::Put(Put {
+            expect: Expect::Absent,
+            ..Put::new(key, Labels::new(), spec)
+        })],
+    )
+    .await
 }

@@ -69,14 +69,27 @@ pub(super) struct View {
 }
 
 fn unavailable(detail: &str) -> ApiError {
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Could not compute the service map", detail)
+    ApiError::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "Could not compute the service map",
+        detail,
+    )
 }
 
 impl View {
     pub(super) async fn latest(mut self) -> Result<Arc<ServiceMap>, ApiError> {
-        let is_complete = timeout(READINGS_TIMEOUT, self.latest.wait_for(|latest| latest.is_complete)).await.is_ok();
+        let is_complete = timeout(
+            READINGS_TIMEOUT,
+            self.latest.wait_for(|latest| latest.is_complete),
+        )
+        .await
+        .is_ok();
         if !is_complete {
-            let _ = timeout(MAP_TIMEOUT, self.latest.wait_for(|latest| latest.map.is_some())).await;
+            let _ = timeout(
+                MAP_TIMEOUT,
+                self.latest.wait_for(|latest| latest.map.is_some()),
+            )
+            .await;
         }
         let map = self.latest.borrow().map.clone();
         map.ok_or_else(|| unavailable("the map is not ready yet; try again"))
@@ -85,23 +98,47 @@ impl View {
 
 impl Default for ServiceMaps {
     fn default() -> Self {
-        ServiceMaps { meshes: Mutex::default(), reading: Semaphore::new(1), computing: Semaphore::new(1), evaluating: Arc::new(Semaphore::new(1)) }
+        ServiceMaps {
+            meshes: Mutex::default(),
+            reading: Semaphore::new(1),
+            computing: Semaphore::new(1),
+            evaluating: Arc::new(Semaphore::new(1)),
+        }
     }
 }
 
 impl ServiceMaps {
-    /// Joins or starts the collection of a mesh. `user` is set if the caller may view statistics: without such a viewer, no proxy is read.
-    pub(super) fn view(&self, state: &Arc<ApiState>, mesh: &str, user: Option<&str>) -> Result<View, ApiError> {
+    /// Joins or starts the collection of a mesh. `user` is set if the caller may view statistics:
+    /// without such a viewer, no proxy is read.
+    pub(super) fn view(
+        &self,
+        state: &Arc<ApiState>,
+        mesh: &str,
+        user: Option<&str>,
+    ) -> Result<View, ApiError> {
         let mut meshes = self.meshes.lock();
         meshes.retain(|_, viewers| viewers.latest.has_changed().is_ok());
         if meshes.len() >= MAX_MESHES && !meshes.contains_key(mesh) {
-            return Err(unavailable(&format!("the maps of {MAX_MESHES} other meshes are open on this node; close one, or ask another node")));
+            return Err(unavailable(&format!(
+                "the maps of {MAX_MESHES} other meshes are open on this node; close one, or ask \
+                 another node"
+            )));
         }
         let viewers = meshes.entry(mesh.to_owned()).or_insert_with(|| {
             let (sender, latest) = watch::channel(Latest::default());
             let collection = Collection::new(state.clone(), mesh.to_owned());
-            tokio::spawn(state.stop.clone().run_until_cancelled_owned(collection.run(sender)));
-            Viewers { latest, last_request: Instant::now(), last_permitted_request: None, users: HashSet::new() }
+            tokio::spawn(
+                state
+                    .stop
+                    .clone()
+                    .run_until_cancelled_owned(collection.run(sender)),
+            );
+            Viewers {
+                latest,
+                last_request: Instant::now(),
+                last_permitted_request: None,
+                users: HashSet::new(),
+            }
         });
         viewers.last_request = Instant::now();
         let is_new_user = user.is_some_and(|user| !viewers.users.contains(user));
@@ -111,10 +148,14 @@ impl ServiceMaps {
                 viewers.users.insert(user.to_owned());
             }
         }
-        Ok(View { latest: viewers.latest.clone(), is_new_user })
+        Ok(View {
+            latest: viewers.latest.clone(),
+            is_new_user,
+        })
     }
 
-    /// Whether the viewers of a mesh want statistics. Without viewers it ends the collection, and returns `None`.
+    /// Whether the viewers of a mesh want statistics. Without viewers it ends the collection, and
+    /// returns `None`.
     fn wants_statistics(&self, mesh: &str) -> Option<bool> {
         let mut meshes = self.meshes.lock();
         let viewers = meshes.get(mesh)?;
@@ -122,7 +163,11 @@ impl ServiceMaps {
             meshes.remove(mesh);
             return None;
         }
-        Some(viewers.last_permitted_request.is_some_and(|at| at.elapsed() <= IDLE_TIMEOUT))
+        Some(
+            viewers
+                .last_permitted_request
+                .is_some_and(|at| at.elapsed() <= IDLE_TIMEOUT),
+        )
     }
 }
 
@@ -159,7 +204,8 @@ impl Collection {
         }
     }
 
-    /// It ends without viewers, or if a computation has panicked. The next request then starts another.
+    /// It ends without viewers, or if a computation has panicked. The next request then starts
+    /// another.
     async fn run(mut self, sender: watch::Sender<Latest>) -> Option<()> {
         let maps = self.state.handler_state::<ServiceMaps>();
         loop {
@@ -169,7 +215,10 @@ impl Collection {
             let prepare = move |collection: &mut Collection| {
                 collection.refresh(wants_statistics);
                 if is_first {
-                    publish.send_replace(Latest { map: Some(Arc::new(collection.map(false))), is_complete: false });
+                    publish.send_replace(Latest {
+                        map: Some(Arc::new(collection.map(false))),
+                        is_complete: false,
+                    });
                 }
             };
             self = self.compute(&maps, prepare).await?;
@@ -179,16 +228,28 @@ impl Collection {
             }
             let publish = sender.clone();
             let finish = move |collection: &mut Collection| {
-                publish.send_replace(Latest { map: Some(Arc::new(collection.map(true))), is_complete: true });
+                publish.send_replace(Latest {
+                    map: Some(Arc::new(collection.map(true))),
+                    is_complete: true,
+                });
             };
             self = self.compute(&maps, finish).await?;
-            let interval = if self.readings.rounds() == 1 { FIRST_INTERVAL } else { INTERVAL };
-            // A round that takes the whole interval must not keep the node and the proxies busy without a pause.
+            let interval = if self.readings.rounds() == 1 {
+                FIRST_INTERVAL
+            } else {
+                INTERVAL
+            };
+            // A round that takes the whole interval must not keep the node and the proxies busy
+            // without a pause.
             sleep_until((started + interval).max(Instant::now() + FIRST_INTERVAL / 2)).await;
         }
     }
 
-    async fn compute(mut self, maps: &ServiceMaps, work: impl FnOnce(&mut Collection) + Send + 'static) -> Option<Collection> {
+    async fn compute(
+        mut self,
+        maps: &ServiceMaps,
+        work: impl FnOnce(&mut Collection) + Send + 'static,
+    ) -> Option<Collection> {
         let _turn = maps.computing.acquire().await;
         let work = move || {
             work(&mut self);
@@ -209,14 +270,41 @@ impl Collection {
         if self.revision.replace(world.revision()) != Some(world.revision()) {
             self.directory = Arc::new(permissions::directory(&self.state, world, &self.mesh));
         }
-        let is_online = |proxy: &Proxy| self.survey.as_ref().is_some_and(|survey| survey.vantage.last_report(world, &proxy.resource).is_connected());
+        let is_online = |proxy: &Proxy| {
+            self.survey.as_ref().is_some_and(|survey| {
+                survey
+                    .vantage
+                    .last_report(world, &proxy.resource)
+                    .is_connected()
+            })
+        };
         self.is_online = self.directory.proxies.iter().map(is_online).collect();
-        let names: HashSet<&str> = self.directory.proxies.iter().map(|proxy| self.zone_of(proxy)).collect();
-        let zones = names.into_iter().map(|name| (name.to_owned(), !is_global || ZoneHealth::of(world, name).is_connected)).collect();
+        let names: HashSet<&str> = self
+            .directory
+            .proxies
+            .iter()
+            .map(|proxy| self.zone_of(proxy))
+            .collect();
+        let zones = names
+            .into_iter()
+            .map(|name| {
+                (
+                    name.to_owned(),
+                    !is_global || ZoneHealth::of(world, name).is_connected,
+                )
+            })
+            .collect();
         self.zones = zones;
         if wants_statistics {
-            let is_readable = |(proxy, is_online): (&Proxy, &bool)| *is_online && self.zones[self.zone_of(proxy)];
-            let is_readable: Vec<bool> = self.directory.proxies.iter().zip(&self.is_online).map(is_readable).collect();
+            let is_readable =
+                |(proxy, is_online): (&Proxy, &bool)| *is_online && self.zones[self.zone_of(proxy)];
+            let is_readable: Vec<bool> = self
+                .directory
+                .proxies
+                .iter()
+                .zip(&self.is_online)
+                .map(is_readable)
+                .collect();
             self.readings.choose(&self.directory, &is_readable);
         } else {
             self.readings = Readings::default();
@@ -224,21 +312,47 @@ impl Collection {
     }
 
     fn map(&mut self, with_verdicts: bool) -> ServiceMap {
-        let meters: Vec<_> = self.directory.proxies.iter().map(|proxy| self.readings.meter(&proxy.resource.key)).collect();
+        let meters: Vec<_> = self
+            .directory
+            .proxies
+            .iter()
+            .map(|proxy| self.readings.meter(&proxy.resource.key))
+            .collect();
         let mut graph = Graph::new(&self.directory, &self.is_online, &meters, MAX_EDGES);
         if with_verdicts {
-            let (explainer, turns) =
-                (crate::handlers::inspection::explain::explainer(&self.state), self.state.handler_state::<ServiceMaps>().evaluating.clone());
-            self.verdicts.update(explainer, self.world.clone(), self.directory.clone(), &graph, turns);
+            let (explainer, turns) = (
+                crate::handlers::inspection::explain::explainer(&self.state),
+                self.state.handler_state::<ServiceMaps>().evaluating.clone(),
+            );
+            self.verdicts.update(
+                explainer,
+                self.world.clone(),
+                self.directory.clone(),
+                &graph,
+                turns,
+            );
         }
         self.verdicts.annotate(&self.directory, &mut graph);
-        let services = self.survey.as_ref().and_then(|survey| survey.meshes.get(&self.mesh));
-        for node in graph.nodes.iter_mut().filter(|node| matches!(node.kind, NodeKind::Service | NodeKind::Gateway)) {
-            node.health = services.and_then(|mesh| mesh.service(&node.zone, &node.name)).map(|service| service.health.clone());
+        let services = self
+            .survey
+            .as_ref()
+            .and_then(|survey| survey.meshes.get(&self.mesh));
+        for node in graph
+            .nodes
+            .iter_mut()
+            .filter(|node| matches!(node.kind, NodeKind::Service | NodeKind::Gateway))
+        {
+            node.health = services
+                .and_then(|mesh| mesh.service(&node.zone, &node.name))
+                .map(|service| service.health.clone());
         }
         ServiceMap {
             time: now().0 / 1_000_000,
-            statistics: if self.readings.rounds() < 2 { MapStatistics::Starting } else { MapStatistics::Live },
+            statistics: if self.readings.rounds() < 2 {
+                MapStatistics::Starting
+            } else {
+                MapStatistics::Live
+            },
             nodes: graph.nodes,
             edges: graph.edges.into_iter().map(|(edge, _)| edge).collect(),
             omitted_edges: graph.omitted_edges,
@@ -250,7 +364,11 @@ impl Collection {
         let mut zones: BTreeMap<&str, ZoneCoverage> = BTreeMap::new();
         for (proxy, is_online) in self.directory.proxies.iter().zip(&self.is_online) {
             let name = self.zone_of(proxy);
-            let zone = zones.entry(name).or_insert_with(|| ZoneCoverage { name: name.to_owned(), connected: self.zones[name], ..Default::default() });
+            let zone = zones.entry(name).or_insert_with(|| ZoneCoverage {
+                name: name.to_owned(),
+                connected: self.zones[name],
+                ..Default::default()
+            });
             zone.proxies += 1;
             zone.online += usize::from(*is_online);
             self.readings.count(&proxy.resource.key, zone);

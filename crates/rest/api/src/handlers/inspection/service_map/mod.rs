@@ -1,7 +1,8 @@
 //! `GET /meshes/{mesh}/_service-map`: who calls which service.
 //!
-//! The first request for a mesh starts a task that computes its map every few seconds. All viewers get that task's latest map, so their
-//! number does not change the load on the proxies. The task ends soon after the last request.
+//! The first request for a mesh starts a task that computes its map every few seconds. All viewers
+//! get that task's latest map, so their number does not change the load on the proxies. The task
+//! ends soon after the last request.
 
 mod collection;
 mod readings;
@@ -18,7 +19,9 @@ use crate::base::{
 };
 use collection::ServiceMaps;
 use http::StatusCode;
-use ikada_api_types::service_map::{EdgeState, MapEdge, MapNode, MapStatistics, NodeKind, NodeProxies, ServiceMap, ZoneCoverage};
+use ikada_api_types::service_map::{
+    EdgeState, MapEdge, MapNode, MapStatistics, NodeKind, NodeProxies, ServiceMap, ZoneCoverage,
+};
 use ikada_model::Kind;
 use std::collections::HashSet;
 
@@ -33,17 +36,39 @@ struct Selection {
 pub async fn answer(call: Call) -> Result<Prepared<Json<ServiceMap>>, ApiError> {
     let mesh = call.target.mesh();
     require_mesh(&call.world(), Kind::Dataplane, mesh)?;
-    let view_stats = Action::Envoy { page: EnvoyPage::Stats, kind: Kind::Dataplane, mesh, name: "" };
-    let service = call.query.get("service").filter(|name| !name.is_empty()).map(str::to_owned);
-    let selection = Selection { service, declared: call.flag("declared", false)?, statistics: call.caller.may(view_stats) };
-    let view = call.state.handler_state::<ServiceMaps>().view(&call.state, mesh, selection.statistics.then_some(call.caller.user.name.as_str()))?;
+    let view_stats = Action::Envoy {
+        page: EnvoyPage::Stats,
+        kind: Kind::Dataplane,
+        mesh,
+        name: "",
+    };
+    let service = call
+        .query
+        .get("service")
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned);
+    let selection = Selection {
+        service,
+        declared: call.flag("declared", false)?,
+        statistics: call.caller.may(view_stats),
+    };
+    let view = call.state.handler_state::<ServiceMaps>().view(
+        &call.state,
+        mesh,
+        selection
+            .statistics
+            .then_some(call.caller.user.name.as_str()),
+    )?;
     // The map is polled, so the audit log gets one record for each user and collection.
     if view.is_new_user {
         call.caller.require(view_stats)?;
     }
     let map = view.latest().await?;
-    let encoded = tokio::task::spawn_blocking(move || serde_json::to_vec(&selection.of(&map))).await;
-    let encoded = encoded.map_err(|e| ApiError::internal(title::GET, e))?.map_err(|e| ApiError::internal(title::GET, e))?;
+    let encoded =
+        tokio::task::spawn_blocking(move || serde_json::to_vec(&selection.of(&map))).await;
+    let encoded = encoded
+        .map_err(|e| ApiError::internal(title::GET, e))?
+        .map_err(|e| ApiError::internal(title::GET, e))?;
     Ok(body::with_type(StatusCode::OK, "application/json", encoded).into())
 }
 
@@ -52,45 +77,116 @@ impl Selection {
         let focus = self.service.as_deref().map(|service| focus(map, service));
         let is_in_focus = |id: &str| focus.as_ref().is_none_or(|focus| focus.contains(id));
         // For a service without statistics, its outbounds are the best that is known.
-        let read: HashSet<&str> = map.nodes.iter().filter(|node| node.proxies.read > 0).map(|node| node.id.as_str()).collect();
+        let read: HashSet<&str> = map
+            .nodes
+            .iter()
+            .filter(|node| node.proxies.read > 0)
+            .map(|node| node.id.as_str())
+            .collect();
         let is_shown = |edge: &&MapEdge| match edge.state {
             _ if !self.statistics => edge.declared,
             EdgeState::Declared => self.declared || !read.contains(edge.from.as_str()),
             EdgeState::Active | EdgeState::Idle => true,
         };
-        let edges: Vec<&MapEdge> = map.edges.iter().filter(is_shown).filter(|edge| is_in_focus(&edge.from) || is_in_focus(&edge.to)).collect();
-        let mut ids: HashSet<&str> = edges.iter().flat_map(|edge| [edge.from.as_str(), edge.to.as_str()]).collect();
-        let stands_alone = |node: &&MapNode| is_in_focus(&node.id) && !needs_a_caller(node) && (focus.is_some() || !node.remote);
-        ids.extend(map.nodes.iter().filter(stands_alone).map(|node| node.id.as_str()));
-        let members: Vec<&String> = map.nodes.iter().filter(|node| ids.contains(node.id.as_str())).flat_map(|node| &node.members).collect();
+        let edges: Vec<&MapEdge> = map
+            .edges
+            .iter()
+            .filter(is_shown)
+            .filter(|edge| is_in_focus(&edge.from) || is_in_focus(&edge.to))
+            .collect();
+        let mut ids: HashSet<&str> = edges
+            .iter()
+            .flat_map(|edge| [edge.from.as_str(), edge.to.as_str()])
+            .collect();
+        let stands_alone = |node: &&MapNode| {
+            is_in_focus(&node.id) && !needs_a_caller(node) && (focus.is_some() || !node.remote)
+        };
+        ids.extend(
+            map.nodes
+                .iter()
+                .filter(stands_alone)
+                .map(|node| node.id.as_str()),
+        );
+        let members: Vec<&String> = map
+            .nodes
+            .iter()
+            .filter(|node| ids.contains(node.id.as_str()))
+            .flat_map(|node| &node.members)
+            .collect();
         ids.extend(members.into_iter().map(String::as_str));
         let shown = ServiceMap {
-            nodes: map.nodes.iter().filter(|node| ids.contains(node.id.as_str())).cloned().collect(),
+            nodes: map
+                .nodes
+                .iter()
+                .filter(|node| ids.contains(node.id.as_str()))
+                .cloned()
+                .collect(),
             edges: edges.into_iter().cloned().collect(),
             zones: map.zones.clone(),
             ..*map
         };
-        if self.statistics { shown } else { without_statistics(shown) }
+        if self.statistics {
+            shown
+        } else {
+            without_statistics(shown)
+        }
     }
 }
 
-/// Whether a node stands for neither proxies nor a resource, and so is of interest only if it is called.
+/// Whether a node stands for neither proxies nor a resource, and so is of interest only if it is
+/// called.
 fn needs_a_caller(node: &MapNode) -> bool {
     matches!(node.kind, NodeKind::Passthrough | NodeKind::MultiZone) && node.resource.is_none()
 }
 
 /// The nodes of a service in all zones, and those that pass calls on to them.
 fn focus<'m>(map: &'m ServiceMap, service: &str) -> HashSet<&'m str> {
-    let is_named = |node: &&MapNode| node.name == service || node.resource.as_ref().is_some_and(|resource| resource.name == service);
-    let named: HashSet<&str> = map.nodes.iter().filter(is_named).map(|node| node.id.as_str()).collect();
-    let leading = map.nodes.iter().filter(|node| node.members.iter().any(|member| named.contains(member.as_str())));
-    leading.map(|node| node.id.as_str()).chain(named.iter().copied()).collect()
+    let is_named = |node: &&MapNode| {
+        node.name == service
+            || node
+                .resource
+                .as_ref()
+                .is_some_and(|resource| resource.name == service)
+    };
+    let named: HashSet<&str> = map
+        .nodes
+        .iter()
+        .filter(is_named)
+        .map(|node| node.id.as_str())
+        .collect();
+    let leading = map.nodes.iter().filter(|node| {
+        node.members
+            .iter()
+            .any(|member| named.contains(member.as_str()))
+    });
+    leading
+        .map(|node| node.id.as_str())
+        .chain(named.iter().copied())
+        .collect()
 }
 
 fn without_statistics(map: ServiceMap) -> ServiceMap {
-    let node = |node: MapNode| MapNode { traffic: None, proxies: NodeProxies { read: 0, ..node.proxies }, ..node };
-    let edge = |edge: MapEdge| MapEdge { traffic: None, state: EdgeState::Declared, ..edge };
-    let zone = |zone: ZoneCoverage| ZoneCoverage { sampled: 0, read: 0, failed: 0, truncated: 0, error: None, ..zone };
+    let node = |node: MapNode| MapNode {
+        traffic: None,
+        proxies: NodeProxies {
+            read: 0,
+            ..node.proxies
+        },
+        ..node
+    };
+    let edge = |edge: MapEdge| MapEdge {
+        traffic: None,
+        state: EdgeState::Declared,
+        ..edge
+    };
+    let zone = |zone: ZoneCoverage| ZoneCoverage {
+        sampled: 0,
+        read: 0,
+        failed: 0,
+        truncated: 0,
+        error: None,
+        ..zone
+    };
     ServiceMap {
         time: map.time,
         statistics: MapStatistics::Forbidden,

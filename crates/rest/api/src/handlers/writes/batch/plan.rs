@@ -44,21 +44,47 @@ pub(super) struct Mistakes(Vec<Parameter>);
 
 impl Mistakes {
     /// Notes what is wrong with one resource. A failure of the server ends the batch at once.
-    pub(super) fn add(&mut self, resource: impl std::fmt::Display, error: ApiError) -> Result<(), ApiError> {
+    pub(super) fn add(
+        &mut self,
+        resource: impl std::fmt::Display,
+        error: ApiError,
+    ) -> Result<(), ApiError> {
         if error.status.is_server_error() {
             return Err(error);
         }
         if error.parameters.is_empty() {
-            self.0.push(Parameter::new(resource.to_string(), error.detail.trim_end()));
+            self.0.push(Parameter::new(
+                resource.to_string(),
+                error.detail.trim_end(),
+            ));
         }
-        let place = |field: &str| if field.is_empty() { resource.to_string() } else { format!("{resource}: {field}") };
-        self.0.extend(error.parameters.into_iter().map(|p| Parameter::new(place(&p.field), p.reason)));
-        if self.0.len() >= MAX_MISTAKES { self.finish() } else { Ok(()) }
+        let place = |field: &str| {
+            if field.is_empty() {
+                resource.to_string()
+            } else {
+                format!("{resource}: {field}")
+            }
+        };
+        self.0.extend(
+            error
+                .parameters
+                .into_iter()
+                .map(|p| Parameter::new(place(&p.field), p.reason)),
+        );
+        if self.0.len() >= MAX_MISTAKES {
+            self.finish()
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn finish(&mut self) -> Result<(), ApiError> {
         self.0.truncate(MAX_MISTAKES);
-        if self.0.is_empty() { Ok(()) } else { Err(ApiError::invalid(TITLE, std::mem::take(&mut self.0))) }
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(ApiError::invalid(TITLE, std::mem::take(&mut self.0)))
+        }
     }
 }
 
@@ -71,7 +97,14 @@ fn kind_of(name: &str) -> Result<Kind, ApiError> {
 pub fn key_of(id: &ResourceId) -> Result<Key, ApiError> {
     let kind = kind_of(&id.kind)?;
     if id.name.is_empty() || kind.is_mesh_scoped() && id.mesh.is_empty() {
-        return Err(ApiError::bad_request(format!("a {kind} needs a name{}", if kind.is_mesh_scoped() { " and a mesh" } else { "" })));
+        return Err(ApiError::bad_request(format!(
+            "a {kind} needs a name{}",
+            if kind.is_mesh_scoped() {
+                " and a mesh"
+            } else {
+                ""
+            }
+        )));
     }
     Ok(Key::new(kind, &id.mesh, &id.name))
 }
@@ -79,45 +112,75 @@ pub fn key_of(id: &ResourceId) -> Result<Key, ApiError> {
 fn decode_resource(body: &Value) -> Result<(Key, Decoded), ApiError> {
     let kind = kind_of(body["type"].as_str().unwrap_or_default())?;
     let decoded = decode::decode(kind, body).map_err(decode_error)?;
-    let id = ResourceId { kind: kind.name().to_owned(), mesh: decoded.mesh.clone().unwrap_or_default(), name: decoded.name.clone() };
+    let id = ResourceId {
+        kind: kind.name().to_owned(),
+        mesh: decoded.mesh.clone().unwrap_or_default(),
+        name: decoded.name.clone(),
+    };
     Ok((key_of(&id)?, decoded))
 }
 
-/// Whether this control plane owns a resource, as opposed to holding a copy that KDS or Kubernetes keeps up to date.
+/// Whether this control plane owns a resource, as opposed to holding a copy that KDS or Kubernetes
+/// keeps up to date.
 pub fn is_local(state: &ApiState, resource: &Resource) -> bool {
     let (origin, zone) = (resource.label(labels::ORIGIN), resource.label(labels::ZONE));
     let is_copy = match state.options.mode {
         Mode::Global => origin == Some("zone"),
-        Mode::Zone { federated: true } => origin == Some("global") || zone.is_some_and(|zone| zone != state.options.zone),
+        Mode::Zone { federated: true } => {
+            origin == Some("global") || zone.is_some_and(|zone| zone != state.options.zone)
+        }
         Mode::Zone { federated: false } => false,
     };
-    !is_copy && resource.kubernetes_uid().is_none() && !ikada_model::access::is_read_only(state.options.mode, resource.kind(), false)
+    !is_copy
+        && resource.kubernetes_uid().is_none()
+        && !ikada_model::access::is_read_only(state.options.mode, resource.kind(), false)
 }
 
 /// The stored resources that a selector prunes, as far as the caller can see them.
 fn pruned(call: &Call, world: &World, prune: &Prune) -> Result<Vec<Key>, ApiError> {
-    // The control plane sets these on everything, so they would select resources that nobody labelled.
-    if prune.labels.keys().all(|label| label.starts_with("kuma.io/")) {
-        return Err(ApiError::bad_request("bad request: pruning needs at least one label outside of kuma.io/"));
+    // The control plane sets these on everything, so they would select resources that nobody
+    // labelled.
+    if prune
+        .labels
+        .keys()
+        .all(|label| label.starts_with("kuma.io/"))
+    {
+        return Err(ApiError::bad_request(
+            "bad request: pruning needs at least one label outside of kuma.io/",
+        ));
     }
     // An unset variable in a pipeline would give unrelated folders the same label.
     if let Some((label, _)) = prune.labels.iter().find(|(_, value)| value.is_empty()) {
-        return Err(ApiError::bad_request(format!("bad request: pruning needs a value for the label {label:?}")));
+        return Err(ApiError::bad_request(format!(
+            "bad request: pruning needs a value for the label {label:?}"
+        )));
     }
     let is_secret = |kind| matches!(kind, Kind::Secret | Kind::GlobalSecret);
-    let kinds = Kind::all().filter(|kind| *kind != Kind::Mesh && (is_versioned_kind(*kind) || is_secret(*kind)));
+    let kinds = Kind::all()
+        .filter(|kind| *kind != Kind::Mesh && (is_versioned_kind(*kind) || is_secret(*kind)));
     let is_selected = |r: &Resource| {
-        prune.mesh.as_deref().is_none_or(|mesh| mesh == r.mesh()) && prune.labels.iter().all(|(label, value)| r.label(label) == Some(value.as_str()))
+        prune.mesh.as_deref().is_none_or(|mesh| mesh == r.mesh())
+            && prune
+                .labels
+                .iter()
+                .all(|(label, value)| r.label(label) == Some(value.as_str()))
     };
-    let selected = kinds.flat_map(|kind| world.list(kind)).filter(|r| is_selected(r) && (is_versioned(r) || is_secret(r.kind())));
-    Ok(selected.filter(|r| is_local(&call.state, r) && call.caller.reads(&r.key)).map(|r| r.key.clone()).collect())
+    let selected = kinds
+        .flat_map(|kind| world.list(kind))
+        .filter(|r| is_selected(r) && (is_versioned(r) || is_secret(r.kind())));
+    Ok(selected
+        .filter(|r| is_local(&call.state, r) && call.caller.reads(&r.key))
+        .map(|r| r.key.clone())
+        .collect())
 }
 
 impl Plan {
     pub(super) fn of(call: &Call, world: &World, request: &BatchRequest) -> Result<Plan, ApiError> {
         let count = request.resources.len() + request.delete.len();
         if count > MAX_ITEMS {
-            return Err(ApiError::bad_request(format!("bad request: the batch names {count} resources, the limit is {MAX_ITEMS}")));
+            return Err(ApiError::bad_request(format!(
+                "bad request: the batch names {count} resources, the limit is {MAX_ITEMS}"
+            )));
         }
         if count == 0 {
             // Otherwise the permission for each resource is asked for.
@@ -127,7 +190,9 @@ impl Plan {
         let twice = || ApiError::bad_request("the batch names this resource twice");
         for (i, body) in request.resources.iter().enumerate() {
             match decode_resource(body) {
-                Ok((key, _)) if plan.puts.contains_key(&key) => mistakes.add(ResourceId::from(&key), twice())?,
+                Ok((key, _)) if plan.puts.contains_key(&key) => {
+                    mistakes.add(ResourceId::from(&key), twice())?
+                }
                 Ok((key, decoded)) => drop(plan.puts.insert(key, decoded)),
                 Err(e) => mistakes.add(format!("resources[{i}]"), e)?,
             }
@@ -139,31 +204,56 @@ impl Plan {
                 Err(e) => mistakes.add(format!("delete[{i}]"), e)?,
             }
         }
-        for key in plan.puts.keys().filter(|key| key.kind.is_mesh_scoped() && plan.deletes.contains(&Key::new(Kind::Mesh, "", &key.mesh))) {
-            mistakes.add(ResourceId::from(key), ApiError::bad_request("the batch deletes the mesh of this resource"))?;
+        for key in plan.puts.keys().filter(|key| {
+            key.kind.is_mesh_scoped() && plan.deletes.contains(&Key::new(Kind::Mesh, "", &key.mesh))
+        }) {
+            mistakes.add(
+                ResourceId::from(key),
+                ApiError::bad_request("the batch deletes the mesh of this resource"),
+            )?;
         }
-        for (label, value) in request.prune.iter().filter(|prune| !prune.take_over).flat_map(|prune| &prune.labels) {
-            // A caller who may not read a resource learns nothing about it here, and cannot write it either unless a role says so.
-            for stored in plan.puts.keys().filter_map(|key| world.get(key)).filter(|stored| call.caller.reads(&stored.key)) {
+        for (label, value) in request
+            .prune
+            .iter()
+            .filter(|prune| !prune.take_over)
+            .flat_map(|prune| &prune.labels)
+        {
+            // A caller who may not read a resource learns nothing about it here, and cannot write
+            // it either unless a role says so.
+            for stored in plan
+                .puts
+                .keys()
+                .filter_map(|key| world.get(key))
+                .filter(|stored| call.caller.reads(&stored.key))
+            {
                 if let Some(other) = stored.label(label).filter(|other| other != value) {
-                    let detail =
-                        format!("it belongs to another folder, {label}={other}: remove it there, or take it over (--take-over, prune.takeOver)");
+                    let detail = format!(
+                        "it belongs to another folder, {label}={other}: remove it there, or take \
+                         it over (--take-over, prune.takeOver)"
+                    );
                     mistakes.add(ResourceId::from(&stored.key), ApiError::bad_request(detail))?;
                 }
             }
         }
         mistakes.finish()?;
         if let Some(prune) = &request.prune {
-            plan.deletes.extend(pruned(call, world, prune)?.into_iter().filter(|key| !plan.puts.contains_key(key)));
+            plan.deletes.extend(
+                pruned(call, world, prune)?
+                    .into_iter()
+                    .filter(|key| !plan.puts.contains_key(key)),
+            );
         }
         Ok(plan)
     }
 
-    /// Refuses the whole batch if one of its resources cannot be written here, or not by this caller.
+    /// Refuses the whole batch if one of its resources cannot be written here, or not by this
+    /// caller.
     pub(super) fn require_access(&self, call: &Call) -> Result<(), ApiError> {
         let puts = self.puts.keys().map(|key| (key, Action::put(key)));
         for (key, action) in puts.chain(self.deletes.iter().map(|key| (key, Action::delete(key)))) {
-            check_writable(&call.state, key.kind).and_then(|()| call.caller.require(action)).map_err(|e| naming(key, e))?;
+            check_writable(&call.state, key.kind)
+                .and_then(|()| call.caller.require(action))
+                .map_err(|e| naming(key, e))?;
         }
         Ok(())
     }
@@ -171,5 +261,8 @@ impl Plan {
 
 /// Adds the resource to an error that is about one resource of a batch.
 pub(super) fn naming(key: &Key, error: ApiError) -> ApiError {
-    ApiError { detail: format!("{}: {}", ResourceId::from(key), error.detail.trim_end()), ..error }
+    ApiError {
+        detail: format!("{}: {}", ResourceId::from(key), error.detail.trim_end()),
+        ..error
+    }
 }

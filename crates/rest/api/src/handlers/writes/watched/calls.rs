@@ -19,7 +19,8 @@ use std::{
     time::Duration,
 };
 
-/// The proxies that one round reads. A mesh with more services has one of each read, up to the limit.
+/// The proxies that one round reads. A mesh with more services has one of each read, up to the
+/// limit.
 const SAMPLE: usize = 500;
 const MAX_SAMPLE: usize = 2000;
 const ROUND_TIME: Duration = Duration::from_secs(10);
@@ -47,39 +48,105 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    /// Previews a write. The error is a 403 if the caller may not see the calls of an affected mesh.
-    pub(super) async fn of(call: &Call, envoys: Arc<dyn Envoys>, before: Arc<World>, checked: Checked) -> Result<Calls, ApiError> {
+    /// Previews a write. The error is a 403 if the caller may not see the calls of an affected
+    /// mesh.
+    pub(super) async fn of(
+        call: &Call,
+        envoys: Arc<dyn Envoys>,
+        before: Arc<World>,
+        checked: Checked,
+    ) -> Result<Calls, ApiError> {
         let Checked { after, result, .. } = checked;
-        let written = result.items.into_iter().map(|item| if item.id.kind == Kind::Mesh.name() { item.id.name } else { item.id.mesh });
-        let (written, state, survey) = (written.collect::<BTreeSet<String>>(), call.state.clone(), health::survey(call).await?);
+        let written = result.items.into_iter().map(|item| {
+            if item.id.kind == Kind::Mesh.name() {
+                item.id.name
+            } else {
+                item.id.mesh
+            }
+        });
+        let (written, state, survey) = (
+            written.collect::<BTreeSet<String>>(),
+            call.state.clone(),
+            health::survey(call).await?,
+        );
         let preview = move |explainer: &Explainer| {
-            let impact = explainer.impact(&before, &after, &Scope { includes: &|_| true, shows_content: &|_| false });
-            let mut names: BTreeSet<&str> = impact.proxies.iter().map(|proxy| proxy.id.mesh.as_str()).collect();
+            let impact = explainer.impact(
+                &before,
+                &after,
+                &Scope {
+                    includes: &|_| true,
+                    shows_content: &|_| false,
+                },
+            );
+            let mut names: BTreeSet<&str> = impact
+                .proxies
+                .iter()
+                .map(|proxy| proxy.id.mesh.as_str())
+                .collect();
             if names.remove("") {
-                // An ingress or an egress serves every mesh, but a policy changes only what it does for the policy's mesh.
+                // An ingress or an egress serves every mesh, but a policy changes only what it does
+                // for the policy's mesh.
                 let is_written = |mesh: &&str| written.contains("") || written.contains(*mesh);
-                names.extend(after.list(Kind::Mesh).map(|mesh| mesh.name()).filter(is_written));
+                names.extend(
+                    after
+                        .list(Kind::Mesh)
+                        .map(|mesh| mesh.name())
+                        .filter(is_written),
+                );
             }
             let of_mesh = |name: &&str| {
                 let directory = permissions::directory(&state, &after, name);
                 let affected = explainer.affected([&before, &after], &impact, name, &directory);
                 let is_candidate = |(index, proxy): (usize, &Proxy)| {
                     (affected.reaches_any_client() || affected.clients.contains_key(&index))
-                        && survey.vantage.last_report(&after, &proxy.resource).is_connected()
+                        && survey
+                            .vantage
+                            .last_report(&after, &proxy.resource)
+                            .is_connected()
                 };
-                let is_online: Vec<bool> = directory.proxies.iter().enumerate().map(is_candidate).collect();
-                let changed: HashSet<_> = affected.clients.keys().map(|index| &directory.proxies[*index].resource.key).collect();
+                let is_online: Vec<bool> = directory
+                    .proxies
+                    .iter()
+                    .enumerate()
+                    .map(is_candidate)
+                    .collect();
+                let changed: HashSet<_> = affected
+                    .clients
+                    .keys()
+                    .map(|index| &directory.proxies[*index].resource.key)
+                    .collect();
                 let rank = |proxy: &Proxy| u8::from(!changed.contains(&proxy.resource.key));
-                let sample = sample(&directory, &is_online, rank, SAMPLE / names.len(), MAX_SAMPLE);
+                let sample = sample(
+                    &directory,
+                    &is_online,
+                    rank,
+                    SAMPLE / names.len(),
+                    MAX_SAMPLE,
+                );
                 let connected = is_online.iter().filter(|is_online| **is_online).count();
-                ((*name).to_owned(), Mesh { comparison: Comparison::new(directory, affected), sample, connected, compared: 0 })
+                (
+                    (*name).to_owned(),
+                    Mesh {
+                        comparison: Comparison::new(directory, affected),
+                        sample,
+                        connected,
+                        compared: 0,
+                    },
+                )
             };
             let meshes = names.iter().map(of_mesh).collect();
-            Calls { envoys, meshes, written, is_preview_complete: impact.incomplete.is_empty() }
+            Calls {
+                envoys,
+                meshes,
+                written,
+                is_preview_complete: impact.incomplete.is_empty(),
+            }
         };
         let calls = explain::queued(call, preview).await?;
         for mesh in calls.meshes.keys() {
-            permissions::observing(mesh).into_iter().try_for_each(|action| call.caller.require(action))?;
+            permissions::observing(mesh)
+                .into_iter()
+                .try_for_each(|action| call.caller.require(action))?;
         }
         Ok(calls)
     }
@@ -92,13 +159,22 @@ impl Calls {
     /// The meshes to ask about the rollout. None stand for all.
     pub(super) fn rollout_meshes(&self) -> Vec<String> {
         let all: BTreeSet<&String> = self.written.iter().chain(self.meshes.keys()).collect();
-        if self.written.contains("") || all.len() > MAX_MESHES { Vec::new() } else { all.into_iter().cloned().collect() }
+        if self.written.contains("") || all.len() > MAX_MESHES {
+            Vec::new()
+        } else {
+            all.into_iter().cloned().collect()
+        }
     }
 
     /// Reads one round.
     pub(super) async fn read(&mut self) {
         for mesh in self.meshes.values_mut() {
-            let mut readings = proxy_stats::read(&self.envoys, mesh.comparison.directory(), &mesh.sample, ROUND_TIME);
+            let mut readings = proxy_stats::read(
+                &self.envoys,
+                mesh.comparison.directory(),
+                &mesh.sample,
+                ROUND_TIME,
+            );
             mesh.compared = 0;
             while let Some((proxy, stats)) = readings.next().await {
                 let Ok(stats) = stats else { continue };
@@ -109,16 +185,24 @@ impl Calls {
     }
 
     pub(super) fn mark_change(&mut self) {
-        self.meshes.values_mut().for_each(|mesh| mesh.comparison.mark_change());
+        self.meshes
+            .values_mut()
+            .for_each(|mesh| mesh.comparison.mark_change());
     }
 
     pub(super) fn mark_acknowledged(&mut self) {
-        self.meshes.values_mut().for_each(|mesh| mesh.comparison.mark_acknowledged());
+        self.meshes
+            .values_mut()
+            .for_each(|mesh| mesh.comparison.mark_acknowledged());
     }
 
     /// The calls in the order of their verdicts.
     pub(super) fn compared(&self) -> Vec<WatchedCall> {
-        let mut all: Vec<WatchedCall> = self.meshes.iter().flat_map(|(name, mesh)| mesh.comparison.calls(name)).collect();
+        let mut all: Vec<WatchedCall> = self
+            .meshes
+            .iter()
+            .flat_map(|(name, mesh)| mesh.comparison.calls(name))
+            .collect();
         all.sort_by_key(|call| call.verdict);
         all
     }
@@ -129,26 +213,56 @@ impl Calls {
 
     /// Why affected calls may be missing from the comparison.
     pub(super) fn gap(&self, state: &ApiState) -> Option<String> {
-        let (sampled, compared) = (self.sum(|mesh| mesh.sample.len()), self.sum(|mesh| mesh.compared));
-        let has_remote_clients =
-            state.options.mode == Mode::Zone { federated: true } && self.meshes.values().any(|mesh| mesh.comparison.affected().reaches_any_client());
+        let (sampled, compared) = (
+            self.sum(|mesh| mesh.sample.len()),
+            self.sum(|mesh| mesh.compared),
+        );
+        let has_remote_clients = state.options.mode == Mode::Zone { federated: true }
+            && self
+                .meshes
+                .values()
+                .any(|mesh| mesh.comparison.affected().reaches_any_client());
         if !self.is_preview_complete {
-            Some("Its preview is incomplete, so calls may be missing. `ikadactl diff` says why.".to_owned())
+            Some(
+                "Its preview is incomplete, so calls may be missing. `ikadactl diff` says why."
+                    .to_owned(),
+            )
         } else if compared < sampled {
-            Some(format!("{} of {sampled} proxies were restarted or could not be read, so their calls are unknown.", sampled - compared))
+            Some(format!(
+                "{} of {sampled} proxies were restarted or could not be read, so their calls are \
+                 unknown.",
+                sampled - compared
+            ))
         } else {
-            has_remote_clients.then(|| "It may affect clients in other zones, which only the global can watch.".to_owned())
+            has_remote_clients.then(|| {
+                "It may affect clients in other zones, which only the global can watch.".to_owned()
+            })
         }
     }
 
     /// What else to know about the comparison.
     pub(super) fn notes(&self, state: &ApiState, revision: u64) -> Vec<String> {
-        let (sampled, connected) = (self.sum(|mesh| mesh.sample.len()), self.sum(|mesh| mesh.connected));
+        let (sampled, connected) = (
+            self.sum(|mesh| mesh.sample.len()),
+            self.sum(|mesh| mesh.connected),
+        );
         let world = state.replicator.world();
-        let later = world.versions().edits_after(revision).filter(|edit| self.meshes.contains_key(mesh_of(&edit.key))).last();
+        let later = world
+            .versions()
+            .edits_after(revision)
+            .filter(|edit| self.meshes.contains_key(mesh_of(&edit.key)))
+            .last();
         let notes = [
-            (sampled < connected).then(|| format!("The calls were read from {sampled} of {connected} connected proxies.")),
-            later.map(|edit| format!("Revision {} changed the mesh during the watch, and may have affected the calls too.", edit.revision)),
+            (sampled < connected).then(|| {
+                format!("The calls were read from {sampled} of {connected} connected proxies.")
+            }),
+            later.map(|edit| {
+                format!(
+                    "Revision {} changed the mesh during the watch, and may have affected the \
+                     calls too.",
+                    edit.revision
+                )
+            }),
         ];
         notes.into_iter().flatten().collect()
     }

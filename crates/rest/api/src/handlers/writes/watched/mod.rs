@@ -1,7 +1,8 @@
-//! `POST /_batch/watch`: an atomic write whose effect on traffic is watched, and which is undone if it does harm.
+//! `POST /_batch/watch`: an atomic write whose effect on traffic is watched, and which is undone if
+//! it does harm.
 //!
-//! A task of this node does the work, and the response only reports it. Once the write is stored, the task continues without its client.
-//! It does not survive the node.
+//! A task of this node does the work, and the response only reports it. Once the write is stored,
+//! the task continues without its client. It does not survive the node.
 
 mod calls;
 mod undo;
@@ -59,7 +60,10 @@ pub struct States;
 
 impl Describe for States {
     fn describe(schemas: &mut Schemas) -> Vec<Content> {
-        vec![Content { schema: schemas.of::<WatchedWrite>(), ..Content::other("text/event-stream") }]
+        vec![Content {
+            schema: schemas.of::<WatchedWrite>(),
+            ..Content::other("text/event-stream")
+        }]
     }
 }
 
@@ -70,19 +74,40 @@ enum Harm {
 }
 
 fn percent(failures: u64, counts: CallCounts) -> String {
-    format!("{}% of {}", failures.min(counts.calls).saturating_mul(100) / counts.calls.max(1), counts.calls)
+    format!(
+        "{}% of {}",
+        failures.min(counts.calls).saturating_mul(100) / counts.calls.max(1),
+        counts.calls
+    )
 }
 
 impl std::fmt::Display for Harm {
-    /// The history keeps this text, so it does not quote Envoy's error, which may quote a configuration.
+    /// The history keeps this text, so it does not quote Envoy's error, which may quote a
+    /// configuration.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Harm::Rejected(proxy) if proxy.state == ProxyState::Rejected => write!(f, "the proxy {} rejected it", proxy.name),
-            Harm::Rejected(proxy) => write!(f, "the configuration of the proxy {} cannot be generated", proxy.name),
+            Harm::Rejected(proxy) if proxy.state == ProxyState::Rejected => {
+                write!(f, "the proxy {} rejected it", proxy.name)
+            }
+            Harm::Rejected(proxy) => write!(
+                f,
+                "the configuration of the proxy {} cannot be generated",
+                proxy.name
+            ),
             Harm::Worse(call) => {
-                let WatchedCall { client, service, before, after, .. } = &**call;
-                let [before, after] = [before, after].map(|counts| percent(counts.errors.saturating_add(counts.denials), *counts));
-                write!(f, "the failed calls from {client} to {service} rose from {before} to {after}")
+                let WatchedCall {
+                    client,
+                    service,
+                    before,
+                    after,
+                    ..
+                } = &**call;
+                let [before, after] = [before, after]
+                    .map(|counts| percent(counts.errors.saturating_add(counts.denials), *counts));
+                write!(
+                    f,
+                    "the failed calls from {client} to {service} rose from {before} to {after}"
+                )
             }
         }
     }
@@ -94,7 +119,8 @@ struct Watch {
     duration: Duration,
     timeout: Duration,
     rolls_back: bool,
-    /// The proxies that did not have their configuration before the write. It is `None` if there were too many to list.
+    /// The proxies that did not have their configuration before the write. It is `None` if there
+    /// were too many to list.
     broken: Option<BTreeSet<(String, String, String)>>,
     state: watch::Sender<WatchedWrite>,
 }
@@ -111,26 +137,54 @@ fn is_broken(proxy: &PendingProxy) -> bool {
     matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)
 }
 
-/// Why the calls do not show that a write is harmless. Healthy pairs of services say nothing about a quiet one.
+/// Why the calls do not show that a write is harmless. Healthy pairs of services say nothing about
+/// a quiet one.
 fn lack_of_traffic(calls: &[WatchedCall]) -> Option<String> {
-    let quiet = || calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic);
-    // A route that answers in place of the service, for example, makes busy calls vanish from the statistics.
-    if let Some(WatchedCall { client, service, .. }) = quiet().find(|call| call.before.calls.max(call.after.calls) >= MIN_CALLS) {
-        return Some(format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged."));
+    let quiet = || {
+        calls
+            .iter()
+            .filter(|call| call.verdict == CallVerdict::TooLittleTraffic)
+    };
+    // A route that answers in place of the service, for example, makes busy calls vanish from the
+    // statistics.
+    if let Some(WatchedCall {
+        client, service, ..
+    }) = quiet().find(|call| call.before.calls.max(call.after.calls) >= MIN_CALLS)
+    {
+        return Some(format!(
+            "The calls from {client} to {service} have become rarer or may fail more often, which \
+             cannot be judged."
+        ));
     }
     match (quiet().count(), calls.len()) {
-        (quiet, all) if quiet == all => Some("There was too little traffic to judge it.".to_owned()),
+        (quiet, all) if quiet == all => {
+            Some("There was too little traffic to judge it.".to_owned())
+        }
         (0, _) => None,
-        (quiet, all) => Some(format!("No busy pair of services has more failures, but {quiet} of {all} had too little traffic to judge.")),
+        (quiet, all) => Some(format!(
+            "No busy pair of services has more failures, but {quiet} of {all} had too little \
+             traffic to judge."
+        )),
     }
 }
 
 impl Watch {
     fn publish(&self, state: WatchState, summary: String, end: Option<Instant>) {
-        let seconds_left = end.map_or(0, |end| end.saturating_duration_since(Instant::now()).as_secs_f64().ceil() as u64);
-        let mut calls = if state == WatchState::Measuring { Vec::new() } else { self.calls.compared() };
+        let seconds_left = end.map_or(0, |end| {
+            end.saturating_duration_since(Instant::now())
+                .as_secs_f64()
+                .ceil() as u64
+        });
+        let mut calls = if state == WatchState::Measuring {
+            Vec::new()
+        } else {
+            self.calls.compared()
+        };
         calls.truncate(MAX_CALLS);
-        self.state.send_modify(|all| (all.state, all.summary, all.seconds_left, all.calls) = (state, summary, seconds_left, calls));
+        self.state.send_modify(|all| {
+            (all.state, all.summary, all.seconds_left, all.calls) =
+                (state, summary, seconds_left, calls)
+        });
     }
 
     fn note(&self, notes: impl IntoIterator<Item = String>) {
@@ -150,49 +204,108 @@ impl Watch {
 
     /// Whether the proxies that can be expected to acknowledge a revision have done so.
     fn is_acknowledged(&self, rollout: &Rollout) -> bool {
-        let was_broken = |proxy: &&PendingProxy| is_broken(proxy) && self.broken.as_ref().is_some_and(|broken| broken.contains(&id_of(proxy)));
+        let was_broken = |proxy: &&PendingProxy| {
+            is_broken(proxy)
+                && self
+                    .broken
+                    .as_ref()
+                    .is_some_and(|broken| broken.contains(&id_of(proxy)))
+        };
         rollout.pending <= rollout.proxies.iter().filter(was_broken).count()
-            && rollout.zones.iter().all(|zone| matches!(zone.state, ZoneRolloutState::Applied | ZoneRolloutState::Unsupported))
+            && rollout.zones.iter().all(|zone| {
+                matches!(
+                    zone.state,
+                    ZoneRolloutState::Applied | ZoneRolloutState::Unsupported
+                )
+            })
     }
 
     /// Measures the calls before the write, and finds the proxies that fail already.
     async fn measure(&mut self) {
         if !self.calls.is_empty() {
-            let duration = (self.duration / 4).clamp(Duration::from_secs(2), Duration::from_secs(15));
-            let summary = format!("Measuring the affected calls for {} s before the write.", duration.as_secs());
-            self.publish(WatchState::Measuring, summary, Some(Instant::now() + duration));
+            let duration =
+                (self.duration / 4).clamp(Duration::from_secs(2), Duration::from_secs(15));
+            let summary = format!(
+                "Measuring the affected calls for {} s before the write.",
+                duration.as_secs()
+            );
+            self.publish(
+                WatchState::Measuring,
+                summary,
+                Some(Instant::now() + duration),
+            );
             self.calls.read().await;
             sleep(duration).await;
             self.calls.read().await;
             self.calls.mark_change();
         }
-        let rollout = self.rollout(self.call.state.replicator.world().revision()).await;
-        let broken: BTreeSet<_> = rollout.proxies.iter().filter(|proxy| is_broken(proxy)).map(id_of).collect();
+        let rollout = self
+            .rollout(self.call.state.replicator.world().revision())
+            .await;
+        let broken: BTreeSet<_> = rollout
+            .proxies
+            .iter()
+            .filter(|proxy| is_broken(proxy))
+            .map(id_of)
+            .collect();
         // The list begins with the broken proxies, so it has all of them unless they fill it.
-        let is_whole = broken.len() < rollout.proxies.len() || rollout.pending <= rollout.proxies.len();
-        let count = if is_whole { broken.len().to_string() } else { format!("At least {}", broken.len()) };
-        self.note(
-            (!broken.is_empty()).then(|| {
-                format!("{count} of the proxies rejected their configuration before the write, so rejections are not held against it there.")
-            }),
-        );
-        let kuma = rollout.zones.iter().filter(|zone| zone.state == ZoneRolloutState::Unsupported);
-        self.note(kuma.map(|zone| format!("Zone {} runs Kuma, which does not report whether its proxies accept a change.", zone.name)));
+        let is_whole =
+            broken.len() < rollout.proxies.len() || rollout.pending <= rollout.proxies.len();
+        let count = if is_whole {
+            broken.len().to_string()
+        } else {
+            format!("At least {}", broken.len())
+        };
+        self.note((!broken.is_empty()).then(|| {
+            format!(
+                "{count} of the proxies rejected their configuration before the write, so \
+                 rejections are not held against it there."
+            )
+        }));
+        let kuma = rollout
+            .zones
+            .iter()
+            .filter(|zone| zone.state == ZoneRolloutState::Unsupported);
+        self.note(kuma.map(|zone| {
+            format!(
+                "Zone {} runs Kuma, which does not report whether its proxies accept a change.",
+                zone.name
+            )
+        }));
         self.broken = is_whole.then_some(broken);
     }
 
-    /// Follows the rollout until it is acknowledged, or until `end`. `is_harm` selects the proxies that count against the write.
-    async fn follow(&self, revision: u64, end: Instant, is_harm: fn(&PendingProxy) -> bool) -> Result<Rollout, Harm> {
+    /// Follows the rollout until it is acknowledged, or until `end`. `is_harm` selects the proxies
+    /// that count against the write.
+    async fn follow(
+        &self,
+        revision: u64,
+        end: Instant,
+        is_harm: fn(&PendingProxy) -> bool,
+    ) -> Result<Rollout, Harm> {
         loop {
             let rollout = self.rollout(revision).await;
-            let is_new = |proxy: &PendingProxy| is_harm(proxy) && self.broken.as_ref().is_some_and(|broken| !broken.contains(&id_of(proxy)));
+            let is_new = |proxy: &PendingProxy| {
+                is_harm(proxy)
+                    && self
+                        .broken
+                        .as_ref()
+                        .is_some_and(|broken| !broken.contains(&id_of(proxy)))
+            };
             let mut shown = rollout.clone();
             rollout::hide_unreadable(&self.call.caller, &mut shown);
-            let rejecting = rollout.proxies.iter().position(is_new).map(|at| shown.proxies[at].clone());
-            self.state.send_if_modified(|all| all.rollout.replace(shown).is_none());
+            let rejecting = rollout
+                .proxies
+                .iter()
+                .position(is_new)
+                .map(|at| shown.proxies[at].clone());
+            self.state
+                .send_if_modified(|all| all.rollout.replace(shown).is_none());
             match rejecting {
                 Some(proxy) => return Err(Harm::Rejected(proxy.into())),
-                None if self.is_acknowledged(&rollout) || Instant::now() >= end => return Ok(rollout),
+                None if self.is_acknowledged(&rollout) || Instant::now() >= end => {
+                    return Ok(rollout);
+                }
                 None => sleep(ROLLOUT_PAUSE).await,
             }
         }
@@ -200,7 +313,11 @@ impl Watch {
 
     async fn compare(&mut self) -> Result<(), Harm> {
         self.calls.read().await;
-        self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call.into())))
+        self.calls
+            .compared()
+            .into_iter()
+            .find(|call| call.verdict == CallVerdict::Worse)
+            .map_or(Ok(()), |call| Err(Harm::Worse(call.into())))
     }
 
     /// Watches a stored write to the end, and returns how far it has reached the proxies by then.
@@ -208,21 +325,42 @@ impl Watch {
         let (deadline, mut is_complete) = (Instant::now() + self.timeout, false);
         // Calls are compared from the start, because one slow proxy must not prolong an outage.
         while !is_complete && Instant::now() < deadline {
-            self.publish(WatchState::Waiting, format!("Waiting for the proxies to acknowledge revision {revision}."), None);
-            is_complete = self.is_acknowledged(&self.follow(revision, deadline.min(Instant::now() + self.interval()), is_broken).await?);
+            self.publish(
+                WatchState::Waiting,
+                format!("Waiting for the proxies to acknowledge revision {revision}."),
+                None,
+            );
+            is_complete = self.is_acknowledged(
+                &self
+                    .follow(
+                        revision,
+                        deadline.min(Instant::now() + self.interval()),
+                        is_broken,
+                    )
+                    .await?,
+            );
             self.compare().await?;
         }
         self.calls.mark_acknowledged();
         let end = Instant::now() + self.duration;
-        // A proxy that connects later can still reject the write. If its configuration cannot be generated, its own Dataplane may be at fault.
+        // A proxy that connects later can still reject the write. If its configuration cannot be
+        // generated, its own Dataplane may be at fault.
         let is_harm: fn(&PendingProxy) -> bool = if is_complete { has_rejected } else { is_broken };
         while !self.calls.is_empty() && Instant::now() < end {
-            self.publish(WatchState::Watching, format!("Watching the affected calls for {} s.", self.duration.as_secs()), Some(end));
+            self.publish(
+                WatchState::Watching,
+                format!(
+                    "Watching the affected calls for {} s.",
+                    self.duration.as_secs()
+                ),
+                Some(end),
+            );
             sleep_until(end.min(Instant::now() + self.interval())).await;
             self.follow(revision, Instant::now(), is_harm).await?;
             self.compare().await?;
         }
-        self.follow(revision, Instant::now() + self.interval(), is_harm).await
+        self.follow(revision, Instant::now() + self.interval(), is_harm)
+            .await
     }
 
     /// Why a write that has done no visible harm is not known to be harmless.
@@ -231,11 +369,17 @@ impl Watch {
             return Some("Some proxies or zones have not acknowledged it.".to_owned());
         }
         if let Some(key) = undo.changed_since(&self.call.state.replicator.world(), revision) {
-            return Some(format!("{} has changed since, so the calls may not show the effect of this write.", ResourceId::from(&key)));
+            return Some(format!(
+                "{} has changed since, so the calls may not show the effect of this write.",
+                ResourceId::from(&key)
+            ));
         }
         self.calls.gap(&self.call.state).or_else(|| {
             if self.calls.is_empty() {
-                (rollout.acknowledged > 0).then(|| "It changed proxies that its preview did not name, so no call was watched.".to_owned())
+                (rollout.acknowledged > 0).then(|| {
+                    "It changed proxies that its preview did not name, so no call was watched."
+                        .to_owned()
+                })
             } else {
                 lack_of_traffic(&self.calls.compared())
             }
@@ -245,30 +389,59 @@ impl Watch {
     fn conclusion(&self, revision: u64, rollout: &Rollout, undo: &Undo) -> (WatchState, String) {
         let (state, reason) = match self.doubt(revision, rollout, undo) {
             Some(doubt) => (WatchState::Inconclusive, doubt),
-            None if self.calls.is_empty() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
-            None => (WatchState::Passed, "No affected call fails more often.".to_owned()),
+            None if self.calls.is_empty() => (
+                WatchState::Passed,
+                "It changes no proxy's configuration.".to_owned(),
+            ),
+            None => (
+                WatchState::Passed,
+                "No affected call fails more often.".to_owned(),
+            ),
         };
         (state, format!("Revision {revision} stays. {reason}"))
     }
 
     async fn react(&self, revision: u64, harm: &Harm, undo: &Undo) -> (WatchState, String) {
         if !self.rolls_back {
-            return (WatchState::Failed, format!("Revision {revision} stays, but {harm}."));
+            return (
+                WatchState::Failed,
+                format!("Revision {revision} stays, but {harm}."),
+            );
         }
-        let result = match undo.commit(&self.call, revision, &format!("revision {revision} was undone, because {harm}")).await {
+        let result = match undo
+            .commit(
+                &self.call,
+                revision,
+                &format!("revision {revision} was undone, because {harm}"),
+            )
+            .await
+        {
             Ok(result) => result,
-            Err(error) => return (WatchState::Failed, format!("Revision {revision} does harm: {harm}. It was not rolled back: {}.", error.detail)),
+            Err(error) => {
+                return (
+                    WatchState::Failed,
+                    format!(
+                        "Revision {revision} does harm: {harm}. It was not rolled back: {}.",
+                        error.detail
+                    ),
+                );
+            }
         };
         let (undone_by, end) = (result.revision, Instant::now() + ROLLBACK_TIMEOUT);
         self.state.send_modify(|all| all.rollback = Some(result));
         while !self.is_acknowledged(&self.rollout(undone_by).await) {
             if Instant::now() >= end {
-                self.note([format!("After {ROLLBACK_TIMEOUT:?}, some proxies had not acknowledged the rollback.")]);
+                self.note([format!(
+                    "After {ROLLBACK_TIMEOUT:?}, some proxies had not acknowledged the rollback."
+                )]);
                 break;
             }
             sleep(ROLLOUT_PAUSE).await;
         }
-        (WatchState::RolledBack, format!("Revision {undone_by} undid revision {revision}, because {harm}."))
+        (
+            WatchState::RolledBack,
+            format!("Revision {undone_by} undid revision {revision}, because {harm}."),
+        )
     }
 
     async fn run(&mut self, request: BatchRequest) -> (WatchState, String) {
@@ -285,12 +458,24 @@ impl Watch {
         };
         let result = match batch::commit(call, false, &request.message, check).await {
             Ok(result) => result,
-            Err(error) => return (WatchState::WriteFailed, format!("{}: {}", error.title, error.detail.trim_end())),
+            Err(error) => {
+                return (
+                    WatchState::WriteFailed,
+                    format!("{}: {}", error.title, error.detail.trim_end()),
+                );
+            }
         };
-        let (revision, is_written, undo) = (result.revision, result.written, std::mem::take(&mut *undo.lock()));
+        let (revision, is_written, undo) = (
+            result.revision,
+            result.written,
+            std::mem::take(&mut *undo.lock()),
+        );
         self.state.send_modify(|all| all.result = Some(result));
         if !is_written {
-            return (WatchState::Passed, "Nothing had to change, so nothing was watched.".to_owned());
+            return (
+                WatchState::Passed,
+                "Nothing had to change, so nothing was watched.".to_owned(),
+            );
         }
         let outcome = self.watch(revision).await;
         self.note(self.calls.notes(&self.call.state, revision));
@@ -304,8 +489,13 @@ impl Watch {
 fn check_limits(request: &WatchRequest) -> Result<(), ApiError> {
     let problem = match request {
         _ if request.batch.dry_run => "a dry run cannot be watched".to_owned(),
-        _ if !(1..=MAX_SECONDS).contains(&request.seconds) => format!("the watch must last from 1 to {MAX_SECONDS} seconds"),
-        _ if request.timeout_seconds.is_some_and(|seconds| !(1..=MAX_SECONDS).contains(&seconds)) => {
+        _ if !(1..=MAX_SECONDS).contains(&request.seconds) => {
+            format!("the watch must last from 1 to {MAX_SECONDS} seconds")
+        }
+        _ if request
+            .timeout_seconds
+            .is_some_and(|seconds| !(1..=MAX_SECONDS).contains(&seconds)) =>
+        {
             format!("the timeout must be from 1 to {MAX_SECONDS} seconds")
         }
         _ => return batch::check_message(&request.batch.message),
@@ -314,7 +504,10 @@ fn check_limits(request: &WatchRequest) -> Result<(), ApiError> {
 }
 
 /// `POST /_batch/watch`
-pub async fn post(call: Call, body: Unparsed<Json<WatchRequest>>) -> Result<Prepared<States>, ApiError> {
+pub async fn post(
+    call: Call,
+    body: Unparsed<Json<WatchRequest>>,
+) -> Result<Prepared<States>, ApiError> {
     let (state, bytes) = (call.state.clone(), body.0.clone());
     let check = Box::pin(async move {
         let Json(request) = Json::<WatchRequest>::read(body.0, title::PROCESS)?;
@@ -322,14 +515,35 @@ pub async fn post(call: Call, body: Unparsed<Json<WatchRequest>>) -> Result<Prep
         let checked = batch::check(&call, &before, &request.batch, false).await?;
         check_limits(&request)?;
         if request.rollback_on_error {
-            Undo::of(&before, &checked).check(&call, &checked.after).await?;
+            Undo::of(&before, &checked)
+                .check(&call, &checked.after)
+                .await?;
         }
         Ok::<_, ApiError>((call, request, before, checked))
     });
-    let (call, request, before, checked) = state.load.work(&bytes, check).await.map_err(ApiError::busy)??;
-    let envoys = state.envoys.clone().filter(|_| state.rollouts.is_some()).ok_or_else(|| ApiError::not_implemented(TITLE, "a watch"))?;
-    let busy = |_| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, TITLE, format!("this node watches {MAX_WATCHES} other writes; try again later"));
-    let slot = state.handler_state::<Slots>().0.clone().try_acquire_owned().map_err(busy)?;
+    let (call, request, before, checked) = state
+        .load
+        .work(&bytes, check)
+        .await
+        .map_err(ApiError::busy)??;
+    let envoys = state
+        .envoys
+        .clone()
+        .filter(|_| state.rollouts.is_some())
+        .ok_or_else(|| ApiError::not_implemented(TITLE, "a watch"))?;
+    let busy = |_| {
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            TITLE,
+            format!("this node watches {MAX_WATCHES} other writes; try again later"),
+        )
+    };
+    let slot = state
+        .handler_state::<Slots>()
+        .0
+        .clone()
+        .try_acquire_owned()
+        .map_err(busy)?;
     let calls = Calls::of(&call, envoys, before, checked).await?;
     let (sender, receiver) = watch::channel(WatchedWrite::default());
     let mut watch = Watch {
@@ -342,10 +556,24 @@ pub async fn post(call: Call, body: Unparsed<Json<WatchRequest>>) -> Result<Prep
         state: sender,
     };
     tokio::spawn(async move {
-        let outcome = state.stop.run_until_cancelled(Box::pin(watch.run(request.batch))).await;
-        let stopped = || (WatchState::Inconclusive, "The node is stopping, so the watch has ended. Whatever was written stays.".to_owned());
+        let outcome = state
+            .stop
+            .run_until_cancelled(Box::pin(watch.run(request.batch)))
+            .await;
+        let stopped = || {
+            (
+                WatchState::Inconclusive,
+                "The node is stopping, so the watch has ended. Whatever was written stays."
+                    .to_owned(),
+            )
+        };
         let (end, summary) = outcome.unwrap_or_else(stopped);
-        tracing::info!(user = watch.call.caller.user.name, state = ?end, summary, "watched write ended");
+        tracing::info!(
+            user = watch.call.caller.user.name,
+            state = ?end,
+            summary,
+            "watched write ended"
+        );
         watch.publish(end, summary, None);
         drop(slot);
     });
@@ -357,10 +585,21 @@ fn events(receiver: watch::Receiver<WatchedWrite>) -> axum::response::Response {
     let next = |mut receiver: watch::Receiver<WatchedWrite>| async move {
         receiver.changed().await.ok()?;
         let data = serde_json::to_string(&*receiver.borrow_and_update()).ok()?;
-        Some((Ok::<_, Infallible>(Bytes::from(format!("event: state\ndata: {data}\n\n"))), receiver))
+        Some((
+            Ok::<_, Infallible>(Bytes::from(format!("event: state\ndata: {data}\n\n"))),
+            receiver,
+        ))
     };
-    let mut response = body::with_type(StatusCode::OK, "text/event-stream", axum::body::Body::from_stream(futures::stream::unfold(receiver, next)));
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    let mut response = body::with_type(
+        StatusCode::OK,
+        "text/event-stream",
+        axum::body::Body::from_stream(futures::stream::unfold(receiver, next)),
+    );
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    response
+        .headers_mut()
+        .insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
