@@ -11,7 +11,7 @@ PYTHON ?= python3
 VENV := .venv
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 PIP := $(VENV)/bin/pip install --quiet --disable-pip-version-check
-RUNNER := $(VENV)/bin/python tests/runner
+RUNNER := $(VENV)/bin/python -m tests.runner
 export IKADA_ENVOY ?= $(CURDIR)/$(VENV)/envoy
 export PYTHONDONTWRITEBYTECODE := 1
 HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
@@ -32,7 +32,7 @@ $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, o
 endif
 ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
-ifneq ($(shell $(ASKED) $(PYTHON) -B tests/runner/targets.py $(DRY_RUN) $(GOALS) >&2 && echo met),met)
+ifneq ($(shell $(ASKED) $(PYTHON) -B -m tests.runner.targets $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
 endif
 endif
@@ -89,7 +89,7 @@ gui: $(GUI)/dist/.done ## Build the GUI, which the next build of ikada-cp embeds
 
 .PHONY: gui-if-possible
 gui-if-possible:
-	@if $(PYTHON) tests/runner/targets.py gui && $(MAKE) --no-print-directory -s $(GUI)/node_modules/.done; \
+	@if $(PYTHON) -m tests.runner.targets gui && $(MAKE) --no-print-directory -s $(GUI)/node_modules/.done; \
 	then $(MAKE) --no-print-directory -s gui; else echo "ikada-cp is built without a new GUI."; fi
 
 .PHONY: gui-preview
@@ -123,7 +123,7 @@ demo-zones: setup programs ## Run a global and two zones, with traffic between t
 
 .PHONY: demo-kubernetes
 demo-kubernetes: setup gui-if-possible ## Install the Helm chart on a local cluster with Pods and a VM. Needs root. CLUSTER=current REGISTRY=NAME uses your kubeconfig and images.
-	@$(PYTHON) tests/runner/targets.py --fetch $@
+	@$(PYTHON) -m tests.runner.targets --fetch $@
 	$(if $(filter current,$(CLUSTER)),,cargo build $(DEMO) --locked $(FEATURES) --features ikada-cp/kubernetes)
 	@IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(PYTHON) tests/kubernetes/demo.py $(if $(CLUSTER),--cluster '$(CLUSTER)') $(if $(REGISTRY),--registry '$(REGISTRY)')
 
@@ -184,7 +184,7 @@ fmt: $(VENV)/.tools $(GUI)/node_modules/.done ## Format Rust, Python and TypeScr
 	@npm run --prefix $(GUI) --silent fmt
 	@$(VENV)/bin/ruff format --quiet
 	@$(VENV)/bin/ruff check --fix --quiet
-	@$(VENV)/bin/python tests/runner/workspace_hack.py write
+	@$(VENV)/bin/python -m tests.runner.workspace_hack write
 
 .PHONY: golden
 golden: setup ## Rewrite the golden files of Envoy's configuration. Review the diff before you commit it.
@@ -230,7 +230,7 @@ sim-mutants: ## Break the replicated store in one way at a time, and show which 
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
 $(addprefix bench-,store zones xds policies envoy rate-limit opa scale kubernetes ca parts): setup gui-if-possible
-PREPARE = $(PYTHON) tests/runner/targets.py --fetch $@ && $(COMPILE)
+PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
 bench-store: ## Measure the replicated store beside etcd; prints a table, writes target/bench/store.json. Options in ARGS, e.g. ARGS="--only rest".

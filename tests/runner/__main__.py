@@ -22,17 +22,17 @@ import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import jobs
-import packaged
-import prerequisites
-import rust
-import suites
-import targets
-import tools
-from jobs import Job
-from prerequisites import ROOT, Need
-from report import Report
-from suites import GUI, SUITES
+from . import jobs
+from . import packaged
+from . import prerequisites
+from . import rust
+from . import suites
+from . import targets
+from . import tools
+from .jobs import Job
+from .prerequisites import ROOT, Need
+from .report import Report
+from .suites import GUI, SUITES
 
 TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
@@ -262,7 +262,7 @@ class Run:
                 "tests/oidc",
             ),
             linter("biome", "npm", "run", "--prefix", GUI, "--silent", "lint"),
-            linter("features", sys.executable, "tests/runner/workspace_hack.py", "check"),
+            linter("features", sys.executable, "-m", "tests.runner.workspace_hack", "check"),
             *self.given(
                 (prerequisites.SHELLCHECK,),
                 [linter("shellcheck", "shellcheck", ".ci/run", *scripts)],
@@ -299,7 +299,7 @@ class Run:
         self.queue(todo + (gui_jobs() if "ikada-cp" in packages else []))
 
     def test(self) -> None:
-        own = Job("runner", [sys.executable, "tests/runner/test_runner.py"], ROOT, estimate=(10, 8))
+        own = Job("runner", [sys.executable, "-m", "pytest", "tests/runner"], ROOT, estimate=(10, 8), proof=" passed")
         rows = Job(
             "every alert and finding has a row in the fault matrix",
             [sys.executable, "tests/faults", "--list"],

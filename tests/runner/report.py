@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from jobs import Job
+from .jobs import Job
 
 BUDGETS = Path(__file__).with_name("budgets.toml")
 SLOWEST = 10

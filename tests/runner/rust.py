@@ -9,9 +9,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from jobs import Job
-from prerequisites import ROOT
-from suites import SUITES
+from .jobs import Job
+from .prerequisites import ROOT
+from .suites import SUITES
 
 # The reasons that `#[ignore = "…"]` may give. crates/testing/testkit says what each means.
 NEEDS_SHARED = "needs shared"

@@ -6,9 +6,9 @@ import os
 import sys
 from dataclasses import dataclass
 
-import tools
-from jobs import Job
-from prerequisites import (
+from . import tools
+from .jobs import Job
+from .prerequisites import (
     AS_ROOT,
     CHROMIUM,
     DISKS,

@@ -1,8 +1,10 @@
 """Checks the prerequisites of make targets. The Makefile runs it for its goals before any rule, and
 rejects a goal that has no row here.
 
-Usage: targets.py [--dry-run] TARGET...
-       targets.py --fetch TARGET    fetches the programs that the target needs into the virtual environment
+Usage: python -m tests.runner.targets [--dry-run] TARGET...
+       python -m tests.runner.targets --fetch TARGET
+
+`--fetch` fetches the programs that the target needs into the virtual environment.
 
 It runs before the virtual environment exists, so it may use only the standard library.
 """
@@ -14,9 +16,9 @@ import subprocess
 import sys
 from dataclasses import dataclass
 
-import suites
-import tools
-from prerequisites import (
+from . import suites
+from . import tools
+from .prerequisites import (
     CHROMIUM,
     FIPS_TOOLS,
     FIREWALL,

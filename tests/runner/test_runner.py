@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-import jobs
-import packaged
-import rust
-import targets
-import workspace_hack
-from jobs import Job
-from prerequisites import ROOT
-from report import Report
+from . import jobs
+from . import packaged
+from . import rust
+from . import targets
+from . import workspace_hack
+from .jobs import Job
+from .prerequisites import ROOT
+from .report import Report
 
 MAKEFILE = (ROOT / "Makefile").read_text()
 # These need nothing, not even Python.

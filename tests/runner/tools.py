@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from prerequisites import ROOT, Need, obstacle, output
+from .prerequisites import ROOT, Need, obstacle, output
 
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
